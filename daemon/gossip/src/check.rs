@@ -1,4 +1,4 @@
-//! A member that is fed bytes as if they had come from outside, without sockets or time: for fuzz targets and tools.
+//! Feeds arbitrary bytes to a member without sockets or a clock, for fuzz targets and tools.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use nomadd_model::Time;
 
 use crate::config::Pace;
-use crate::core::{Action, Core, Now, Why};
+use crate::core::{Action, Core, ExchangeReason, Now};
 use crate::identity::Identity;
 use crate::seal::{self, DATAGRAM};
 use crate::wire::{Request, Response, decode, encode};
@@ -28,12 +28,13 @@ fn member(number: u8) -> Core {
 /// Two members that know each other.
 fn pool() -> (Core, Core) {
     let (mut first, mut second) = (member(1), member(2));
-    let answer = first.asked(at(0), second.join());
-    second.answered(at(0), Why::Join, answer);
+    let answer = first.handle_request(at(0), second.join());
+    second.handle_response(at(0), ExchangeReason::Join, answer);
     (first, second)
 }
 
-/// Feeds a datagram to a member without a keyring; whether it was understood. Whatever comes, the member goes on within its bounds.
+/// Feeds a datagram to a member without a keyring and returns whether it was accepted. Asserts that the member limit
+/// holds.
 pub fn check_packet(datagram: &[u8]) -> bool {
     let Ok(packet) = seal::open(None, DATAGRAM, datagram) else { return false };
     let (mut member, _) = pool();
@@ -48,27 +49,27 @@ pub fn check_packet(datagram: &[u8]) -> bool {
     before == after
 }
 
-/// Feeds a message of a TCP connection to a member, as a question and as an answer; whether it was either.
+/// Feeds a TCP message to a member, both as a request and as a response. Returns whether it decoded as either.
 pub fn check_message(message: &[u8]) -> bool {
     let (mut member, _) = pool();
     let question = decode::<Request>(message);
     let answer = decode::<Response>(message);
     let understood = question.is_some() || answer.is_some();
     if let Some(request) = question {
-        drop(member.asked(at(1), request));
+        drop(member.handle_request(at(1), request));
     }
     if let Some(response) = answer {
-        drop(member.answered(at(1), Why::Sync, response));
+        drop(member.handle_response(at(1), ExchangeReason::Sync, response));
     }
     member.tick(at(2));
     assert!(member.table().len() <= 100, "a member list must not raise the member count above the limit");
     understood
 }
 
-/// What members really say: datagrams and messages to begin with.
+/// Real datagrams and TCP messages, as seeds for a fuzz corpus.
 pub fn spoken() -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
     let (mut first, mut second) = pool();
-    let mut messages = vec![encode(&second.join()), encode(&first.asked(at(0), second.join()))];
+    let mut messages = vec![encode(&second.join()), encode(&first.handle_request(at(0), second.join()))];
     let mut packets = Vec::new();
     for seconds in 1..20 {
         second.tick(at(seconds));

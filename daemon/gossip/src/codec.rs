@@ -1,6 +1,6 @@
-//! How foca's headers and members look as bytes: small, of fixed order, checked on the way in.
+//! The compact binary encoding of foca's headers and members, validated on input.
 //!
-//! The version is the packet's first byte (`seal.rs`); these bytes change only together with it.
+//! The version is the packet's first byte (`seal.rs`); changing this encoding requires a new version.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -10,12 +10,12 @@ use bytes::{Buf, BufMut};
 use foca::{Header, Member, Message, State};
 use nomadd_model::Text;
 
-use crate::identity::{Identity, NAME_MOST};
+use crate::identity::{Identity, MAX_NAME_LENGTH};
 
-/// The bytes are not a header or member, or there is no room for one.
+/// An error encoding or decoding a header or member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// Less or other than a header or member.
+    /// The bytes are truncated or invalid.
     #[error("the packet is malformed")]
     Malformed,
     /// The packet is full.
@@ -23,14 +23,14 @@ pub enum CodecError {
     Full,
 }
 
-/// Encodes for foca; remembers the incarnation that foca last sent, which it does not tell otherwise.
+/// The codec for foca. It records the incarnation that foca last sent, which foca does not otherwise expose.
 #[derive(Debug, Default, Clone)]
 pub struct Codec {
     incarnation: Arc<AtomicU16>,
 }
 
 impl Codec {
-    /// The own incarnation of the last packet.
+    /// This member's incarnation in the last packet sent.
     pub fn incarnation(&self) -> u16 {
         self.incarnation.load(Ordering::Relaxed)
     }
@@ -179,10 +179,10 @@ fn put_identity(identity: &Identity, buf: &mut impl BufMut) -> Result<(), CodecE
 
 fn get_identity(buf: &mut impl Buf) -> Result<Identity, CodecError> {
     let length = usize::from(get_u8(buf)?);
-    if length > NAME_MOST || buf.remaining() < length {
+    if length > MAX_NAME_LENGTH || buf.remaining() < length {
         return Err(CodecError::Malformed);
     }
-    let mut name = [0; NAME_MOST];
+    let mut name = [0; MAX_NAME_LENGTH];
     let name = name.get_mut(..length).ok_or(CodecError::Malformed)?;
     buf.copy_to_slice(name);
     let name = Text::from(std::str::from_utf8(name).map_err(|_| CodecError::Malformed)?);
@@ -193,7 +193,7 @@ fn get_identity(buf: &mut impl Buf) -> Result<Identity, CodecError> {
         _ => return Err(CodecError::Malformed),
     };
     let identity = Identity { name, address: SocketAddr::new(ip, get_u16(buf)?), generation };
-    if identity.is_sound() { Ok(identity) } else { Err(CodecError::Malformed) }
+    if identity.is_valid() { Ok(identity) } else { Err(CodecError::Malformed) }
 }
 
 fn get_array<const N: usize>(buf: &mut impl Buf) -> Result<[u8; N], CodecError> {
@@ -216,7 +216,7 @@ mod tests {
     use crate::kept::{headers, identity};
 
     #[test]
-    fn every_message_reads_back_as_it_was_written() {
+    fn every_message_round_trips() {
         let mut codec = Codec::default();
         for header in headers() {
             let mut bytes = Vec::new();

@@ -1,4 +1,4 @@
-//! What the room is started with: names, addresses, keys, and how fast it goes.
+//! The configuration of a gossip pool: name, addresses, keys and timing.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,51 +10,52 @@ use nomadd_runtime::Runtime;
 
 use crate::keyring::Keyring;
 
-/// What a pool is started with.
+/// The settings for starting a pool.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Unique in the pool: NAME.REGION of a server, the id of a node.
     pub name: Text,
-    /// Where to listen, UDP and TCP; port 0 takes a free one.
+    /// The UDP and TCP bind address. Port 0 picks a free port.
     pub bind: SocketAddr,
-    /// What others dial; port 0 is the bound one.
+    /// The address that other members dial. Port 0 means the bound port.
     pub advertise: SocketAddr,
-    /// What is said about this agent.
+    /// This member's tags.
     pub tags: BTreeMap<Text, Text>,
-    /// Keys; none means in clear.
+    /// The encryption keys. `None` disables encryption.
     pub keyring: Option<Keyring>,
-    /// Where generation and known peers are kept; none keeps nothing (no rejoin, the wall clock is the generation).
+    /// The directory that stores the generation and known peers. With `None` the member does not rejoin after a
+    /// restart, and its generation comes from the wall clock.
     pub folder: Option<PathBuf>,
-    /// How fast.
+    /// The timing settings.
     pub pace: Pace,
-    /// The surroundings.
+    /// The clock, seeds and task registry.
     pub runtime: Runtime,
 }
 
-/// How fast failures are found and news spread. The default is for hosts of one site, 3 to hundreds of members.
+/// The timing of failure detection and dissemination. The default suits one site with 3 to hundreds of members.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Pace {
-    /// One member is probed each.
+    /// The interval between probes; each probes one member.
     pub probe: Duration,
-    /// How long a probe waits before others are asked to probe.
+    /// How long to wait for a direct probe before asking for indirect ones.
     pub round_trip: Duration,
-    /// How many others are asked.
+    /// The number of indirect probes.
     pub indirect: usize,
-    /// How long a suspect has to answer, up to 50 members; more have logarithmically longer.
+    /// How long a suspect has to refute, in pools of up to 50 members. It grows logarithmically beyond that.
     pub suspicion: Duration,
-    /// News are passed on each.
+    /// The interval between gossip rounds.
     pub gossip: Duration,
-    /// Lists are compared with another member each.
+    /// The interval between member list comparisons with a random member.
     pub sync: Duration,
-    /// A failed member is dialled each.
+    /// The interval between attempts to reconnect to a failed member.
     pub reconnect: Duration,
-    /// Members that failed or left are forgotten after.
+    /// How long members that failed or left stay listed.
     pub reap: Duration,
-    /// How long leaving may take.
+    /// The timeout of each phase of a graceful leave.
     pub leave: Duration,
-    /// Bound of one exchange over TCP.
+    /// The timeout of one TCP exchange.
     pub exchange: Duration,
-    /// More members are not taken: without a keyring anybody can make some up.
+    /// The maximum number of members. Without a keyring anyone could invent members.
     pub members: usize,
 }
 
@@ -96,7 +97,7 @@ impl Pace {
         self.members.saturating_mul(400).max(2 * 1024 * 1024)
     }
 
-    /// For tests on one host: everything five to ten times as fast.
+    /// Timing for tests on one host: five to ten times faster.
     pub fn quick() -> Self {
         Self {
             probe: Duration::from_millis(150),
@@ -110,13 +111,13 @@ impl Pace {
         }
     }
 
-    /// How long a suspect has in a pool of `members`.
+    /// The suspicion timeout in a pool of `members`.
     pub(crate) fn suspicion_of(&self, members: usize) -> Duration {
         let members = members.max(50) as f64;
         self.suspicion.mul_f64(members.log10() / 50_f64.log10())
     }
 
-    /// How often a piece of news is sent in a pool of `members`.
+    /// How often a broadcast is retransmitted in a pool of `members`.
     pub(crate) fn transmissions(&self, members: usize) -> u8 {
         // Ten at 50 members, 18 at 5,000: enough that one lost packet in ten does not matter.
         let wanted = (members.max(3) as f64 + 1.0).log10() * 4.0 + 3.0;

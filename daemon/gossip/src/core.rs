@@ -1,14 +1,15 @@
-//! The state machine of one member: packets, answers and time in; packets, exchanges and warnings out. No socket, no clock.
+//! The state machine of one member. Packets, responses and time go in; packets, exchanges and warnings come out. It
+//! does no I/O.
 //!
-//! Foca finds failures among addresses; around it stand the list of names (`core/table.rs`), the checks of each packet, the
-//! lists that are exchanged over TCP (`core/exchange.rs`, `core/merge.rs`) and a member's own life (`core/life.rs`).
-//! `room.rs` runs it over sockets, `simulation.rs` over a made-up network.
+//! foca detects failures by address. This module adds the member list by name (`core/table.rs`), packet validation,
+//! list exchange over TCP (`core/exchange.rs`, `core/merge.rs`), and joining and leaving (`core/lifecycle.rs`).
+//! `handle.rs` runs it on sockets and `simulation.rs` on a simulated network.
 
+pub mod broadcast;
 mod echo;
 mod exchange;
-pub mod life;
+pub mod lifecycle;
 mod merge;
-pub mod news;
 pub mod replay;
 pub mod table;
 pub mod timers;
@@ -23,10 +24,10 @@ use nomadd_model::{Text, Time};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
-pub use self::exchange::{Answered, Why};
-pub use self::life::check_tags;
-use self::news::Inbox;
-use self::replay::{Old, Replay};
+use self::broadcast::Inbox;
+pub use self::exchange::{ExchangeOutcome, ExchangeReason};
+pub use self::lifecycle::check_tags;
+use self::replay::{Replay, ReplayError};
 use self::table::{Record, Table};
 use self::timers::{Due, Timers};
 use crate::codec::Codec;
@@ -34,40 +35,40 @@ use crate::config::Pace;
 use crate::identity::Identity;
 use crate::member::{Dropped, Status};
 use crate::seal;
-use crate::wire::{Request, Taken, Version, decode, encode};
+use crate::wire::{NameConflict, Request, Version, decode, encode};
 
-/// The most bytes of a datagram; what every path on the way carries whole.
-pub const PACKET_MOST: usize = 1400;
-/// Kind and count before foca's bytes.
+/// The maximum datagram size, small enough to avoid fragmentation.
+pub const MAX_PACKET: usize = 1400;
+/// The size of the packet kind and sequence number that precede foca's bytes.
 pub const ENVELOPE: usize = 9;
 const FOCA: u8 = 1;
-const TAKEN: u8 = 2;
+const NAME_CONFLICT: u8 = 2;
 const ECHO_REQUEST: u8 = 3;
 const ECHO_REPLY: u8 = 4;
 
-/// Now, twice: for spans and for people.
+/// The current monotonic and wall-clock time.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// Since some moment; never jumps.
+    /// Monotonic time since an arbitrary origin.
     pub at: Duration,
-    /// The wall clock. People set it: see `Core::date`.
+    /// The wall clock, which may jump; see `Core::date`.
     pub wall: Time,
 }
 
-/// What is to be done outside.
+/// An I/O action for the caller to perform.
 #[derive(Debug)]
 pub enum Action {
-    /// Send a datagram (not sealed yet).
+    /// Encrypt and send a datagram.
     Send { to: SocketAddr, packet: Vec<u8> },
-    /// Ask over TCP and hand the answer to `answered`.
-    Exchange { to: SocketAddr, why: Why, request: Request },
-    /// Keep the generation: the next life must have a higher one.
+    /// Send a request over TCP and pass the response to `handle_response`.
+    Exchange { to: SocketAddr, why: ExchangeReason, request: Request },
+    /// Persist the generation, so that the next start uses a higher one.
     Keep { generation: u64 },
-    /// Tell the operator.
+    /// Log a warning.
     Warn(String),
 }
 
-/// What foca wants done in one step.
+/// The effects that foca requested in one step.
 #[derive(Default)]
 struct Effects {
     sends: Vec<(SocketAddr, Vec<u8>)>,
@@ -87,7 +88,7 @@ impl foca::Runtime<Identity> for Effects {
     }
 }
 
-/// In which part of its life a member is.
+/// This member's progress in leaving the pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Running,
@@ -101,33 +102,34 @@ pub struct Core {
     foca_config: foca::Config,
     codec: Codec,
     inbox: Inbox,
-    /// Tags of members that foca has not told of yet.
+    /// Tags that arrived before foca reported their member.
     early: BTreeMap<Text, (Version, BTreeMap<Text, Text>)>,
     identity: Identity,
     stage: Stage,
     table: Table,
     timers: Timers,
-    /// Who is down at each address, and when foca forgets it. One for each: whatever strangers say, these are no more than foca has.
-    fallen: BTreeMap<SocketAddr, (Duration, Identity)>,
+    /// The down member at each address, and when foca should forget it. With one entry per address, forged packets
+    /// cannot make this larger than foca's own list.
+    down_members: BTreeMap<SocketAddr, (Duration, Identity)>,
     replay: Replay,
     pace: Pace,
-    /// The time of day when `Now::at` was zero, by the clock as it was when this member began.
-    calendar: Time,
+    /// The wall time at which `Now::at` was zero, by the clock as it was at startup.
+    wall_clock_origin: Time,
     rng: SmallRng,
-    /// Counts the packets of this process.
+    /// The sequence number of the last packet sent.
     count: u64,
     actions: Vec<Action>,
     dropped: Dropped,
     suspicions: u64,
     conflict: Option<String>,
-    /// When names were last told that they are taken.
+    /// When a name conflict was last reported, for rate limiting.
     told: Option<Duration>,
     /// The addresses that an echo request went to, and whether each has replied.
     echoes: BTreeMap<SocketAddr, bool>,
 }
 
 impl Core {
-    /// A member that knows nobody. `seed` decides its random choices.
+    /// Creates a member that knows no others. `seed` determines its random choices.
     pub fn new(identity: Identity, tags: BTreeMap<Text, Text>, pace: Pace, seed: u64, now: Now) -> Self {
         let codec = Codec::default();
         let inbox = Inbox::new(pace.members);
@@ -148,9 +150,9 @@ impl Core {
             stage: Stage::Running,
             table: Table::default(),
             timers: Timers::default(),
-            fallen: BTreeMap::new(),
+            down_members: BTreeMap::new(),
             replay: Replay::new(pace.members.saturating_mul(2)),
-            calendar: Time(now.wall.0.saturating_sub(nanos(now.at))),
+            wall_clock_origin: Time(now.wall.0.saturating_sub(nanos(now.at))),
             rng: SmallRng::seed_from_u64(seed ^ 0x6f73_7369_7067),
             count: 0,
             actions: Vec::new(),
@@ -168,31 +170,31 @@ impl Core {
             let after = core.jittered(pace);
             core.timers.push(now.at + after, due);
         }
-        core.timers.push(now.at + HOUSE, Due::House);
+        core.timers.push(now.at + HOUSEKEEPING_INTERVAL, Due::Housekeeping);
         core
     }
 
-    /// Who this is, in its present life.
+    /// This member's identity in its current generation.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
-    /// The list.
+    /// The member list.
     pub fn table(&self) -> &Table {
         &self.table
     }
-    /// What was dropped here; what does not open is counted by the caller.
+    /// The packets dropped by the core. The caller counts decryption failures.
     pub fn dropped(&self) -> Dropped {
         self.dropped
     }
-    /// Suspicions raised here.
+    /// The number of suspicions raised by this member.
     pub fn suspicions(&self) -> u64 {
         self.suspicions
     }
-    /// The last conflict of names.
+    /// A description of the last name conflict.
     pub fn conflict(&self) -> Option<&str> {
         self.conflict.as_deref()
     }
-    /// What is to be done; empties the list.
+    /// Takes the pending actions.
     pub fn actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
@@ -201,7 +203,7 @@ impl Core {
         self.timers.next().filter(|_| self.stage != Stage::Left)
     }
 
-    /// Time has come to `now`.
+    /// Fires the timers that are due at `now`.
     pub fn tick(&mut self, now: Now) {
         if self.stage == Stage::Left {
             return;
@@ -214,25 +216,25 @@ impl Core {
         while let Some(due) = self.timers.pop(now.at) {
             match due {
                 Due::Foca(timer) => {
-                    // A probe that was cut short by a pause is an error to foca, and ends there.
+                    // foca reports a probe that was interrupted by a stall as an error, which is ignored.
                     self.foca_step(now, |foca, effects| foca.handle_timer(timer, effects));
                 }
                 Due::Sync => self.begin_sync(now),
                 Due::Reconnect => self.begin_reconnect(now),
-                Due::House => self.keep_house(now),
+                Due::Housekeeping => self.run_housekeeping(now),
             }
         }
     }
 
-    /// A datagram has come, opened. Whatever it is, it does no more than be counted.
+    /// Handles a decrypted datagram. Invalid packets are counted and dropped.
     pub fn packet(&mut self, now: Now, packet: &[u8]) {
         if self.stage == Stage::Left {
             return;
         }
         match packet.split_first_chunk::<ENVELOPE>() {
-            _ if packet.len() > PACKET_MOST - seal::OVERHEAD => self.dropped.oversized += 1,
+            _ if packet.len() > MAX_PACKET - seal::OVERHEAD => self.dropped.oversized += 1,
             Some(([FOCA, count @ ..], data)) => self.foca_packet(now, u64::from_be_bytes(*count), data),
-            Some(([TAKEN, ..], data)) => self.taken(now, data),
+            Some(([NAME_CONFLICT, ..], data)) => self.on_name_conflict(now, data),
             Some(([kind @ (ECHO_REQUEST | ECHO_REPLY), ..], data)) => self.echo_packet(*kind, data),
             _ => self.dropped.malformed += 1,
         }
@@ -245,7 +247,7 @@ impl Core {
             return;
         };
         let sender = header.src;
-        // Joining is done over TCP, where names are checked: foca's own way in stays shut.
+        // Members join over TCP, where names are checked, so foca's own join messages are rejected.
         if matches!(header.message, foca::Message::Announce | foca::Message::Feed) {
             self.dropped.malformed += 1;
             return;
@@ -256,7 +258,7 @@ impl Core {
         }
         if let Some(holder) = self.holder_against(&sender) {
             self.dropped.conflict += 1;
-            self.tell_taken(now, &sender, holder);
+            self.send_name_conflict(now, &sender, holder);
             return;
         }
         if header.dst != self.identity {
@@ -264,27 +266,27 @@ impl Core {
             return;
         }
         match self.replay.check(&sender, count) {
-            Err(Old::Replayed) => {
+            Err(ReplayError::Replayed) => {
                 self.dropped.replayed += 1;
                 return;
             }
-            Err(Old::Stale) => {
+            Err(ReplayError::Stale) => {
                 self.dropped.stale += 1;
                 return;
             }
             Ok(()) => {}
         }
-        if !self.has_place(sender.address) {
+        if !self.has_capacity_for(sender.address) {
             self.dropped.overload += 1;
             return;
         }
-        // At the bound a packet speaks for its sender only: it could name sixty more.
+        // At the member limit, use only the header: the payload could add sixty more members.
         let data = if self.is_full() { &data[..data.len() - rest.len()] } else { data };
-        self.make_way(now, &sender);
+        self.evict_newer_namesake(now, &sender);
         self.foca_step(now, |foca, effects| foca.handle_data(data, effects));
     }
 
-    /// Runs one step of foca and everything that follows from it.
+    /// Runs one step of foca and applies its effects.
     fn foca_step(
         &mut self,
         now: Now,
@@ -302,10 +304,10 @@ impl Core {
             Err(foca::Error::DataFromOurselves) => self.dropped.stale += 1,
             _ => {}
         }
-        self.absorb(now, effects);
+        self.apply_effects(now, effects);
     }
 
-    fn absorb(&mut self, now: Now, effects: Effects) {
+    fn apply_effects(&mut self, now: Now, effects: Effects) {
         let Effects { sends, timers, notices } = effects;
         for (to, data) in sends {
             self.send(to, FOCA, &data);
@@ -313,7 +315,7 @@ impl Core {
         for (timer, after) in timers {
             let at = now.at + after;
             match timer {
-                foca::Timer::RemoveDown(identity) => drop(self.fallen.insert(identity.address, (at, identity))),
+                foca::Timer::RemoveDown(identity) => drop(self.down_members.insert(identity.address, (at, identity))),
                 timer => {
                     if let foca::Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer {
                         self.suspicions += 1;
@@ -324,12 +326,12 @@ impl Core {
             }
         }
         for notice in notices {
-            self.noticed(now, notice);
+            self.on_notification(now, notice);
         }
-        for news in self.inbox.take() {
-            self.heard(now, news);
+        for announcement in self.inbox.take() {
+            self.on_announcement(now, announcement);
         }
-        self.fit_to_size();
+        self.scale_to_pool_size();
     }
 
     fn send(&mut self, to: SocketAddr, kind: u8, data: &[u8]) {
@@ -341,53 +343,52 @@ impl Core {
         self.actions.push(Action::Send { to, packet });
     }
 
-    /// The time of day that counts for what is forgotten after a while: it goes on from when this member began, whoever sets the
-    /// clock since.
+    /// The wall time used for expiry. It advances monotonically from startup and ignores later clock changes.
     fn date(&self, now: Now) -> Time {
-        Time(self.calendar.0.saturating_add(nanos(now.at)))
+        Time(self.wall_clock_origin.0.saturating_add(nanos(now.at)))
     }
 
-    /// Whether foca has as many members, those that are down among them, or as much news as it may have.
+    /// Whether foca has reached the limit of members (including down ones) or of pending broadcasts.
     fn is_full(&self) -> bool {
-        let most = self.pace.members;
-        self.foca.iter_membership_state().len() >= most || self.foca.custom_broadcast_backlog() >= most
+        let max = self.pace.members;
+        self.foca.iter_membership_state().len() >= max || self.foca.custom_broadcast_backlog() >= max
     }
 
-    /// Whether foca knows who is at this address, or may know one more.
-    fn has_place(&self, address: SocketAddr) -> bool {
+    /// Whether foca already knows this address or has capacity for another member.
+    fn has_capacity_for(&self, address: SocketAddr) -> bool {
         let mut known = self.foca.iter_membership_state();
         known.len() < self.pace.members || known.any(|member| member.id().address == address)
     }
 
-    /// The address of a present member that has this name, if it is another address.
+    /// The address of a present member with the same name, if it differs from this identity's.
     fn held(&self, identity: &Identity) -> Option<SocketAddr> {
         let record = self.table.get(&identity.name)?;
         let other = record.identity.address != identity.address && record.status.is_present();
         other.then_some(record.identity.address)
     }
 
-    /// The address of the member that has this name and keeps it from another: it was there before.
+    /// The address of the member that keeps this name against `speaker`, because it had the name first.
     fn holder_against(&self, speaker: &Identity) -> Option<SocketAddr> {
         let record = self.table.get(&speaker.name)?;
         let keeps = record.identity.name == self.identity.name || record.identity.generation <= speaker.generation;
         self.held(speaker).filter(|_| keeps)
     }
 
-    fn tell_taken(&mut self, now: Now, sender: &Identity, holder: SocketAddr) {
+    fn send_name_conflict(&mut self, now: Now, sender: &Identity, holder: SocketAddr) {
         if self.told.is_some_and(|told| now.at < told + Duration::from_secs(1)) {
             return;
         }
         self.told = Some(now.at);
         self.note_conflict(&sender.name, holder, sender.address);
-        let taken = Taken { name: sender.name.clone(), holder, own: sender.address };
+        let taken = NameConflict { name: sender.name.clone(), holder, own: sender.address };
         if let Some(bytes) = encode(&taken) {
-            self.send(sender.address, TAKEN, &bytes);
+            self.send(sender.address, NAME_CONFLICT, &bytes);
         }
     }
 
-    fn taken(&mut self, now: Now, data: &[u8]) {
-        match decode::<Taken>(data) {
-            Some(Taken { name, holder, own }) if name == self.identity.name && own == self.identity.address => {
+    fn on_name_conflict(&mut self, now: Now, data: &[u8]) {
+        match decode::<NameConflict>(data) {
+            Some(NameConflict { name, holder, own }) if name == self.identity.name && own == self.identity.address => {
                 if self.told.is_none_or(|told| now.at >= told + Duration::from_secs(1)) {
                     self.told = Some(now.at);
                     self.note_conflict(&name, holder, own);
@@ -399,34 +400,34 @@ impl Core {
     }
 
     fn note_conflict(&mut self, name: &str, holder: SocketAddr, newcomer: SocketAddr) {
-        let sentence = format!(
+        let warning = format!(
             "two agents have the name {name}: {holder}, which keeps it, and {newcomer}, which is rejected as a \
              member; change `name` of one of the two"
         );
-        if self.conflict.as_ref() != Some(&sentence) {
-            // A list made of conflicts does not fill the operator's log.
+        if self.conflict.as_ref() != Some(&warning) {
+            // A member list full of conflicts must not flood the log.
             if self.actions.iter().filter(|action| matches!(action, Action::Warn(_))).count() < 3 {
-                self.actions.push(Action::Warn(sentence.clone()));
+                self.actions.push(Action::Warn(warning.clone()));
             }
-            self.conflict = Some(sentence);
+            self.conflict = Some(warning);
         }
     }
 
-    /// News are sent more often and suspects have longer where there are more members.
-    fn fit_to_size(&mut self) {
+    /// Scales the retransmission count and suspicion timeout with the number of members.
+    fn scale_to_pool_size(&mut self) {
         let members = self.foca.num_members() + 1;
         let (transmissions, suspicion) = (self.pace.transmissions(members), self.pace.suspicion_of(members));
         if self.foca_config.max_transmissions.get() != transmissions
             || self.foca_config.suspect_to_down_after != suspicion
         {
             self.foca_config = foca_config(&self.pace, members);
-            // Refused only for settings that are not touched here.
+            // foca rejects only changes to settings that are not changed here.
             let _ = self.foca.set_config(self.foca_config.clone());
         }
     }
 }
 
-const HOUSE: Duration = Duration::from_secs(10);
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(10);
 
 fn nanos(span: Duration) -> i64 {
     i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)
@@ -441,9 +442,9 @@ fn foca_config(pace: &Pace, members: usize) -> foca::Config {
         max_transmissions: NonZeroU8::new(pace.transmissions(members)).unwrap_or(NonZeroU8::MIN),
         suspect_to_down_after: pace.suspicion_of(members),
         remove_down_after: Some(pace.reap),
-        max_packet_size: least(PACKET_MOST - seal::OVERHEAD - ENVELOPE),
+        max_packet_size: least(MAX_PACKET - seal::OVERHEAD - ENVELOPE),
         notify_down_members: true,
-        // The exchange of whole lists does both, and better.
+        // The member list exchange over TCP replaces both.
         periodic_announce: None,
         periodic_announce_to_down_members: None,
         periodic_gossip: Some(PeriodicParams { frequency: pace.gossip, num_members: least(pace.indirect) }),

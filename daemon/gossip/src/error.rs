@@ -1,4 +1,4 @@
-//! What can go wrong, in the operator's words: each says which setting or address it is about.
+//! Gossip errors. Each message names the setting or address concerned.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,56 +6,56 @@ use std::path::PathBuf;
 
 use nomadd_model::Text;
 
-/// A text is no gossip key, or none can be made.
+/// An invalid gossip key, or a failure to generate one.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// It does not decode.
+    /// The key is not valid base64.
     #[error("the gossip key (`encrypt`) is not base64")]
     NotBase64,
-    /// It has another number of bytes than AES takes.
+    /// The key's length is not an AES key size.
     #[error("the gossip key (`encrypt`) has {0} bytes: it must have 16, 24 or 32")]
     Length(usize),
-    /// The system gave no random bytes.
+    /// The system's random number generator failed.
     #[error("the system's random number generator failed")]
     Randomness,
-    /// The cipher refused it.
+    /// The cipher rejected the key.
     #[error("the cipher rejected this gossip key")]
     Cipher,
 }
 
-/// A keyring was not read, changed or written.
+/// An error reading, changing or writing a keyring.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyringError {
-    /// A key is not one.
+    /// A key is invalid.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The file was not read or written.
+    /// The file cannot be read or written.
     #[error("keyring file {}", .path.display())]
     File {
-        /// Which file.
+        /// The keyring file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
     /// The file is not a JSON list of keys.
     #[error("keyring file {} is not a JSON list of base64 keys", .0.display())]
     Content(PathBuf),
-    /// There is no keyring here.
+    /// Gossip is not encrypted.
     #[error("gossip is not encrypted here: set `encrypt` in the agent's server block")]
     NoKeyring,
-    /// The primary key must not go.
+    /// The primary key cannot be removed.
     #[error("removing the primary key is not allowed: use another key first")]
     Primary,
     /// The key is not in the ring.
     #[error("the requested key is not in the keyring: install it first")]
     Unknown,
-    /// A member would not hear those that seal with the key.
+    /// Using the key could cut a member off.
     #[error("{member} might be cut off, so nothing was changed: {reason}")]
     CutOff {
-        /// Which.
+        /// The member's name.
         member: Text,
-        /// What is wrong there, and what to do.
+        /// The problem on that member, and the remedy.
         reason: String,
     },
     /// The ring is full.
@@ -66,73 +66,73 @@ pub enum KeyringError {
     Stopped,
 }
 
-/// Gossip did not start.
+/// An error starting a gossip pool.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The name does not do.
+    /// The name is invalid.
     #[error("the gossip name {0:?} is invalid: it must have 1 to 128 bytes and no control characters")]
     Name(Text),
-    /// The port was not had.
+    /// The port cannot be bound.
     #[error("gossip cannot listen on {address} ({protocol}): see `ports.serf` and `addresses.serf`")]
     Bind {
-        /// Where.
+        /// The bind address.
         address: SocketAddr,
         /// UDP or TCP.
         protocol: &'static str,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// Nobody could dial this.
+    /// The advertised address is unspecified or multicast.
     #[error("the advertised gossip address {0} cannot be dialled: set `advertise.serf`")]
     Advertise(SocketAddr),
     /// Tags are too large.
     #[error(transparent)]
     Tags(#[from] TagsError),
-    /// The generation could not be kept.
+    /// The generation cannot be persisted.
     #[error("the gossip directory {} cannot be used", .folder.display())]
     Folder {
-        /// Which.
+        /// The gossip directory.
         folder: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
 }
 
-/// Tags do not do.
+/// An error setting tags.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum TagsError {
-    /// They would not fit into a packet beside the rest.
-    #[error("the gossip tags take {size} bytes: at most {most} fit into a packet")]
+    /// The tags do not fit into a packet.
+    #[error("the gossip tags take {size} bytes: at most {max} fit into a packet")]
     TooLarge {
-        /// Bytes as encoded.
+        /// The encoded size in bytes.
         size: usize,
-        /// Bytes that fit.
-        most: usize,
+        /// The limit in bytes.
+        max: usize,
     },
     /// The agent is stopping.
     #[error("the agent is stopping")]
     Stopped,
 }
 
-/// An address was not joined.
+/// An error joining an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
-    /// It is no address and no name of one.
+    /// The address cannot be parsed or resolved.
     #[error("cannot resolve {text:?}: {reason}")]
     Resolve {
-        /// As given.
+        /// The address as given.
         text: String,
-        /// What the resolver said.
+        /// The resolver's error.
         reason: String,
     },
-    /// Nobody answers there.
+    /// The address does not respond.
     #[error("cannot reach {address}: {reason}")]
     Unreachable {
-        /// Where.
+        /// The peer's address.
         address: SocketAddr,
-        /// What the system said.
+        /// The connection error.
         reason: String,
     },
     /// A member of this name is there already.
@@ -142,9 +142,9 @@ pub enum JoinError {
     Conflict {
         /// The name.
         name: Text,
-        /// The member that stays.
+        /// The address of the member that keeps the name.
         holder: SocketAddr,
-        /// This one.
+        /// This agent's address.
         own: SocketAddr,
     },
     /// The keys differ.
@@ -154,33 +154,33 @@ pub enum JoinError {
          data_dir, and start it again"
     )]
     OtherKey {
-        /// Where.
+        /// The peer's address.
         address: SocketAddr,
     },
-    /// It is encrypted there and not here.
+    /// The peer uses encryption and this agent does not.
     #[error("{address} requires encrypted gossip and this agent has no key: set `encrypt`")]
     KeyWanted {
-        /// Where.
+        /// The peer's address.
         address: SocketAddr,
     },
-    /// It is encrypted here and not there.
+    /// This agent uses encryption and the peer does not.
     #[error("{address} has no gossip key and this agent has one: set `encrypt` there, or remove it here")]
     NoKeyThere {
-        /// Where.
+        /// The peer's address.
         address: SocketAddr,
     },
-    /// It is something else.
+    /// The peer uses another protocol.
     #[error("{address} does not use this gossip protocol: is it the port of `ports.serf`?")]
     Foreign {
-        /// Where.
+        /// The peer's address.
         address: SocketAddr,
     },
-    /// It said no.
+    /// The peer rejected the join.
     #[error("{address} refused: {reason}")]
     Refused {
-        /// Where.
+        /// The peer's address.
         address: SocketAddr,
-        /// Its words.
+        /// The peer's reason.
         reason: String,
     },
     /// The agent is stopping or has left.
@@ -188,10 +188,10 @@ pub enum JoinError {
     Stopped,
 }
 
-/// A member was not forced to leave.
+/// An error in `force-leave`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ForceLeaveError {
-    /// There is none of this name.
+    /// No member has this name.
     #[error("no member has the name {0}")]
     Unknown(Text),
     /// The agent is stopping.

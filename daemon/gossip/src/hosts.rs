@@ -1,7 +1,8 @@
-//! The host pool: every agent of a region, server or client.
+//! The host pool, which contains every agent of a region, server or client.
 //!
-//! It lists the hosts and tells clients where the servers are. Every node has its key, so nothing that a member says is trusted:
-//! a member counts as a server only with a record that a server has signed. The pool runs once the servers have sent credentials.
+//! It lists the hosts and tells clients where the servers are. Every node has the pool's key, so members' claims are
+//! not trusted: a member counts as a server only with a record that a server has signed. The pool starts once the
+//! servers have sent credentials.
 
 mod locate;
 mod messages;
@@ -45,10 +46,10 @@ const SIGNATURE: &str = "g";
 
 /// Names are cut to this many bytes, since all tags have to fit into one packet.
 const MAX_NAME: usize = 100;
-/// The server records are brought up to date at most this often.
+/// The minimum interval between refreshes of the server records.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What this agent says about itself.
+/// The facts that this agent publishes about itself.
 #[derive(Clone, Debug)]
 pub struct LocalHost {
     /// The agent's name.
@@ -117,7 +118,7 @@ pub const fn state(status: Status) -> &'static str {
     }
 }
 
-/// Why credentials could not be put to use.
+/// An error applying the pool's credentials.
 #[derive(Debug, thiserror::Error)]
 pub enum PoolError {
     /// A key is invalid.

@@ -1,7 +1,7 @@
-//! Who a member is to foca: a name at an address in one of its lives.
+//! A member's identity for foca: name, address and generation.
 //!
-//! Two lives of one address are told apart by the generation; the higher one is the present one. Names are compared by the
-//! core, because a conflict of names depends on who is alive, which foca does not tell here.
+//! The generation distinguishes successive runs at one address; the highest is current. The core resolves name
+//! conflicts, because they depend on which member is alive, which foca does not expose here.
 
 use std::net::SocketAddr;
 
@@ -9,24 +9,24 @@ use nomadd_model::Text;
 use serde::{Deserialize, Serialize};
 
 /// The longest name in bytes: three identities and a broadcast have to fit into one packet.
-pub const NAME_MOST: usize = 128;
+pub const MAX_NAME_LENGTH: usize = 128;
 
-/// A member in one of its lives.
+/// A member in one generation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Identity {
     /// Unique in the pool.
     pub name: Text,
-    /// Where packets and connections for it go.
+    /// Its gossip address.
     pub address: SocketAddr,
-    /// Higher in each life; milliseconds since 1970 at its start, or more.
+    /// Increases with every restart or refuted death. At least the start time, in Unix milliseconds.
     pub generation: u64,
 }
 
 impl Identity {
-    /// Whether it can be a member at all: a name that fits, an address that can be dialled.
-    pub fn is_sound(&self) -> bool {
+    /// Whether the name, address and generation are usable.
+    pub fn is_valid(&self) -> bool {
         !self.name.is_empty()
-            && self.name.len() <= NAME_MOST
+            && self.name.len() <= MAX_NAME_LENGTH
             && !self.name.chars().any(char::is_control)
             && !self.address.ip().is_unspecified()
             && !self.address.ip().is_multicast()
@@ -38,7 +38,7 @@ impl Identity {
 impl foca::Identity for Identity {
     type Addr = SocketAddr;
 
-    /// Never by foca itself: a member that was declared down looks first whether its name is taken.
+    /// foca must not renew the identity itself: a member that was declared down first checks whether its name is taken.
     fn renew(&self) -> Option<Self> {
         None
     }

@@ -1,5 +1,5 @@
-//! What members of each release say is read by this one: headers and lines of packets, sealed and clear ones, lists, questions
-//! and answers, and the keyring file.
+//! Checks that the gossip formats of every release still decode: packet headers and members, encrypted and plain
+//! packets, member lists, requests, responses and the keyring file.
 
 use std::fmt::Debug;
 
@@ -12,7 +12,9 @@ use crate::codec::Codec;
 use crate::identity::Identity;
 use crate::keyring::Keyring;
 use crate::seal::{self, DATAGRAM};
-use crate::wire::{Entry, KeyOperation, News, Request, Response, State, Taken, What, WireKey, decode, encode};
+use crate::wire::{
+    Announcement, BroadcastKind, Entry, KeyOperation, NameConflict, Request, Response, State, WireKey, decode, encode,
+};
 
 const KEY: &str = "AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=";
 
@@ -20,7 +22,7 @@ pub(crate) fn identity(name: &str, address: &str) -> Identity {
     Identity { name: name.into(), address: address.parse().unwrap(), generation: 7 }
 }
 
-/// The head of a packet of every kind.
+/// A packet header of every kind.
 pub(crate) fn headers() -> Vec<Header<Identity>> {
     let (a, b, c) = (identity("a.global", "10.0.0.1:4648"), identity("b", "[fd00::2]:1"), identity("c", "127.0.0.1:9"));
     let messages = [
@@ -49,14 +51,14 @@ fn named<T: Serialize + DeserializeOwned + PartialEq + Debug>(kept: &mut Kept, n
     kept.check(name, samples, |value| encode(value).unwrap(), |bytes| decode(bytes).unwrap());
 }
 
-/// What carries keys prints and compares nothing; it is compared as it is written.
+/// Types that carry keys implement neither comparison nor a revealing `Debug`, so they are compared in encoded form.
 fn spoken<T: Serialize + DeserializeOwned>(kept: &mut Kept, name: &str, samples: &[T]) {
     let samples: Vec<Vec<u8>> = samples.iter().map(|value| encode(value).unwrap()).collect();
     kept.check(name, &samples, Clone::clone, |bytes| encode(&decode::<T>(bytes).unwrap()).unwrap());
 }
 
 #[test]
-fn what_members_of_every_release_say_is_read_as_it_was_meant() {
+fn messages_of_every_release_decode() {
     let mut kept = Kept::of(env!("CARGO_MANIFEST_DIR"), env!("CARGO_PKG_VERSION"));
     let (a, b) = (identity("a.global", "10.0.0.1:4648"), identity("b", "[fd00::2]:1"));
     let headers = headers();
@@ -93,14 +95,19 @@ fn what_members_of_every_release_say_is_read_as_it_was_meant() {
         keys(&Keyring::load(&file, None).unwrap().unwrap())
     });
 
-    let news = |what| News { name: "a.global".into(), generation: 7, what };
+    let announcement = |what| Announcement { name: "a.global".into(), generation: 7, what };
     let tags = [("role".into(), "nomad".into())].into();
-    let told = [What::Tags { version: (7, 2), tags }, What::Leaving {}, What::Forced { prune: true }].map(news);
+    let told = [
+        BroadcastKind::Tags { version: (7, 2), tags },
+        BroadcastKind::Leaving {},
+        BroadcastKind::Forced { prune: true },
+    ]
+    .map(announcement);
     named(&mut kept, "news", &told);
     let states = [State::Alive, State::Suspect, State::Leaving, State::Left, State::Failed, State::Pruned];
     named(&mut kept, "entries", &states.map(entry));
     let (holder, own) = (a.address, b.address);
-    named(&mut kept, "taken", &[Taken { name: "a.global".into(), holder, own }]);
+    named(&mut kept, "taken", &[NameConflict { name: "a.global".into(), holder, own }]);
     let key = || WireKey(KEY.to_owned());
     let keyring = |operation| Request::Keyring { from: a.clone(), operation };
     let asked = [

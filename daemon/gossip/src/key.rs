@@ -1,7 +1,7 @@
-//! A gossip key: what the configuration's `encrypt` holds, and the cipher made from it.
+//! A gossip key (the `encrypt` setting) and the cipher derived from it.
 //!
-//! Sixteen, 24 and 32 bytes are taken as Nomad takes them. Each is expanded to an AES-256-GCM key of its own (HKDF), so that
-//! the bytes are never used as they stand and a key's short id says nothing about it.
+//! As in Nomad, keys have 16, 24 or 32 bytes. HKDF expands each into an AES-256-GCM key, so that the raw bytes are
+//! never used directly and a key's short id reveals nothing about it.
 
 use std::fmt;
 
@@ -11,12 +11,12 @@ use ring::{aead, hkdf, hmac};
 
 use crate::error::KeyError;
 
-/// A key of 16, 24 or 32 bytes; prints nothing.
+/// A key of 16, 24 or 32 bytes. `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GossipKey(Vec<u8>);
 
 impl GossipKey {
-    /// Reads base64. Errors say what is wrong, not what the key was.
+    /// Parses base64. Errors never contain the key.
     pub fn from_base64(text: &str) -> Result<Self, KeyError> {
         let bytes = STANDARD.decode(text.trim()).map_err(|_| KeyError::NotBase64)?;
         match bytes.len() {
@@ -24,7 +24,7 @@ impl GossipKey {
             length => Err(KeyError::Length(length)),
         }
     }
-    /// The key itself as base64, for the operator's eyes and the keyring file.
+    /// The key as base64, for the keyring file and for listing to the operator.
     pub fn to_base64(&self) -> String {
         STANDARD.encode(&self.0)
     }
@@ -48,12 +48,12 @@ pub fn generate_key() -> Result<String, KeyError> {
     Ok(STANDARD.encode(bytes))
 }
 
-/// Random bytes fit for keys and nonces.
+/// Fills `bytes` with cryptographically secure random bytes.
 pub(crate) fn fill(bytes: &mut [u8]) -> Result<(), KeyError> {
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), bytes).map_err(|_| KeyError::Randomness)
 }
 
-/// Names a key in a packet without telling it.
+/// Identifies a key in a packet without revealing it.
 pub(crate) type KeyId = [u8; 4];
 
 /// A key ready for use.
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nomads_key_lengths_are_taken_and_others_refused() {
+    fn only_nomads_key_lengths_are_accepted() {
         for length in [16, 24, 32] {
             let text = STANDARD.encode(vec![7; length]);
             let key = GossipKey::from_base64(&text).unwrap();

@@ -1,7 +1,7 @@
-//! The keys of one agent: the first is the one that seals, all open.
+//! An agent's gossip keys. The first (primary) key encrypts, and all keys decrypt.
 //!
-//! With a file it is serf's: a JSON list of base64 keys, mode 0600, written whole before a change takes effect. A clone shares
-//! the ring. Cluster-wide commands are `room/keys.rs`.
+//! The file has Serf's format: a JSON list of base64 keys, mode 0600. It is written atomically before a change takes
+//! effect. `handle/keys.rs` has the pool-wide commands.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use crate::error::KeyringError;
 use crate::key::{Cipher, GossipKey, KeyId};
 
-/// More keys are not taken: each packet with an unknown key costs a look at all.
-const KEYS_MOST: usize = 32;
-/// A keyring file is never larger.
-const FILE_MOST: u64 = 64 * 1024;
+/// The maximum number of keys. Every incoming packet is matched against all of them.
+const MAX_KEYS: usize = 32;
+/// The size limit of a keyring file.
+const MAX_FILE_SIZE: u64 = 64 * 1024;
 
 /// The keys of one agent. `Debug` shows none.
 #[derive(Clone)]
@@ -23,7 +23,7 @@ struct Shared {
     file: Option<PathBuf>,
     /// Whether only `replace` changes the keys, and the keyring commands of members do not.
     managed: bool,
-    /// Held while the file is written, so that two changes do not cross.
+    /// Serializes changes while the file is written.
     changing: Mutex<()>,
     ciphers: RwLock<Vec<Arc<Cipher>>>,
 }
@@ -35,13 +35,13 @@ impl fmt::Debug for Keyring {
 }
 
 impl Keyring {
-    /// A ring of one key that is kept nowhere.
+    /// A keyring with one key and no file.
     pub fn in_memory(key: &str) -> Result<Self, KeyringError> {
         Ok(Self::of(None, vec![Arc::new(Cipher::new(GossipKey::from_base64(key)?)?)]))
     }
 
-    /// The ring of a file; when there is no file yet, one is written with `initial` (the configuration's `encrypt`). None when
-    /// there is neither. A file wins over `initial`, as the ring may have been changed while running. Blocks.
+    /// Loads a keyring file, or creates it from `initial` (the `encrypt` setting). Returns `None` if there is neither.
+    /// An existing file takes precedence, because keys may have been rotated since. Blocks.
     pub fn load(file: &Path, initial: Option<&str>) -> Result<Option<Self>, KeyringError> {
         match read(file)? {
             Some(keys) => {
@@ -89,7 +89,7 @@ impl Keyring {
     pub(crate) fn replace(&self, keys: Vec<GossipKey>) -> Result<(), KeyringError> {
         self.change(|ciphers| {
             *ciphers =
-                keys.into_iter().take(KEYS_MOST).map(|key| Cipher::new(key).map(Arc::new)).collect::<Result<_, _>>()?;
+                keys.into_iter().take(MAX_KEYS).map(|key| Cipher::new(key).map(Arc::new)).collect::<Result<_, _>>()?;
             Ok(())
         })
     }
@@ -103,12 +103,12 @@ impl Keyring {
         self.ciphers().iter().map(|cipher| cipher.key.clone()).collect()
     }
 
-    /// Adds a key at the end; one that is there stays where it is. Blocks.
+    /// Appends a key, unless it is already installed. Blocks.
     pub(crate) fn install(&self, key: GossipKey) -> Result<(), KeyringError> {
         self.change(|ciphers| {
             if ciphers.iter().all(|cipher| cipher.key != key) {
-                if ciphers.len() >= KEYS_MOST {
-                    return Err(KeyringError::Full(KEYS_MOST));
+                if ciphers.len() >= MAX_KEYS {
+                    return Err(KeyringError::Full(MAX_KEYS));
                 }
                 ciphers.push(Arc::new(Cipher::new(key)?));
             }
@@ -116,7 +116,7 @@ impl Keyring {
         })
     }
 
-    /// Makes a key of the ring the one that seals. Blocks.
+    /// Makes an installed key the primary key. Blocks.
     pub(crate) fn use_key(&self, key: &GossipKey) -> Result<(), KeyringError> {
         self.change(|ciphers| {
             let at = ciphers.iter().position(|cipher| cipher.key == *key).ok_or(KeyringError::Unknown)?;
@@ -126,7 +126,7 @@ impl Keyring {
         })
     }
 
-    /// Takes a key out of the ring; not the primary one. Blocks.
+    /// Removes a key other than the primary key. Blocks.
     pub(crate) fn remove(&self, key: &GossipKey) -> Result<(), KeyringError> {
         self.change(|ciphers| match ciphers.iter().position(|cipher| cipher.key == *key) {
             Some(0) => Err(KeyringError::Primary),
@@ -134,7 +134,7 @@ impl Keyring {
                 ciphers.remove(at);
                 Ok(())
             }
-            // Gone is gone: a removal that is repeated succeeds.
+            // Removal is idempotent.
             None => Ok(()),
         })
     }
@@ -169,13 +169,13 @@ impl Keyring {
 }
 
 fn read(file: &Path) -> Result<Option<Vec<GossipKey>>, KeyringError> {
-    let text = match nomadd_fs::read_text(file, FILE_MOST) {
+    let text = match nomadd_fs::read_text(file, MAX_FILE_SIZE) {
         Ok(text) => text,
         Err(error) if error.is_not_found() => return Ok(None),
         Err(error) => return Err(KeyringError::File { path: file.to_owned(), source: error.into() }),
     };
     let keys: Vec<String> = serde_json::from_str(&text).map_err(|_| KeyringError::Content(file.to_owned()))?;
-    if keys.is_empty() || keys.len() > KEYS_MOST {
+    if keys.is_empty() || keys.len() > MAX_KEYS {
         return Err(KeyringError::Content(file.to_owned()));
     }
     keys.iter().map(|key| Ok(GossipKey::from_base64(key)?)).collect::<Result<_, _>>().map(Some)
@@ -199,7 +199,7 @@ mod tests {
     use crate::key::generate_key;
 
     #[test]
-    fn the_file_is_serfs_and_only_for_its_owner() {
+    fn file_has_serfs_format_and_mode_0600() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("server").join("serf.keyring");
         assert!(Keyring::load(&file, None).unwrap().is_none());

@@ -1,14 +1,16 @@
-//! Membership: who is there, at which address, with which tags, and who died.
+//! Gossip membership: which agents exist, their addresses and tags, and which have failed.
 //!
-//! SWIM over UDP (foca) finds failures; TCP on the same port exchanges member lists, confirms suspicions and carries the
-//! keyring's commands. Everything is sealed when there is a keyring. What this room says is a hint: nothing about raft, roles
-//! or nodes is decided by it. The servers of all regions form one pool, and the agents of each region another (`hosts`).
+//! SWIM over UDP (foca) detects failures. TCP on the same port exchanges member lists, confirms suspicions and carries
+//! keyring commands. With a keyring, everything is encrypted. Membership is only a hint: this crate decides nothing
+//! about Raft, roles or nodes. The servers of all regions form one pool, and the agents of each region another
+//! (`hosts`).
 
 mod check;
 mod codec;
 mod config;
 mod core;
 mod error;
+mod handle;
 pub mod hosts;
 mod identity;
 #[cfg(test)]
@@ -16,7 +18,6 @@ mod kept;
 mod key;
 mod keyring;
 mod member;
-mod room;
 mod seal;
 #[cfg(test)]
 mod simulation;
@@ -27,8 +28,8 @@ mod wire;
 pub use check::{check_message, check_packet, spoken};
 pub use config::{Config, Pace};
 pub use error::{ForceLeaveError, JoinError, KeyError, KeyringError, StartError, TagsError};
+pub use handle::Gossip;
 pub use key::{GossipKey, generate_key};
 pub use keyring::Keyring;
 pub use member::{Dropped, JoinReport, KeyringReport, Member, Prune, Stats, Status};
-pub use room::Gossip;
 pub use sockets::Sockets;

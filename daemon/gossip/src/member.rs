@@ -1,4 +1,4 @@
-//! What the room tells others: members, their status, counters and reports.
+//! The public view of a pool: members, their status, counters and reports.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,21 +9,21 @@ use nomadd_model::Text;
 use crate::error::JoinError;
 use crate::key::GossipKey;
 
-/// How a member is, as this agent sees it.
+/// A member's status, as this agent sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Status {
-    /// It answers, or is not yet known not to.
+    /// It responds, or has not yet been found to fail.
     Alive,
-    /// It said that it is about to leave.
+    /// It has announced that it is leaving.
     Leaving,
-    /// It left in order, or was made to.
+    /// It left gracefully or was forced to leave.
     Left,
-    /// It stopped answering.
+    /// It stopped responding.
     Failed,
 }
 
 impl Status {
-    /// Nomad's word.
+    /// The status as Nomad's API spells it.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Alive => "alive",
@@ -32,7 +32,7 @@ impl Status {
             Self::Failed => "failed",
         }
     }
-    /// Whether it takes part.
+    /// Whether it is alive or leaving.
     pub const fn is_present(self) -> bool {
         matches!(self, Self::Alive | Self::Leaving)
     }
@@ -49,13 +49,13 @@ impl fmt::Display for Status {
 pub struct Member {
     /// Unique in the pool.
     pub name: Text,
-    /// Where its gossip is reached.
+    /// Its gossip address.
     pub address: SocketAddr,
-    /// What it says of itself.
+    /// The tags that it publishes.
     pub tags: BTreeMap<Text, Text>,
-    /// How it is.
+    /// Its status.
     pub status: Status,
-    /// Higher in each of its lives.
+    /// Increases with every restart or refuted death.
     pub generation: u64,
     /// An operator ran `force-leave` on it within the last minute or so, but it still responds.
     pub force_leave_pending: bool,
@@ -69,32 +69,32 @@ impl Member {
     }
 }
 
-/// Whether a member that is made to leave also vanishes from the lists.
+/// Whether `force-leave` also removes the member from the lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Prune {
     /// It stays as `left` until it is reaped.
     Keep,
-    /// It vanishes everywhere at once.
+    /// It is removed everywhere at once.
     Remove,
 }
 
-/// What came of a join.
+/// The result of a join.
 #[derive(Clone, Debug, Default)]
 pub struct JoinReport {
-    /// How many addresses answered; the own one does not count.
+    /// How many addresses were joined, not counting this agent's own.
     pub joined: usize,
-    /// Whether the own address was among them.
+    /// Whether this agent's own address was among them.
     pub own: bool,
-    /// The texts that led nowhere, and why.
+    /// The addresses that failed, each with its error.
     pub errors: Vec<(String, JoinError)>,
 }
 
-/// What the members answered to a keyring command. Its `Debug` shows no key.
+/// The members' responses to a keyring command. `Debug` redacts the keys.
 #[derive(Clone, Debug, Default)]
 pub struct KeyringReport {
     /// Members that were asked, this one included.
     pub nodes: usize,
-    /// Members that answered, with a yes or a no.
+    /// Members that responded, with success or an error.
     pub responses: usize,
     /// What went wrong, by member.
     pub errors: BTreeMap<Text, String>,
@@ -109,28 +109,28 @@ pub struct KeyringReport {
 pub struct Dropped {
     /// Not of this protocol or version.
     pub foreign: u64,
-    /// Sealed with a key that is not in the ring, or changed on the way.
+    /// Encrypted with an unknown key, or modified in transit.
     pub wrong_key: u64,
-    /// In clear, but gossip is encrypted here.
+    /// Unencrypted, although this agent has a key.
     pub unencrypted: u64,
-    /// Sealed, but there is no key here.
+    /// Encrypted, although this agent has no key.
     pub encrypted: u64,
-    /// Understood as sealed, not as a message.
+    /// Decrypted, but not a valid message.
     pub malformed: u64,
     /// Seen before.
     pub replayed: u64,
-    /// Larger than any of this protocol.
+    /// Larger than the protocol allows.
     pub oversized: u64,
-    /// For or from another life of a member.
+    /// For or from an earlier generation of a member.
     pub stale: u64,
-    /// From a member whose name another one has.
+    /// From a member whose name is taken.
     pub conflict: u64,
-    /// More than this agent takes at a time: connections, members, packets to send.
+    /// Over a limit on connections, members or outgoing packets.
     pub overload: u64,
 }
 
 impl Dropped {
-    /// All of them.
+    /// The sum of all reasons.
     pub const fn total(&self) -> u64 {
         self.foreign
             + self.wrong_key
@@ -145,10 +145,10 @@ impl Dropped {
     }
 }
 
-/// Counters of the room.
+/// The counters of a pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Packets taken.
+    /// Packets received.
     pub received: u64,
     /// Packets sent.
     pub sent: u64,
@@ -158,6 +158,6 @@ pub struct Stats {
     pub members: BTreeMap<Status, usize>,
     /// Suspicions that were raised here.
     pub suspicions: u64,
-    /// The last conflict of names that was seen here, as a sentence.
+    /// A description of the last name conflict seen.
     pub conflict: Option<String>,
 }

@@ -1,47 +1,47 @@
-//! Packets as they travel: `[version][key id 4][nonce 12][ciphertext][tag 16]`, or `[version][bytes]` without a keyring.
+//! Packet encryption: `[version][key id 4][nonce 12][ciphertext][tag 16]`, or `[version][bytes]` without a keyring.
 //!
-//! Opening never panics and says by kind what was wrong, so that the callers can count it. Datagrams and TCP frames use the
-//! same layout with different associated data, so that one cannot pass for the other.
+//! Decryption never panics, and its errors are classified so that callers can count them. Datagrams and TCP frames
+//! share the layout but use different associated data, so that one cannot pass for the other.
 
 use ring::aead::{Aad, Nonce};
 
 use crate::key::{Cipher, KeyId};
 use crate::keyring::Keyring;
 
-/// First byte of what is in clear.
+/// The first byte of an unencrypted packet.
 pub const CLEAR: u8 = 0xd1;
-/// First byte of what is sealed.
+/// The first byte of an encrypted packet.
 pub const SEALED: u8 = 0xd2;
-/// First byte of a refusal, which is always in clear (TCP only).
+/// The first byte of a rejection, which is never encrypted (TCP only).
 pub const REFUSAL: u8 = 0xd3;
 
 const NONCE: usize = 12;
 const HEAD: usize = 1 + size_of::<KeyId>() + NONCE;
 const TAG: usize = 16;
-/// What sealing adds to the bytes.
+/// The number of bytes that encryption adds.
 pub const OVERHEAD: usize = HEAD + TAG;
 /// Associated data of datagrams.
 pub const DATAGRAM: &[u8] = b"datagram";
 
-/// Why something was not opened.
+/// Why a packet could not be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Shut {
+pub enum DecryptError {
     /// Another protocol or version.
     #[error("it uses an unknown protocol")]
     Foreign,
-    /// No key fits, or it was changed on the way.
+    /// No key matches, or the packet was modified in transit.
     #[error("no key in the keyring decrypts it")]
     WrongKey,
-    /// In clear although there is a keyring.
+    /// The packet is unencrypted, but this agent has a keyring.
     #[error("it is not encrypted")]
     Unencrypted,
-    /// Sealed although there is no keyring.
+    /// The packet is encrypted, but this agent has no keyring.
     #[error("it is encrypted and this agent has no key")]
     Encrypted,
 }
 
-/// Seals `bytes` with the primary key, or marks them as clear. None when the system has no randomness left or the bytes are
-/// longer than the cipher takes.
+/// Encrypts `bytes` with the primary key, or marks them as unencrypted. Returns `None` if the random number generator
+/// fails or the input is too long for the cipher.
 pub fn seal(keyring: Option<&Keyring>, associated: &[u8], bytes: &[u8]) -> Option<Vec<u8>> {
     let Some(keyring) = keyring else {
         let mut packet = Vec::with_capacity(1 + bytes.len());
@@ -64,23 +64,23 @@ pub fn seal(keyring: Option<&Keyring>, associated: &[u8], bytes: &[u8]) -> Optio
     Some(packet)
 }
 
-/// Opens what `seal` made; the bytes stand at the start of the result.
-pub fn open(keyring: Option<&Keyring>, associated: &[u8], packet: &[u8]) -> Result<Vec<u8>, Shut> {
+/// Decrypts the output of [`seal`].
+pub fn open(keyring: Option<&Keyring>, associated: &[u8], packet: &[u8]) -> Result<Vec<u8>, DecryptError> {
     match (packet.split_first(), keyring) {
         (Some((&CLEAR, bytes)), None) => Ok(bytes.to_vec()),
-        (Some((&CLEAR, _)), Some(_)) => Err(Shut::Unencrypted),
-        (Some((&SEALED, _)), None) => Err(Shut::Encrypted),
+        (Some((&CLEAR, _)), Some(_)) => Err(DecryptError::Unencrypted),
+        (Some((&SEALED, _)), None) => Err(DecryptError::Encrypted),
         (Some((&SEALED, rest)), Some(keyring)) => {
-            let (id, rest) = rest.split_first_chunk::<4>().ok_or(Shut::Foreign)?;
-            let (nonce, body) = rest.split_first_chunk::<NONCE>().ok_or(Shut::Foreign)?;
+            let (id, rest) = rest.split_first_chunk::<4>().ok_or(DecryptError::Foreign)?;
+            let (nonce, body) = rest.split_first_chunk::<NONCE>().ok_or(DecryptError::Foreign)?;
             if body.len() < TAG {
-                return Err(Shut::Foreign);
+                return Err(DecryptError::Foreign);
             }
-            // Two keys may share a short id: whichever opens it.
+            // Two keys may share a short id, so try each.
             let ciphers = keyring.named(id);
-            ciphers.iter().find_map(|cipher| try_open(cipher, *nonce, associated, body)).ok_or(Shut::WrongKey)
+            ciphers.iter().find_map(|cipher| try_open(cipher, *nonce, associated, body)).ok_or(DecryptError::WrongKey)
         }
-        _ => Err(Shut::Foreign),
+        _ => Err(DecryptError::Foreign),
     }
 }
 
@@ -106,16 +106,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_opens_and_nothing_else_does() {
+    fn only_intact_packets_decrypt() {
         let (one, two) = (generate_key().unwrap(), generate_key().unwrap());
         let (a, b, both) = (ring(&[&one]), ring(&[&two]), ring(&[&two, &one]));
         let packet = seal(Some(&a), DATAGRAM, b"hello").unwrap();
         assert_eq!(packet.len(), 5 + OVERHEAD);
         assert_eq!(open(Some(&a), DATAGRAM, &packet).unwrap(), b"hello");
         assert_eq!(open(Some(&both), DATAGRAM, &packet).unwrap(), b"hello");
-        assert_eq!(open(Some(&b), DATAGRAM, &packet), Err(Shut::WrongKey));
-        assert_eq!(open(Some(&a), b"frame", &packet), Err(Shut::WrongKey));
-        assert_eq!(open(None, DATAGRAM, &packet), Err(Shut::Encrypted));
+        assert_eq!(open(Some(&b), DATAGRAM, &packet), Err(DecryptError::WrongKey));
+        assert_eq!(open(Some(&a), b"frame", &packet), Err(DecryptError::WrongKey));
+        assert_eq!(open(None, DATAGRAM, &packet), Err(DecryptError::Encrypted));
         for at in 0..packet.len() {
             let mut changed = packet.clone();
             changed[at] ^= 1;
@@ -129,8 +129,8 @@ mod tests {
         let packet = seal(None, DATAGRAM, b"hello").unwrap();
         assert_eq!(open(None, DATAGRAM, &packet).unwrap(), b"hello");
         let keyed = ring(&[&generate_key().unwrap()]);
-        assert_eq!(open(Some(&keyed), DATAGRAM, &packet), Err(Shut::Unencrypted));
-        assert_eq!(open(None, DATAGRAM, b"GET / HTTP/1.1"), Err(Shut::Foreign));
-        assert_eq!(open(None, DATAGRAM, b""), Err(Shut::Foreign));
+        assert_eq!(open(Some(&keyed), DATAGRAM, &packet), Err(DecryptError::Unencrypted));
+        assert_eq!(open(None, DATAGRAM, b"GET / HTTP/1.1"), Err(DecryptError::Foreign));
+        assert_eq!(open(None, DATAGRAM, b""), Err(DecryptError::Foreign));
     }
 }

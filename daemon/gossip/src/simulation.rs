@@ -1,10 +1,11 @@
-//! Many members over a made-up network: packets are lost, late or kept, hosts die, time is a number. The same seed replays.
+//! A deterministic simulation of many members, with packet loss, delays, partitions, crashes and virtual time.
 //!
-//! TCP is made up, too: a lost segment costs a second as the kernel's first retransmission does, a dead host never answers.
+//! TCP is simulated too: a lost segment costs one second, like the kernel's first retransmission, and a dead host never
+//! responds.
 
 mod failure;
 mod hostile;
-mod life;
+mod lifecycle;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -16,24 +17,24 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::config::Pace;
-use crate::core::{Action, Answered, Core, Now, Why};
+use crate::core::{Action, Core, ExchangeOutcome, ExchangeReason, Now};
 use crate::identity::Identity;
 use crate::member::Status;
 use crate::wire::{Request, Response};
 
 enum Event {
     Packet { to: SocketAddr, packet: Vec<u8> },
-    Asked { from: usize, to: SocketAddr, why: Why, request: Request, questions: usize },
-    Answer { to: usize, from: SocketAddr, why: Why, response: Response, questions: usize },
+    Asked { from: usize, to: SocketAddr, why: ExchangeReason, request: Request, questions: usize },
+    Answer { to: usize, from: SocketAddr, why: ExchangeReason, response: Response, questions: usize },
     Tick(usize),
 }
 
 struct Host {
     core: Core,
-    /// The tick that is planned.
+    /// The scheduled tick.
     ticking: Option<Duration>,
     alive: bool,
-    /// What came while the process stood still, when it does.
+    /// The packets that arrived while the process is paused, if it is.
     paused: Option<Vec<Event>>,
     began: Duration,
 }
@@ -42,23 +43,23 @@ struct Host {
 struct World {
     hosts: Vec<Host>,
     at: Duration,
-    /// The time of day when `at` was zero; another one when somebody has set the clocks.
+    /// The wall time at which `at` was zero. Tests change it to step the clocks.
     began: Time,
     events: BinaryHeap<Reverse<(Duration, u64)>>,
     contents: BTreeMap<u64, Event>,
     count: u64,
     rng: SmallRng,
-    /// Of a datagram, and of a TCP segment.
+    /// The loss rate of datagrams and TCP segments.
     loss: f64,
     /// Datagrams do not pass at all.
     no_udp: bool,
-    /// Hosts of these do not reach the others.
+    /// These hosts are partitioned from the others.
     cut: BTreeSet<usize>,
     pace: Pace,
     packets: u64,
-    /// Every packet, when wanted.
+    /// Every packet, if recording is on.
     recorded: Option<Vec<(SocketAddr, Vec<u8>)>>,
-    /// Members that somebody saw failed, at what time.
+    /// The members that any host saw as failed, with the time.
     failures: Vec<(Duration, usize, String)>,
     seen: Vec<u64>,
     conflicts: Vec<(usize, SocketAddr)>,
@@ -132,10 +133,10 @@ impl World {
 
     fn join(&mut self, host: usize, through: usize) {
         let request = self.hosts[host].core.join();
-        self.ask(host, address(through), Why::Join, request, 0);
+        self.ask(host, address(through), ExchangeReason::Join, request, 0);
     }
 
-    /// Has something done at a host, and what comes of it.
+    /// Runs a closure on a host's core and performs the resulting actions.
     fn with<T>(&mut self, host: usize, work: impl FnOnce(&mut Core, Now) -> T) -> T {
         let now = self.now();
         let done = work(&mut self.hosts[host].core, now);
@@ -153,7 +154,7 @@ impl World {
         Duration::from_micros(self.rng.random_range(200..2000))
     }
 
-    /// Latency of a TCP exchange's one way; each loss waits for a retransmission.
+    /// The one-way latency of a TCP exchange. Each loss adds a retransmission delay.
     fn tcp_latency(&mut self) -> Duration {
         let mut latency = self.latency();
         let mut wait = Duration::from_secs(1);
@@ -164,7 +165,7 @@ impl World {
         latency
     }
 
-    fn ask(&mut self, from: usize, to: SocketAddr, why: Why, request: Request, questions: usize) {
+    fn ask(&mut self, from: usize, to: SocketAddr, why: ExchangeReason, request: Request, questions: usize) {
         let latency = self.tcp_latency();
         self.push(latency, Event::Asked { from, to, why, request, questions });
     }
@@ -230,12 +231,12 @@ impl World {
         self.at = end;
     }
 
-    /// The process stands still; its sockets go on taking.
+    /// Pauses the process. Its sockets keep buffering packets.
     fn pause(&mut self, host: usize) {
         self.hosts[host].paused = Some(Vec::new());
     }
 
-    /// It goes on: what has come is read, then what is overdue is done.
+    /// Resumes the process: it reads the buffered packets, then fires the overdue timers.
     fn resume(&mut self, host: usize) {
         for event in self.hosts[host].paused.take().unwrap_or_default() {
             self.happen(event);
@@ -263,7 +264,7 @@ impl World {
                     return;
                 }
                 if let Some(host) = self.at_address(to) {
-                    let response = self.with(host, |core, now| core.asked(now, request));
+                    let response = self.with(host, |core, now| core.handle_request(now, request));
                     let latency = self.tcp_latency();
                     self.push(latency, Event::Answer { to: from, from: to, why, response, questions });
                 }
@@ -272,9 +273,9 @@ impl World {
                 if !self.hosts[to].alive || self.is_cut(to, from) {
                     return;
                 }
-                match self.with(to, |core, now| core.answered(now, why, response)) {
-                    Answered::Ask(request) if questions < 4 => self.ask(to, from, why, request, questions + 1),
-                    Answered::Conflict { holder } => self.conflicts.push((to, holder)),
+                match self.with(to, |core, now| core.handle_response(now, why, response)) {
+                    ExchangeOutcome::Ask(request) if questions < 4 => self.ask(to, from, why, request, questions + 1),
+                    ExchangeOutcome::Conflict { holder } => self.conflicts.push((to, holder)),
                     _ => {}
                 }
             }
@@ -292,16 +293,16 @@ impl World {
     }
 
     /// Lets time pass until `condition` holds; returns how long that took.
-    fn until(&mut self, most: Duration, what: &str, condition: impl Fn(&Self) -> bool) -> Duration {
+    fn until(&mut self, max: Duration, what: &str, condition: impl Fn(&Self) -> bool) -> Duration {
         let began = self.at;
         while !condition(self) {
-            assert!(self.at - began < most, "not within {most:?}: {what}\n{}", self.lists());
+            assert!(self.at - began < max, "not within {max:?}: {what}\n{}", self.lists());
             self.run(Duration::from_millis(100));
         }
         self.at - began
     }
 
-    /// What everyone sees, for whoever reads why a test failed.
+    /// Every host's member list, for failure messages.
     fn lists(&self) -> String {
         let line = |host: &Host| {
             let members = host.core.table().members();

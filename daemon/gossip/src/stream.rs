@@ -1,33 +1,33 @@
-//! A TCP connection between members: sealed frames, each bound to this connection, its direction and its place in it.
+//! An encrypted TCP session between members. Each frame is bound to its connection, direction and sequence number.
 //!
-//! Both sides give random bytes first and every later frame carries them as associated data, so that a recorded connection
-//! cannot be played again. Nothing larger than a frame is held before it has proven itself.
+//! Both sides first exchange random bytes, which every later frame uses as associated data, so that a recorded
+//! connection cannot be replayed. At most one frame is buffered before it is authenticated.
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::keyring::Keyring;
-use crate::seal::{OVERHEAD, REFUSAL, Shut, open, seal};
+use crate::seal::{DecryptError, OVERHEAD, REFUSAL, open, seal};
 
 /// Bytes of a message in one frame.
 const CHUNK: usize = 64 * 1024;
-/// The most bytes of a first frame.
-const HELLO_MOST: usize = 64;
+/// The size limit of the first frame.
+const MAX_HELLO: usize = 64;
 const RANDOM: usize = 16;
 
-/// What the other side says in clear before it hangs up.
+/// The unencrypted reason that a peer sends before it closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum RejectReason {
     /// It does not have our key.
     UnknownKey,
-    /// It wants a key.
+    /// It requires encryption.
     KeyWanted,
     /// It has no key.
     NoKey,
-    /// It speaks another version.
+    /// It uses another protocol version.
     Version,
 }
 
-impl Told {
+impl RejectReason {
     const fn code(self) -> u8 {
         match self {
             Self::UnknownKey => 1,
@@ -49,15 +49,15 @@ impl Told {
 /// A connection failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
-    /// The system says so.
+    /// An I/O error.
     #[error("the connection broke")]
     Io(#[from] std::io::Error),
-    /// The bytes do not open.
+    /// A frame cannot be decrypted.
     #[error("cannot decrypt a frame")]
-    Shut(Shut),
-    /// The other side says so.
+    DecryptError(DecryptError),
+    /// The peer rejected the connection.
     #[error("the peer rejected the connection")]
-    Told(Told),
+    RejectReason(RejectReason),
     /// A frame or message is larger than allowed.
     #[error("a message is too large")]
     TooLarge,
@@ -69,7 +69,7 @@ enum Side {
     Accepted,
 }
 
-/// A connection whose both ends have proven that they hold a key of the ring (if there is one).
+/// A connection whose two ends have proven that they hold a key of the keyring, if there is one.
 pub struct Session<S> {
     stream: S,
     keyring: Option<Keyring>,
@@ -80,37 +80,38 @@ pub struct Session<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
-    /// The dialling side's greeting.
+    /// Performs the dialing side's handshake.
     pub async fn dial(mut stream: S, keyring: Option<Keyring>) -> Result<Self, StreamError> {
         let mut random = random()?;
         write_frame(&mut stream, keyring.as_ref(), b"hello", &random).await?;
-        let answer = read_frame(&mut stream, HELLO_MOST).await?;
-        if let [REFUSAL, code, ..] = answer[..] {
-            return Err(StreamError::Told(Told::of(code)));
+        let response = read_frame(&mut stream, MAX_HELLO).await?;
+        if let [REFUSAL, code, ..] = response[..] {
+            return Err(StreamError::RejectReason(RejectReason::of(code)));
         }
-        let theirs = open(keyring.as_ref(), &[b"welcome", &random[..]].concat(), &answer).map_err(StreamError::Shut)?;
+        let theirs = open(keyring.as_ref(), &[b"welcome", &random[..]].concat(), &response)
+            .map_err(StreamError::DecryptError)?;
         if theirs.len() != RANDOM {
-            return Err(StreamError::Shut(Shut::Foreign));
+            return Err(StreamError::DecryptError(DecryptError::Foreign));
         }
         random.extend_from_slice(&theirs);
         Ok(Self { stream, keyring, random, side: Side::Dialled, sent: 0, received: 0 })
     }
 
-    /// The listening side's greeting; a stranger is told why before the end.
+    /// Performs the listening side's handshake. A rejected peer is sent the reason.
     pub async fn accept(mut stream: S, keyring: Option<Keyring>) -> Result<Self, StreamError> {
-        let hello = read_frame(&mut stream, HELLO_MOST).await?;
+        let hello = read_frame(&mut stream, MAX_HELLO).await?;
         let mut random = match open(keyring.as_ref(), b"hello", &hello) {
             Ok(random) if random.len() == RANDOM => random,
-            Ok(_) => return Err(StreamError::Shut(Shut::Foreign)),
-            Err(shut) => {
-                let told = match shut {
-                    Shut::WrongKey => Told::UnknownKey,
-                    Shut::Unencrypted => Told::KeyWanted,
-                    Shut::Encrypted => Told::NoKey,
-                    Shut::Foreign => Told::Version,
+            Ok(_) => return Err(StreamError::DecryptError(DecryptError::Foreign)),
+            Err(decrypt_error) => {
+                let told = match decrypt_error {
+                    DecryptError::WrongKey => RejectReason::UnknownKey,
+                    DecryptError::Unencrypted => RejectReason::KeyWanted,
+                    DecryptError::Encrypted => RejectReason::NoKey,
+                    DecryptError::Foreign => RejectReason::Version,
                 };
                 write_bytes(&mut stream, &[REFUSAL, told.code()]).await?;
-                return Err(StreamError::Shut(shut));
+                return Err(StreamError::DecryptError(decrypt_error));
             }
         };
         let own = self::random()?;
@@ -137,23 +138,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
     }
 
     /// Receives a message of at most `most` bytes.
-    pub async fn receive(&mut self, most: usize) -> Result<Vec<u8>, StreamError> {
+    pub async fn receive(&mut self, max: usize) -> Result<Vec<u8>, StreamError> {
         let mut message = Vec::new();
         loop {
             let packet = read_frame(&mut self.stream, CHUNK + OVERHEAD + 1).await?;
             let associated = self.associated(self.received, matches!(self.side, Side::Accepted));
-            let frame = open(self.keyring.as_ref(), &associated, &packet).map_err(StreamError::Shut)?;
+            let frame = open(self.keyring.as_ref(), &associated, &packet).map_err(StreamError::DecryptError)?;
             self.received += 1;
-            let (last, chunk) = frame.split_first().ok_or(StreamError::Shut(Shut::Foreign))?;
-            if message.len() + chunk.len() > most {
+            let (last, chunk) = frame.split_first().ok_or(StreamError::DecryptError(DecryptError::Foreign))?;
+            if message.len() + chunk.len() > max {
                 return Err(StreamError::TooLarge);
             }
             message.extend_from_slice(chunk);
             match last {
                 1 => return Ok(message),
-                // Empty frames that go on and on would never reach `most`.
+                // Only the last frame may be short: an endless run of empty frames would never reach `max`.
                 _ if chunk.len() == CHUNK => {}
-                _ => return Err(StreamError::Shut(Shut::Foreign)),
+                _ => return Err(StreamError::DecryptError(DecryptError::Foreign)),
             }
         }
     }
@@ -192,11 +193,15 @@ async fn write_bytes<S: AsyncWrite + Unpin>(stream: &mut S, packet: &[u8]) -> Re
     Ok(())
 }
 
-async fn read_frame<S: AsyncRead + Unpin>(stream: &mut S, most: usize) -> Result<Vec<u8>, StreamError> {
+async fn read_frame<S: AsyncRead + Unpin>(stream: &mut S, max: usize) -> Result<Vec<u8>, StreamError> {
     let length = stream.read_u32().await? as usize;
-    if length == 0 || length > most {
-        // A length that no first frame has means that something else is speaking.
-        return Err(if most == HELLO_MOST { StreamError::Shut(Shut::Foreign) } else { StreamError::TooLarge });
+    if length == 0 || length > max {
+        // An impossible length for the first frame means that the peer uses another protocol.
+        return Err(if max == MAX_HELLO {
+            StreamError::DecryptError(DecryptError::Foreign)
+        } else {
+            StreamError::TooLarge
+        });
     }
     let mut packet = vec![0; length];
     stream.read_exact(&mut packet).await?;
@@ -236,21 +241,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_side_is_told_what_differs() {
+    async fn both_sides_learn_of_a_key_mismatch() {
         let ring = || Some(Keyring::in_memory(&generate_key().unwrap()).unwrap());
-        for (ours, theirs, told) in
-            [(ring(), ring(), Told::UnknownKey), (None, ring(), Told::KeyWanted), (ring(), None, Told::NoKey)]
-        {
+        for (ours, theirs, told) in [
+            (ring(), ring(), RejectReason::UnknownKey),
+            (None, ring(), RejectReason::KeyWanted),
+            (ring(), None, RejectReason::NoKey),
+        ] {
             let (dialled, accepted) = pair(ours, theirs).await;
-            assert!(matches!(dialled, Err(StreamError::Told(said)) if said == told), "{told:?}");
-            assert!(matches!(accepted, Err(StreamError::Shut(_))));
+            assert!(matches!(dialled, Err(StreamError::RejectReason(output)) if output == told), "{told:?}");
+            assert!(matches!(accepted, Err(StreamError::DecryptError(_))));
         }
     }
 
     #[tokio::test]
-    async fn a_recorded_connection_cannot_be_played_again() {
+    async fn recorded_connection_cannot_be_replayed() {
         let ring = Some(Keyring::in_memory(&generate_key().unwrap()).unwrap());
-        // Record what a dialler says.
+        // Record what a dialer sends.
         let (a, mut middle) = tokio::io::duplex(1 << 20);
         let (mut beyond, b) = tokio::io::duplex(1 << 20);
         let recording = async {
@@ -277,10 +284,10 @@ mod tests {
         };
         let (recorded, _dialled, ()) = tokio::join!(recording, dialling, accepting);
         assert_eq!(recorded[4], crate::seal::SEALED);
-        // Play it again at another connection of the same member.
+        // Replay it on another connection to the same member.
         let (mut a, b) = tokio::io::duplex(1 << 20);
         a.write_all(&recorded).await.unwrap();
         let mut session = Session::accept(b, ring).await.unwrap();
-        assert!(matches!(session.receive(100).await, Err(StreamError::Shut(Shut::WrongKey))));
+        assert!(matches!(session.receive(100).await, Err(StreamError::DecryptError(DecryptError::WrongKey))));
     }
 }

@@ -1,7 +1,7 @@
-//! What members say to each other over TCP, and the news that travel with foca's packets: named MessagePack.
+//! The TCP messages between members, and the announcements carried in foca's packets, as MessagePack with field names.
 //!
-//! Unknown fields are ignored and absent ones are zero, so that the previous and the next release read it; a request that is
-//! not known is refused by name.
+//! Unknown fields are ignored and absent ones default to zero, so that consecutive releases interoperate. An unknown
+//! request is rejected.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 use crate::identity::Identity;
 use crate::key::GossipKey;
 
-/// The most that the tags of one member take, encoded: header and news share a packet.
-pub const TAGS_MOST: usize = 600;
+/// The size limit of one member's encoded tags. They must fit into a packet with foca's header.
+pub const MAX_TAGS_SIZE: usize = 600;
 
-/// Orders what one member said of itself: its generation then, and a count.
+/// The version of a member's tags: its generation and a counter.
 pub type Version = (u64, u64);
 
-/// How a member is in a list.
+/// A member's state in an exchanged list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "u8", into = "u8")]
 pub enum State {
@@ -27,9 +27,9 @@ pub enum State {
     Leaving,
     Left,
     Failed,
-    /// Taken off the lists; a note so that it does not come back from a list that has not heard.
+    /// Pruned. The entry is a tombstone that stops outdated lists from reintroducing the member.
     Pruned,
-    /// Of a later release.
+    /// A state from a newer release.
     Unknown,
 }
 
@@ -60,7 +60,7 @@ impl From<State> for u8 {
     }
 }
 
-/// One line of a member list.
+/// One entry of a member list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     #[serde(rename = "id")]
@@ -78,40 +78,40 @@ pub struct Entry {
     pub tags: BTreeMap<Text, Text>,
 }
 
-/// A piece of news beside foca's own.
+/// A custom broadcast about a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct News {
-    /// About whom.
+pub struct Announcement {
+    /// The member's name.
     #[serde(rename = "n")]
     pub name: Text,
-    /// In which of its lives.
+    /// The member's generation.
     #[serde(rename = "g")]
     pub generation: u64,
     #[serde(rename = "w")]
-    pub what: What,
+    pub what: BroadcastKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum What {
-    /// Its tags are these now.
+pub enum BroadcastKind {
+    /// The member's new tags.
     #[serde(rename = "t")]
     Tags { version: Version, tags: BTreeMap<Text, Text> },
     /// It is about to leave.
     #[serde(rename = "l")]
     Leaving {},
-    /// An operator made it leave; it may be taken off the lists, too.
+    /// An operator forced it to leave, and possibly pruned it.
     #[serde(rename = "f")]
     Forced { prune: bool },
 }
 
-/// What is asked over TCP.
+/// A request over TCP.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// A newcomer's list; answered with the whole list.
+    /// A joining member's list. The response is the whole list.
     Join { from: Identity, entries: Vec<Entry> },
-    /// A digest of each bucket; answered with the buckets that differ.
+    /// A digest of each bucket. The response has the buckets that differ.
     Digest { from: Identity, buckets: Vec<u64> },
-    /// Some lines; answered with the line of the one asked.
+    /// Some entries. The response is the responder's own entry.
     Entries { from: Identity, entries: Vec<Entry> },
     /// A command for the keyring.
     Keyring { from: Identity, operation: KeyOperation },
@@ -136,7 +136,7 @@ pub enum KeyOperation {
     Remove { key: WireKey },
 }
 
-/// A key as base64 inside a sealed frame; prints nothing.
+/// A base64 key inside an encrypted frame. `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct WireKey(pub String);
@@ -152,24 +152,24 @@ impl From<&GossipKey> for WireKey {
     }
 }
 
-/// What is answered.
+/// A response over TCP.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Response {
-    /// Lines; everything after a join.
+    /// Member entries; the whole list after a join.
     Entries { entries: Vec<Entry> },
-    /// The buckets that differ, by number, and all lines of them.
+    /// The numbers of the buckets that differ, and all their entries.
     Differs { buckets: Vec<u16>, entries: Vec<Entry> },
-    /// The keys, primary first, or why not.
+    /// The keys, primary first, and an error if the operation failed.
     Keyring { keys: Vec<WireKey>, error: Option<String> },
     /// The name is another member's.
     Conflict { name: Text, holder: SocketAddr, own: SocketAddr },
-    /// Not done, and why.
+    /// The request was rejected.
     Refused { reason: String },
 }
 
 /// Tells a member by datagram that its name is taken.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Taken {
+pub struct NameConflict {
     #[serde(rename = "n")]
     pub name: Text,
     #[serde(rename = "h")]
@@ -178,12 +178,12 @@ pub struct Taken {
     pub own: SocketAddr,
 }
 
-/// Encodes; none only when memory fails.
+/// Encodes a message. Fails only if memory allocation does.
 pub fn encode<T: Serialize>(value: &T) -> Option<Vec<u8>> {
     rmp_serde::to_vec_named(value).ok()
 }
 
-/// Decodes; none when it is malformed or nested too deeply.
+/// Decodes a message. Returns `None` if it is malformed or nested too deeply.
 pub fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Option<T> {
     let mut decoder = rmp_serde::Deserializer::from_read_ref(bytes);
     decoder.set_max_depth(32);

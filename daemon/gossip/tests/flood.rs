@@ -1,6 +1,6 @@
-//! A hostile peer at the port of a member: floods of packets and connections leave no memory behind and stop nobody.
+//! Floods of packets and connections from a hostile peer must neither leak memory nor stop a member.
 //!
-//! A binary of its own, as it measures the whole process.
+//! This is a separate binary because it measures the whole process.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start a member has failed")]
 
@@ -26,7 +26,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// Packets of every kind that a stranger can make, and connections that say wrong things or nothing.
+/// Sends every kind of packet that an attacker can forge, and opens connections that send garbage or nothing.
 fn attack(address: SocketAddr, rounds: u64) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut number = 0x9e37_79b9_u64;
@@ -60,7 +60,7 @@ fn attack(address: SocketAddr, rounds: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hostile_peer_costs_no_memory_and_stops_nobody() {
+async fn hostile_peer_leaks_no_memory_and_stops_no_member() {
     let key = generate_key().unwrap();
     let mut members: Vec<Gossip> = Vec::new();
     for name in ["a", "b", "c"] {
@@ -88,13 +88,13 @@ async fn a_hostile_peer_costs_no_memory_and_stops_nobody() {
     let address = members[0].local().address;
     tokio::task::spawn_blocking(move || attack(address, 2_000)).await.unwrap();
     let before = resident();
-    // `make hostile` goes on for minutes.
+    // `make hostile` runs this for minutes.
     let seconds = std::env::var("HOSTILE_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(0);
     let end = Instant::now() + Duration::from_secs(seconds);
     let dropped = loop {
         tokio::task::spawn_blocking(move || attack(address, 50_000)).await.unwrap();
         let dropped = members[0].stats().dropped;
-        // A member that is slow has lost most of it before it could look at it.
+        // A slow member's socket drops most of the flood before it is read.
         let is_enough =
             dropped.unencrypted > 100 && dropped.wrong_key > 100 && dropped.foreign > 100 && dropped.oversized > 10;
         if Instant::now() >= end && is_enough {

@@ -1,6 +1,6 @@
-//! What members ask each other over TCP: join, comparison of lists, confirmation of suspicions.
+//! The TCP exchanges between members: joining, comparing member lists, and confirming suspicions.
 //!
-//! Pure: builds requests, answers them and takes answers; `room/dial.rs` and `room/listen.rs` carry them.
+//! Pure: it builds and handles the messages, and `handle/dial.rs` and `handle/listen.rs` carry them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,47 +15,47 @@ use crate::identity::Identity;
 use crate::member::Status;
 use crate::wire::{Entry, Request, Response, State};
 
-/// Why another member is asked.
+/// The purpose of an exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Why {
+pub enum ExchangeReason {
     /// To become a member.
     Join,
     /// To compare lists.
     Sync,
-    /// Perhaps a failed one is back.
+    /// To check whether a failed member is back.
     Reconnect,
-    /// A suspect: does it answer by TCP?
+    /// To check whether a suspect responds over TCP.
     Confirm,
 }
 
-/// What an answer leads to.
+/// The outcome of handling a response.
 #[derive(Debug)]
-pub enum Answered {
-    /// All is said.
+pub enum ExchangeOutcome {
+    /// The exchange is complete.
     Done,
-    /// Ask this, too, over the same connection.
+    /// Send this follow-up request on the same connection.
     Ask(Request),
-    /// It was this agent itself.
+    /// The peer is this agent itself.
     Own,
-    /// The name is another's.
+    /// Another member has this agent's name.
     Conflict { holder: SocketAddr },
-    /// It said no.
+    /// The peer rejected the request.
     Refused(String),
 }
 
 impl Core {
-    /// A newcomer's request: everything that is known here.
+    /// The join request, which carries this member's whole list.
     pub fn join(&self) -> Request {
         Request::Join { from: self.identity.clone(), entries: self.entries(|_| true) }
     }
 
-    /// Answers a request. Keyring commands are not for the core.
-    pub fn asked(&mut self, now: Now, request: Request) -> Response {
+    /// Handles a request. The caller handles keyring requests itself.
+    pub fn handle_request(&mut self, now: Now, request: Request) -> Response {
         let from = request.from().clone();
         if self.stage == Stage::Left {
             return Response::Refused { reason: "this agent has left the pool".into() };
         }
-        if !from.is_sound() {
+        if !from.is_valid() {
             self.dropped.malformed += 1;
             return Response::Refused { reason: "invalid name, address or generation".into() };
         }
@@ -103,7 +103,7 @@ impl Core {
         }
     }
 
-    /// A newcomer never takes the name of one that is there; a member that was there before takes it back.
+    /// A joining member never displaces a present one of the same name. In other exchanges the older member wins.
     fn holder_of(&self, from: &Identity, request: &Request) -> Option<SocketAddr> {
         let record = self.table.get(&from.name)?;
         let taken = record.identity.address != from.address && record.status.is_present();
@@ -113,40 +113,40 @@ impl Core {
         }
     }
 
-    /// Takes an answer.
-    pub fn answered(&mut self, now: Now, why: Why, response: Response) -> Answered {
+    /// Handles a response.
+    pub fn handle_response(&mut self, now: Now, why: ExchangeReason, response: Response) -> ExchangeOutcome {
         if self.stage == Stage::Left {
-            return Answered::Done;
+            return ExchangeOutcome::Done;
         }
         match response {
             Response::Entries { entries } => {
                 if let [only] = &entries[..]
                     && only.identity == self.identity
                 {
-                    return Answered::Own;
+                    return ExchangeOutcome::Own;
                 }
                 self.merge(now, entries, None);
-                Answered::Done
+                ExchangeOutcome::Done
             }
             Response::Differs { mut buckets, entries } => {
                 buckets.truncate(BUCKETS);
                 self.merge(now, entries, None);
                 if buckets.is_empty() {
-                    return Answered::Done;
+                    return ExchangeOutcome::Done;
                 }
                 let entries = self.entries(|name| buckets.iter().any(|at| usize::from(*at) == bucket(name)));
-                Answered::Ask(Request::Entries { from: self.identity.clone(), entries })
+                ExchangeOutcome::Ask(Request::Entries { from: self.identity.clone(), entries })
             }
             Response::Conflict { name, holder, own } if name == self.identity.name && own == self.identity.address => {
                 self.note_conflict(&name, holder, own);
-                Answered::Conflict { holder }
+                ExchangeOutcome::Conflict { holder }
             }
             Response::Conflict { .. } | Response::Keyring { .. } => {
-                Answered::Refused("it sent an unexpected response".into())
+                ExchangeOutcome::Refused("it sent an unexpected response".into())
             }
             Response::Refused { reason } => {
                 tracing::debug!(?why, reason, "a member refused an exchange");
-                Answered::Refused(reason)
+                ExchangeOutcome::Refused(reason)
             }
         }
     }
@@ -155,7 +155,7 @@ impl Core {
         let present = self.present();
         if !present.is_empty() {
             let to = present[self.rng.random_range(0..present.len())].address;
-            self.actions.push(Action::Exchange { to, why: Why::Sync, request: self.digest() });
+            self.actions.push(Action::Exchange { to, why: ExchangeReason::Sync, request: self.digest() });
         }
         let after = self.jittered(self.pace.sync);
         self.timers.push(now.at + after, Due::Sync);
@@ -170,13 +170,13 @@ impl Core {
             .collect();
         if !failed.is_empty() {
             let to = failed[self.rng.random_range(0..failed.len())];
-            self.actions.push(Action::Exchange { to, why: Why::Reconnect, request: self.digest() });
+            self.actions.push(Action::Exchange { to, why: ExchangeReason::Reconnect, request: self.digest() });
         }
         let after = self.jittered(self.pace.reconnect);
         self.timers.push(now.at + after, Due::Reconnect);
     }
 
-    /// Asks a suspect by TCP: where UDP is lost or filtered it can still say that it lives.
+    /// Contacts a suspect over TCP, so that it can refute the suspicion even if UDP is lost or filtered.
     pub(super) fn confirm(&mut self, suspect: Identity, incarnation: u16) {
         let to = suspect.address;
         let Some(record) = self.table.get(&suspect.name) else { return };
@@ -189,14 +189,14 @@ impl Core {
             tags: BTreeMap::new(),
         };
         let request = Request::Entries { from: self.identity.clone(), entries: vec![entry] };
-        self.actions.push(Action::Exchange { to, why: Why::Confirm, request });
+        self.actions.push(Action::Exchange { to, why: ExchangeReason::Confirm, request });
     }
 
     fn digest(&self) -> Request {
         Request::Digest { from: self.identity.clone(), buckets: self.table.digest() }
     }
 
-    /// Members that take part, without this one.
+    /// The other members that are alive or leaving.
     pub fn present(&self) -> Vec<Identity> {
         let own = &self.identity.name;
         let others = self.table.records().filter(|record| record.status.is_present() && record.identity.name != *own);
@@ -244,14 +244,15 @@ impl Core {
             }
         };
         let listed = self.table.records().filter(|record| wanted(&record.identity.name)).map(entry);
-        let pruned = self.table.tombs().filter(|tomb| wanted(&tomb.identity.name)).map(|tomb| Entry {
-            identity: tomb.identity.clone(),
-            incarnation: 0,
-            state: State::Pruned,
-            since: tomb.since.0,
-            version: (0, 0),
-            tags: BTreeMap::new(),
-        });
+        let pruned =
+            self.table.tombstones().filter(|tombstone| wanted(&tombstone.identity.name)).map(|tombstone| Entry {
+                identity: tombstone.identity.clone(),
+                incarnation: 0,
+                state: State::Pruned,
+                since: tombstone.since.0,
+                version: (0, 0),
+                tags: BTreeMap::new(),
+            });
         listed.chain(pruned).collect()
     }
 }

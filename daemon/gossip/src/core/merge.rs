@@ -1,7 +1,8 @@
-//! Takes another member's list into the own one.
+//! Merges another member's list into this one's.
 //!
-//! The higher generation is the later life. Within one life, who left or failed does not come back, but "failed" from a list
-//! is only a suspicion here: the member may answer it. Names that a present member has are not given to another.
+//! A higher generation supersedes a lower one. Within a generation, a member that left or failed does not return, but a
+//! "failed" entry counts only as a suspicion, which the member may refute. A present member never loses its name to a
+//! newer one.
 
 use nomadd_model::Time;
 
@@ -9,15 +10,15 @@ use super::table::Record;
 use super::{Core, Now};
 use crate::identity::Identity;
 use crate::member::Status;
-use crate::wire::{Entry, News, State, TAGS_MOST, What, tags_length};
+use crate::wire::{Announcement, BroadcastKind, Entry, MAX_TAGS_SIZE, State, tags_length};
 
 impl Core {
-    /// Takes a list. `from` is who speaks, when it speaks for itself: that it lives is proven.
+    /// Merges a list. `from` is the sender of a request, which is thereby known to be alive.
     pub(super) fn merge(&mut self, now: Now, entries: Vec<Entry>, from: Option<&Identity>) {
-        // A newcomer that learns the whole list has nobody to tell; members that meet another pool do.
+        // A joining member need not rebroadcast the list that it learns. Members that merge two pools must.
         let tell = self.foca.num_members() > 0 || from.is_some();
         for entry in entries {
-            if !entry.identity.is_sound() || tags_length(&entry.tags) > TAGS_MOST {
+            if !entry.identity.is_valid() || tags_length(&entry.tags) > MAX_TAGS_SIZE {
                 self.dropped.malformed += 1;
                 continue;
             }
@@ -30,11 +31,11 @@ impl Core {
         }
     }
 
-    /// What others say of this agent.
+    /// Handles an entry about this member.
     fn merge_own(&mut self, now: Now, entry: &Entry) {
         let Entry { identity, incarnation, state, since: _, version: _, tags: _ } = entry;
         if identity.name != self.identity.name || identity.address != self.identity.address {
-            // An earlier owner of the address, or of the name; one that lives is told by its own packets.
+            // A previous owner of the address or name. If it is alive, its own packets trigger the conflict check.
             return;
         }
         if identity.generation > self.identity.generation {
@@ -45,22 +46,26 @@ impl Core {
             return;
         }
         let (identity, incarnation) = (identity.clone(), *incarnation);
-        let said = match state {
+        let output = match state {
             State::Suspect => foca::State::Suspect,
             State::Failed | State::Left | State::Pruned if self.stage == super::Stage::Running => foca::State::Down,
             _ => return,
         };
-        let member = foca::Member::new(identity, incarnation, said);
+        let member = foca::Member::new(identity, incarnation, output);
         self.foca_step(now, |foca, effects| foca.apply_many(std::iter::once(member), true, effects));
     }
 
     fn merge_entry(&mut self, now: Now, mut entry: Entry, speaks: bool, tell: bool) {
-        // By another's clock. What lay in the future would never be forgotten.
+        // The time comes from another host's clock. An entry dated in the future would never be reaped.
         entry.since = entry.since.min(self.date(now).0);
         let name = entry.identity.name.clone();
         let present = matches!(entry.state, State::Alive | State::Suspect | State::Leaving);
         let mut older = false;
-        if self.table.tomb(&name).is_some_and(|tomb| tomb.identity.generation >= entry.identity.generation) {
+        if self
+            .table
+            .tombstone(&name)
+            .is_some_and(|tombstone| tombstone.identity.generation >= entry.identity.generation)
+        {
             return;
         }
         if present {
@@ -69,9 +74,9 @@ impl Core {
                 self.note_conflict(&name, holder, entry.identity.address);
                 return;
             }
-            older = self.make_way(now, &entry.identity);
+            older = self.evict_newer_namesake(now, &entry.identity);
         } else if entry.since <= self.oldest(now).0 {
-            // Others would bring back for ever what each of them is about to forget.
+            // Skip expired entries, or members would keep reintroducing what each is about to reap.
             return;
         }
         match self.table.get(&name) {
@@ -90,13 +95,13 @@ impl Core {
 
     fn merge_unknown(&mut self, now: Now, entry: &Entry, tell: bool) {
         match entry.state {
-            State::Alive | State::Suspect => self.tell_foca(now, entry, tell),
+            State::Alive | State::Suspect => self.apply_to_foca(now, entry, tell),
             State::Leaving => {
-                self.tell_foca(now, entry, tell);
+                self.apply_to_foca(now, entry, tell);
                 self.table.set_status(&entry.identity.name, Status::Leaving, self.date(now));
             }
-            State::Left => self.put_down(entry, Status::Left),
-            State::Failed => self.put_down(entry, Status::Failed),
+            State::Left => self.insert_down_member(entry, Status::Left),
+            State::Failed => self.insert_down_member(entry, Status::Failed),
             State::Pruned => self.table.prune(entry.identity.clone(), Time(entry.since)),
             State::Unknown => {}
         }
@@ -110,36 +115,36 @@ impl Core {
             return;
         }
         if identity.address != known.identity.address && present && !is_present(*state) {
-            // The end of another life, at another address, while this one is well.
+            // An entry about the end of another generation at another address, while this one is alive.
             return;
         }
         match state {
-            State::Alive | State::Suspect => self.tell_foca(now, entry, tell),
+            State::Alive | State::Suspect => self.apply_to_foca(now, entry, tell),
             State::Leaving => {
-                self.tell_foca(now, entry, tell);
+                self.apply_to_foca(now, entry, tell);
                 if self.table.get(name).is_some_and(|now| now.identity == *identity && now.status == Status::Alive) {
                     self.table.set_status(name, Status::Leaving, self.date(now));
                 }
             }
-            // As a suspect: if it lives it says so, if not the probes find out.
-            State::Failed if present => self.tell_foca(now, entry, tell),
-            State::Failed if later => self.put_down(entry, Status::Failed),
+            // Treat it as a suspect: a live member refutes that, and otherwise the probes confirm it.
+            State::Failed if present => self.apply_to_foca(now, entry, tell),
+            State::Failed if later => self.insert_down_member(entry, Status::Failed),
             State::Failed => {}
             State::Left => {
                 if present {
-                    // What foca then takes for down has left, not failed.
+                    // Set first, so that foca's down notification counts as a leave and not as a failure.
                     self.table.set_status(name, Status::Leaving, self.date(now));
-                    self.tell_foca(now, entry, tell);
+                    self.apply_to_foca(now, entry, tell);
                 }
                 if later || known.status != Status::Left {
-                    self.put_down(entry, Status::Left);
+                    self.insert_down_member(entry, Status::Left);
                 }
             }
-            // It lives here: the one that pruned it will hear so.
+            // It is alive here, which the member that pruned it will learn.
             State::Pruned if present && !later => {}
             State::Pruned => {
                 if present {
-                    self.tell_foca(now, entry, tell);
+                    self.apply_to_foca(now, entry, tell);
                 }
                 self.table.prune(identity.clone(), Time(entry.since));
             }
@@ -147,9 +152,9 @@ impl Core {
         }
     }
 
-    /// Foca decides by its rules and tells what came of it.
-    fn tell_foca(&mut self, now: Now, entry: &Entry, tell: bool) {
-        if !self.has_place(entry.identity.address) {
+    /// Applies an entry to foca, which reports any resulting change as a notification.
+    fn apply_to_foca(&mut self, now: Now, entry: &Entry, tell: bool) {
+        if !self.has_capacity_for(entry.identity.address) {
             self.dropped.overload += 1;
             return;
         }
@@ -162,7 +167,7 @@ impl Core {
         self.foca_step(now, |foca, effects| foca.apply_many(std::iter::once(member), tell, effects));
     }
 
-    fn put_down(&mut self, entry: &Entry, status: Status) {
+    fn insert_down_member(&mut self, entry: &Entry, status: Status) {
         let Entry { identity, since, version, tags, .. } = entry.clone();
         self.table.put(Record { identity, status, since: Time(since), version, tags, forced: None });
     }
@@ -178,8 +183,8 @@ impl Core {
             record.tags.clone_from(&tags);
         });
         if speaks {
-            let what = What::Tags { version, tags };
-            self.spread(&News { name: identity.name, generation: identity.generation, what });
+            let what = BroadcastKind::Tags { version, tags };
+            self.broadcast(&Announcement { name: identity.name, generation: identity.generation, what });
         }
     }
 }

@@ -1,14 +1,14 @@
-//! Which packets were seen before: one window per address, bounded.
+//! Replay protection: a sliding window of sequence numbers per address.
 //!
-//! A packet carries its sender's life and a count. Packets for an earlier life of this agent are dropped before they come
-//! here, so that what was recorded before a restart is no good after it.
+//! A packet carries its sender's generation and a sequence number. Packets addressed to an earlier generation of this
+//! agent are dropped before this check, so a packet recorded before a restart is useless after it.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
 use crate::identity::Identity;
 
-/// How far a packet may be overtaken.
+/// How far out of order a packet may arrive.
 const WIDTH: u64 = 128;
 
 #[derive(Debug)]
@@ -20,10 +20,10 @@ struct Window {
 
 /// Why a packet is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Old {
-    /// It was seen, or is too far behind to know.
+pub enum ReplayError {
+    /// It was seen before, or is too old to tell.
     Replayed,
-    /// Its sender has begun another life since.
+    /// Its sender has since started a new generation.
     Stale,
 }
 
@@ -31,19 +31,19 @@ pub enum Old {
 #[derive(Debug)]
 pub struct Replay {
     windows: HashMap<SocketAddr, Window>,
-    most: usize,
+    max: usize,
 }
 
 impl Replay {
     /// For at most `most` senders.
-    pub fn new(most: usize) -> Self {
-        Self { windows: HashMap::new(), most }
+    pub fn new(max: usize) -> Self {
+        Self { windows: HashMap::new(), max }
     }
 
-    /// Notes a packet.
-    pub fn check(&mut self, sender: &Identity, count: u64) -> Result<(), Old> {
-        if self.windows.len() >= self.most && !self.windows.contains_key(&sender.address) {
-            // Only a flood of made-up senders gets here, which only the clear mode lets in.
+    /// Records a packet, or rejects it as a replay.
+    pub fn check(&mut self, sender: &Identity, count: u64) -> Result<(), ReplayError> {
+        if self.windows.len() >= self.max && !self.windows.contains_key(&sender.address) {
+            // Only a flood of forged senders gets here, which is possible only without encryption.
             self.windows.clear();
         }
         let fresh = Window { generation: sender.generation, highest: count, seen: 1 };
@@ -56,7 +56,7 @@ impl Replay {
             return Ok(());
         }
         if sender.generation < window.generation {
-            return Err(Old::Stale);
+            return Err(ReplayError::Stale);
         }
         if count > window.highest {
             let by = count - window.highest;
@@ -66,7 +66,7 @@ impl Replay {
         }
         let behind = window.highest - count;
         if behind >= WIDTH || window.seen & (1 << behind) != 0 {
-            return Err(Old::Replayed);
+            return Err(ReplayError::Replayed);
         }
         window.seen |= 1 << behind;
         Ok(())
@@ -82,19 +82,19 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_passes_once_even_when_overtaken() {
+    fn reordered_packet_is_accepted_once() {
         let mut replay = Replay::new(10);
         for count in [5, 6, 9, 7, 8, 200, 73] {
             assert_eq!(replay.check(&sender(1), count), Ok(()), "{count}");
-            assert_eq!(replay.check(&sender(1), count), Err(Old::Replayed), "{count}");
+            assert_eq!(replay.check(&sender(1), count), Err(ReplayError::Replayed), "{count}");
         }
-        assert_eq!(replay.check(&sender(1), 72), Err(Old::Replayed), "too far behind to know");
+        assert_eq!(replay.check(&sender(1), 72), Err(ReplayError::Replayed), "too far behind to know");
         assert_eq!(replay.check(&sender(2), 1), Ok(()), "a new life counts anew");
-        assert_eq!(replay.check(&sender(1), 300), Err(Old::Stale));
+        assert_eq!(replay.check(&sender(1), 300), Err(ReplayError::Stale));
     }
 
     #[test]
-    fn made_up_senders_do_not_fill_the_memory() {
+    fn forged_senders_use_bounded_memory() {
         let mut replay = Replay::new(10);
         for port in 1..1000 {
             let address = SocketAddr::from(([127, 0, 0, 1], port));

@@ -1,7 +1,7 @@
-//! The member list: what is known about each name, and digests of it.
+//! The member list by name, and its digests.
 //!
-//! Foca knows addresses and who answers; this knows names, tags, who left and who was taken off. Ordered by name, so that what
-//! it shows and sums does not depend on chance.
+//! foca tracks addresses and liveness; this table tracks names, tags, leaves and prunes. It is ordered by name, so that
+//! its output is deterministic.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use crate::identity::Identity;
 use crate::member::{Member, Prune, Status};
 use crate::wire::Version;
 
-/// In how many parts lists are compared.
+/// The number of buckets in a digest.
 pub const BUCKETS: usize = 64;
-/// So many names that were taken off the list are remembered.
-const TOMBS_MOST: usize = 1000;
+/// The maximum number of pruned names remembered.
+const MAX_TOMBSTONES: usize = 1000;
 
 /// What is known about a name.
 #[derive(Clone, Debug)]
@@ -25,50 +25,50 @@ pub struct Record {
     pub since: Time,
     pub version: Version,
     pub tags: BTreeMap<Text, Text>,
-    /// An operator wants it gone when it is down soon after that (`Now::at`): it may be dead and nobody has noticed yet.
+    /// A pending force-leave and its time (`Now::at`). It takes effect if the member is found down soon afterwards.
     pub forced: Option<(Prune, Duration)>,
 }
 
-/// A name that was taken off the list.
+/// A pruned member, remembered so that other lists do not reintroduce it.
 #[derive(Clone, Debug)]
-pub struct Tomb {
+pub struct Tombstone {
     pub identity: Identity,
     pub since: Time,
 }
 
-/// The list.
+/// The member list.
 #[derive(Debug, Default)]
 pub struct Table {
     records: BTreeMap<Text, Record>,
-    tombs: BTreeMap<Text, Tomb>,
+    tombstones: BTreeMap<Text, Tombstone>,
     revision: u64,
 }
 
 impl Table {
-    /// Counts what changed for those who look at the list.
+    /// A counter that increases whenever the list changes.
     pub fn revision(&self) -> u64 {
         self.revision
     }
     pub fn get(&self, name: &str) -> Option<&Record> {
         self.records.get(name)
     }
-    pub fn tomb(&self, name: &str) -> Option<&Tomb> {
-        self.tombs.get(name)
+    pub fn tombstone(&self, name: &str) -> Option<&Tombstone> {
+        self.tombstones.get(name)
     }
     pub fn records(&self) -> impl Iterator<Item = &Record> {
         self.records.values()
     }
-    pub fn tombs(&self) -> impl Iterator<Item = &Tomb> {
-        self.tombs.values()
+    pub fn tombstones(&self) -> impl Iterator<Item = &Tombstone> {
+        self.tombstones.values()
     }
     pub fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// Puts a record in its place; the name is no longer one that was taken off.
+    /// Inserts or replaces a record and removes the name's tombstone.
     pub fn put(&mut self, record: Record) {
         self.revision += 1;
-        self.tombs.remove(&record.identity.name);
+        self.tombstones.remove(&record.identity.name);
         self.records.insert(record.identity.name.clone(), record);
     }
     /// Changes a record.
@@ -78,7 +78,7 @@ impl Table {
             self.revision += 1;
         }
     }
-    /// Changes status and, with it, since when.
+    /// Sets the status and its timestamp, if the status differs.
     pub fn set_status(&mut self, name: &str, status: Status, since: Time) {
         if self.records.get(name).is_some_and(|record| record.status != status) {
             self.change(name, |record| {
@@ -87,23 +87,23 @@ impl Table {
             });
         }
     }
-    /// Takes a name off the list and remembers that.
+    /// Removes a member and leaves a tombstone.
     pub fn prune(&mut self, identity: Identity, since: Time) {
         self.revision += 1;
         self.records.remove(&identity.name);
-        self.tombs.insert(identity.name.clone(), Tomb { identity, since });
-        if self.tombs.len() > TOMBS_MOST {
-            self.tombs.pop_first();
+        self.tombstones.insert(identity.name.clone(), Tombstone { identity, since });
+        if self.tombstones.len() > MAX_TOMBSTONES {
+            self.tombstones.pop_first();
         }
     }
-    /// Forgets what is down or taken off since before `since`.
+    /// Forgets the members that went down or were pruned at or before `since`.
     pub fn reap(&mut self, since: Time) {
         let before = self.records.len();
         self.records.retain(|_, record| record.status.is_present() || record.since > since);
         if self.records.len() != before {
             self.revision += 1;
         }
-        self.tombs.retain(|_, tomb| tomb.since > since);
+        self.tombstones.retain(|_, tombstone| tombstone.since > since);
     }
 
     /// Drops the force-leave marks for whose time `is_expired` returns true.
@@ -115,7 +115,7 @@ impl Table {
         }
     }
 
-    /// As others see it.
+    /// The list in its public form.
     pub fn members(&self) -> Vec<Member> {
         let shown = |record: &Record| Member {
             name: record.identity.name.clone(),
@@ -128,7 +128,7 @@ impl Table {
         self.records.values().map(shown).collect()
     }
 
-    /// One sum for each bucket; equal lists have equal sums whatever their order.
+    /// One hash per bucket. Equal lists have equal hashes, regardless of order.
     pub fn digest(&self) -> Vec<u64> {
         let mut sums = vec![0_u64; BUCKETS];
         let mut add = |identity: &Identity, status: u64, version: Version| {
@@ -151,8 +151,8 @@ impl Table {
             };
             add(&record.identity, status, record.version);
         }
-        for tomb in self.tombs.values() {
-            add(&tomb.identity, 5, (0, 0));
+        for tombstone in self.tombstones.values() {
+            add(&tombstone.identity, 5, (0, 0));
         }
         sums
     }
@@ -204,27 +204,27 @@ mod tests {
     }
 
     #[test]
-    fn names_that_were_taken_off_do_not_fill_the_memory() {
+    fn tombstones_are_bounded() {
         let mut table = Table::default();
-        for count in 0..2 * TOMBS_MOST {
+        for count in 0..2 * MAX_TOMBSTONES {
             table.prune(record(&count.to_string(), 1, Status::Left).identity, Time(10));
         }
-        assert_eq!(table.tombs().count(), TOMBS_MOST);
+        assert_eq!(table.tombstones().count(), MAX_TOMBSTONES);
     }
 
     #[test]
-    fn what_is_down_long_enough_is_reaped() {
+    fn down_members_are_reaped() {
         let mut table = Table::default();
         table.put(record("alive", 1, Status::Alive));
         table.put(record("failed", 1, Status::Failed));
         let gone = record("pruned", 1, Status::Left);
         table.put(gone.clone());
         table.prune(gone.identity, Time(10));
-        assert!(table.tomb("pruned").is_some());
+        assert!(table.tombstone("pruned").is_some());
         table.reap(Time(9));
         assert_eq!(table.len(), 2);
         table.reap(Time(10));
         assert_eq!(table.members().iter().map(|member| &*member.name).collect::<Vec<_>>(), ["alive"]);
-        assert!(table.tomb("pruned").is_none());
+        assert!(table.tombstone("pruned").is_none());
     }
 }

@@ -1,4 +1,4 @@
-//! What is due when: foca's timers and the core's own, in one heap.
+//! One heap for foca's timers and the core's own.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -6,23 +6,23 @@ use std::time::Duration;
 
 use crate::identity::Identity;
 
-/// What is due.
+/// The kind of a timer.
 #[derive(Debug)]
 pub enum Due {
-    /// One of foca's.
+    /// A foca timer.
     Foca(foca::Timer<Identity>),
     /// Compare lists with another member.
     Sync,
     /// Dial a failed member.
     Reconnect,
-    /// Forget what is old.
-    House,
+    /// Reap expired state.
+    Housekeeping,
 }
 
 #[derive(Debug)]
 struct Timer {
     at: Duration,
-    /// Keeps the order of equal times.
+    /// Breaks ties in insertion order.
     count: u64,
     due: Due,
 }
@@ -67,7 +67,7 @@ impl Timers {
         }
         self.heap.pop().map(|Reverse(timer)| timer.due)
     }
-    /// Gives every suspect `lag` more time: this process stood still and has not heard it answer.
+    /// Extends every suspicion by `lag`, because this process was stalled and could not receive refutations.
     pub fn postpone_suspicions(&mut self, lag: Duration) {
         let mut timers = std::mem::take(&mut self.heap).into_vec();
         for Reverse(timer) in &mut timers {
@@ -87,7 +87,7 @@ mod tests {
     fn the_earliest_comes_first_and_suspicions_can_wait_longer() {
         let mut timers = Timers::default();
         let second = Duration::from_secs(1);
-        timers.push(3 * second, Due::House);
+        timers.push(3 * second, Due::Housekeeping);
         timers.push(second, Due::Sync);
         let member_id = Identity { name: "a".into(), address: "127.0.0.1:1".parse().unwrap(), generation: 1 };
         let suspicion = foca::Timer::ChangeSuspectToDown { member_id, incarnation: 0, token: 0 };
@@ -96,7 +96,7 @@ mod tests {
         assert!(timers.pop(Duration::ZERO).is_none());
         timers.postpone_suspicions(5 * second);
         assert!(matches!(timers.pop(9 * second), Some(Due::Sync)));
-        assert!(matches!(timers.pop(9 * second), Some(Due::House)));
+        assert!(matches!(timers.pop(9 * second), Some(Due::Housekeeping)));
         assert_eq!(timers.next(), Some(7 * second));
     }
 }

@@ -22,7 +22,7 @@ const MAX_ANSWER: u64 = 16 * 1024;
 /// How long a member may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The servers that a member knows.
+/// The servers that a member knows, as sent to a new client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Introduction {
     #[serde(default)]
@@ -67,7 +67,7 @@ pub async fn locate(address: &str) -> io::Result<Introduction> {
     tokio::time::timeout(TIMEOUT, ask).await?
 }
 
-/// Answers the question, which is waiting in `stream`.
+/// Responds to a locate request whose byte is waiting in `stream`.
 pub(crate) async fn answer(mut stream: TcpStream, introduction: &[u8]) -> io::Result<()> {
     // Closing a socket with unread data would reset the connection and lose the answer.
     stream.read_u8().await?;

@@ -1,4 +1,4 @@
-//! A server's signed statement of where it is.
+//! A server's signed statement of its addresses.
 
 use std::net::SocketAddr;
 

@@ -12,7 +12,7 @@ use nomadd_model::{NodeId, Time};
 use super::LocalHost;
 use crate::Pace;
 use crate::codec::Codec;
-use crate::core::{Action, Core, ENVELOPE, Now, Why};
+use crate::core::{Action, Core, ENVELOPE, ExchangeReason, Now};
 use crate::identity::Identity;
 use crate::seal::OVERHEAD;
 use crate::wire::{Entry, Request, Response, State, encode};
@@ -31,7 +31,11 @@ pub fn idle_bytes_per_second(members: u32) -> Option<f64> {
     let now = |at| Now { at, wall: Time(1_700_000_000_000_000_000) };
     let own = entry(0);
     let mut core = Core::new(own.identity, own.tags, Pace::hosts(), 1, now(Duration::ZERO));
-    core.answered(now(Duration::ZERO), Why::Join, Response::Entries { entries: (1..members).map(entry).collect() });
+    core.handle_response(
+        now(Duration::ZERO),
+        ExchangeReason::Join,
+        Response::Entries { entries: (1..members).map(entry).collect() },
+    );
     let (mut bytes, mut count) = (0, 0_u64);
     while let Some(at) = core.next().filter(|at| *at < WARM_UP + MEASURED) {
         core.tick(now(at));

@@ -1,4 +1,4 @@
-//! Deaths are found everywhere in time, and only deaths are.
+//! Failure detection: every death is detected everywhere in time, with no false positives.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::member::Status;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Seeds and time are multiplied by `GOSSIP_ROUNDS` when more is wanted than a test has time for.
+/// `GOSSIP_ROUNDS` multiplies the seeds and the duration for longer runs.
 fn rounds() -> u64 {
     std::env::var("GOSSIP_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
 }
@@ -50,7 +50,7 @@ fn a_death_is_known_to_all_in_time_while_packets_are_lost() {
 }
 
 #[test]
-fn nobody_who_lives_is_taken_for_dead_at_ten_percent_loss() {
+fn no_false_failures_at_ten_percent_loss() {
     for (members, seconds) in [(3, 600), (50, 120)] {
         let mut world = World::joined(7, members);
         world.loss = 0.1;
@@ -68,7 +68,7 @@ fn members_whose_datagrams_are_all_dropped_live_on_by_tcp() {
     world.no_udp = true;
     world.run(120 * SECOND);
     assert_eq!(world.failures, []);
-    // A death is found all the same.
+    // A real death is still detected.
     world.hosts[2].alive = false;
     world.until(20 * SECOND, "the death is known to all", |world| {
         [0, 1, 3].iter().all(|host| world.status(*host, &name(2)) == Some(Status::Failed))
@@ -76,7 +76,7 @@ fn members_whose_datagrams_are_all_dropped_live_on_by_tcp() {
 }
 
 #[test]
-fn a_process_that_stood_still_does_not_take_the_others_for_dead() {
+fn stalled_process_does_not_declare_others_failed() {
     for (pause, harmless) in [(Duration::from_millis(1200), true), (30 * SECOND, false)] {
         let mut world = World::joined(5, 5);
         world.loss = 0.1;
@@ -95,7 +95,7 @@ fn a_process_that_stood_still_does_not_take_the_others_for_dead() {
 }
 
 #[test]
-fn the_two_sides_of_a_partition_find_together_again_though_clocks_are_set() {
+fn partition_heals_despite_clock_steps() {
     let mut world = World::joined(11, 6);
     world.cut = [0, 1, 2].into();
     world.until(15 * SECOND, "each side takes the other for dead", |world| {

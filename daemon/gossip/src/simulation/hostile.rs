@@ -1,4 +1,4 @@
-//! Packets and lists that nobody sent in earnest: random, changed, cut, played again. Counted, and nothing else.
+//! Random, corrupted, truncated and replayed packets and lists must only be counted and dropped.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -9,10 +9,10 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::{World, address, name};
 use crate::codec::Codec;
-use crate::core::Why;
+use crate::core::ExchangeReason;
 use crate::identity::Identity;
 use crate::member::Status;
-use crate::wire::{Entry, News, Request, Response, State, What, decode, encode};
+use crate::wire::{Announcement, BroadcastKind, Entry, Request, Response, State, decode, encode};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -59,7 +59,7 @@ fn changed(rng: &mut SmallRng, bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_packet_played_again_is_counted_and_dropped() {
+fn replayed_packet_is_counted_and_dropped() {
     let (mut world, packets) = recorded();
     assert!(packets.len() > 50);
     let before = world.hosts[0].core.dropped();
@@ -68,7 +68,7 @@ fn a_packet_played_again_is_counted_and_dropped() {
     }
     let after = world.hosts[0].core.dropped();
     assert_eq!((after.replayed - before.replayed) as usize, packets.len());
-    // To a member that has restarted they are packets for an earlier life.
+    // After a restart they are addressed to an earlier generation.
     world.run(SECOND);
     world.start(0, &name(0));
     for packet in &packets {
@@ -100,7 +100,8 @@ fn random_and_changed_packets_do_nothing_but_count() {
     }
     let dropped = world.hosts[0].core.dropped();
     assert!(dropped.malformed > 100 && dropped.replayed > 10 && dropped.stale > 100, "{dropped:?}");
-    // Changed names may have got in, as nothing seals these packets: bounded by what one packet can hold, and found dead.
+    // These packets are not authenticated, so corrupted names may have been added. One packet can hold only a few, and
+    // they are detected as dead.
     assert!(world.hosts[0].core.table().len() < 2000, "{}", world.hosts[0].core.table().len());
     world.run(20 * SECOND);
     for host in 0..4 {
@@ -116,34 +117,34 @@ fn packets_too_large_are_counted_and_dropped() {
 }
 
 #[test]
-fn changed_lists_and_questions_never_stop_a_member() {
+fn corrupted_requests_never_stop_a_member() {
     let mut world = World::joined(23, 4);
     let mut rng = SmallRng::seed_from_u64(4);
     let join = encode(&world.hosts[1].core.join()).unwrap();
     let now = world.now();
     let answer = {
         let request = world.hosts[1].core.join();
-        encode(&world.hosts[0].core.asked(now, request)).unwrap()
+        encode(&world.hosts[0].core.handle_request(now, request)).unwrap()
     };
     let (mut understood, mut not) = (0, 0);
     for round in 0..5_000 * rounds() {
         match decode::<Request>(&changed(&mut rng, &join)) {
             Some(request) => {
                 understood += 1;
-                world.with(0, |core, now| core.asked(now, request));
+                world.with(0, |core, now| core.handle_request(now, request));
             }
             None => not += 1,
         }
         if let Some(response) = decode::<Response>(&changed(&mut rng, &answer)) {
             understood += 1;
-            world.with(0, |core, now| core.answered(now, Why::Sync, response));
+            world.with(0, |core, now| core.handle_response(now, ExchangeReason::Sync, response));
         }
         if round % 500 == 0 {
             world.run(SECOND);
         }
     }
     assert!(understood > 100 && not > 100, "{understood} understood, {not} not");
-    // Who holds the key is believed, so that such lists may end members; but whoever comes is still answered.
+    // A holder of the key is trusted, so such lists can remove members. New members must still get a response.
     world.start(4, "fresh.global");
     world.join(4, 0);
     world.run(SECOND);
@@ -162,16 +163,16 @@ fn line(number: u32, state: State, since: i64) -> Entry {
 }
 
 #[test]
-fn a_flood_of_made_up_members_stops_at_the_bound() {
+fn flood_of_forged_members_stops_at_the_limit() {
     let mut world = World::new(24);
     world.pace.members = 100;
     world.start(0, &name(0));
     let from = Identity { name: "x".into(), address: address(9), generation: 5 };
     let entries = (0..1000).map(|number| line(number, State::Alive, 0)).collect();
-    world.with(0, |core, now| core.asked(now, Request::Join { from, entries }));
+    world.with(0, |core, now| core.handle_request(now, Request::Join { from, entries }));
     assert_eq!(world.hosts[0].core.table().len(), 100);
     assert!(world.hosts[0].core.dropped().overload >= 900);
-    // They are found dead, and whoever comes has a place.
+    // They are detected as dead, which frees capacity for new members.
     world.run(120 * SECOND);
     world.start(1, &name(1));
     world.join(1, 0);
@@ -179,7 +180,7 @@ fn a_flood_of_made_up_members_stops_at_the_bound() {
     assert_eq!(world.status(0, &name(1)), Some(Status::Alive));
 }
 
-/// What a member remembers after thousands of packets of a stranger; `said` makes what stands behind the head of each.
+/// The state that a member retains after thousands of forged packets. `said` generates each packet's payload.
 fn after_packets(said: impl Fn(u32) -> Vec<u8>) -> [usize; 3] {
     let mut world = World::new(25);
     world.pace.members = 100;
@@ -197,8 +198,8 @@ fn after_packets(said: impl Fn(u32) -> Vec<u8>) -> [usize; 3] {
 }
 
 #[test]
-fn packets_of_strangers_leave_no_more_than_the_bound() {
-    // The dead come in two lives each.
+fn forged_packets_leave_bounded_state() {
+    // Each dead member appears in two generations.
     let dead = after_packets(|number| {
         let mut said = vec![0_u8, 1];
         let member = foca::Member::down(made_up(1 + number / 2, 1 + u64::from(number)));
@@ -206,22 +207,23 @@ fn packets_of_strangers_leave_no_more_than_the_bound() {
         said
     });
     assert!(dead[0] <= 100 && dead[1] < 100, "{dead:?}");
-    let news = after_packets(|number| {
-        let what = What::Tags { version: (1, 1), tags: Default::default() };
-        let news = encode(&News { name: format!("made-up-{number}").into(), generation: 1, what }).unwrap();
-        [&[0, 0, 0, news.len() as u8], &news[..]].concat()
+    let announcement = after_packets(|number| {
+        let what = BroadcastKind::Tags { version: (1, 1), tags: Default::default() };
+        let announcement =
+            encode(&Announcement { name: format!("made-up-{number}").into(), generation: 1, what }).unwrap();
+        [&[0, 0, 0, announcement.len() as u8], &announcement[..]].concat()
     });
-    assert!(news[2] <= 101, "{news:?}");
+    assert!(announcement[2] <= 101, "{announcement:?}");
 }
 
 #[test]
-fn what_is_said_to_fail_in_the_future_is_forgotten_in_its_time() {
+fn failure_dated_in_the_future_is_reaped_on_time() {
     let mut world = World::new(26);
     world.pace.reap = 60 * SECOND;
     world.start(0, &name(0));
     let from = Identity { name: "x".into(), address: address(9), generation: 5 };
     let entries = vec![line(1, State::Failed, i64::MAX)];
-    world.with(0, |core, now| core.asked(now, Request::Entries { from, entries }));
+    world.with(0, |core, now| core.handle_request(now, Request::Entries { from, entries }));
     assert_eq!(world.status(0, "made-up-1"), Some(Status::Failed));
     world.run(80 * SECOND);
     assert_eq!(world.status(0, "made-up-1"), None);

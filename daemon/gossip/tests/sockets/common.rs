@@ -1,4 +1,4 @@
-//! What the tests over real sockets share: configurations, pools, waiting for conditions.
+//! Support for the socket tests: configurations, pools and polling.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use nomadd_gossip::{Config, Gossip, Pace, Status};
 use nomadd_runtime::Runtime;
 
-/// Port 0 of an address that nobody else has: a port of it that is given up stays free.
+/// Port 0 on a loopback address unique to this test, so that a released port stays free.
 pub fn free() -> SocketAddr {
     static LAST: AtomicU16 = AtomicU16::new(0);
     let [high, low] = LAST.fetch_add(1, Ordering::Relaxed).to_be_bytes();
     ([127, 20, high, low], 0).into()
 }
 
-/// A member `name` at a free port, at a quick pace, that keeps nothing. On a loaded machine a member may be late, which is no death.
+/// A member on a free port, with fast timing and no persistence. It tolerates delays on a loaded machine.
 pub fn config(name: &str) -> Config {
     let free = free();
     let [suspicion, exchange] = [5, 60].map(Duration::from_secs);

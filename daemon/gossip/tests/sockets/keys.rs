@@ -1,4 +1,4 @@
-//! Encrypted pools over real sockets: rotation without a drop, keys that differ, strangers at the port.
+//! Encrypted pools over real sockets: key rotation without packet loss, key mismatches, and foreign traffic.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -14,7 +14,7 @@ fn ring(key: &str) -> Option<Keyring> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_are_rotated_without_a_drop() {
     let (old, new) = (generate_key().unwrap(), generate_key().unwrap());
-    // Nobody counts as failed because a busy host is late.
+    // A delay on a busy host must not count as a failure.
     let patient = |config: &mut Config| {
         config.keyring = ring(&old);
         config.pace.suspicion = std::time::Duration::from_secs(600);
@@ -39,7 +39,8 @@ async fn keys_are_rotated_without_a_drop() {
     assert!(pool.members.iter().all(|gossip| gossip.stats().dropped.wrong_key == 0), "both keys are known");
     let removed = pool.members[3].keyring_remove(&old).await.unwrap();
     assert_eq!((removed.responses, removed.errors.len(), removed.keys), (4, 0, BTreeMap::from([(key(&new), 4)])));
-    // Packets that were sealed before may come after the old key is gone; then none is lost for want of a key any more.
+    // Packets encrypted with the old key may arrive after it is removed. After those, none may be dropped for a wrong
+    // key.
     let lost = || pool.members.iter().map(|gossip| gossip.stats().dropped.wrong_key).sum::<u64>();
     let (mut known, mut rounds) = (u64::MAX, 0);
     while lost() != known {
@@ -59,7 +60,7 @@ async fn a_member_that_is_down_is_named_when_keys_change() {
     let old = generate_key().unwrap();
     let pool = Pool::start_with(3, |config| {
         config.keyring = ring(&old);
-        // It is to count as alive while it is asked.
+        // It must still count as alive when it is queried.
         config.pace.suspicion = std::time::Duration::from_secs(600);
     })
     .await;
@@ -75,13 +76,13 @@ async fn no_key_is_used_that_a_member_may_lack() {
     let (old, new) = (generate_key().unwrap(), generate_key().unwrap());
     let mut pool = Pool::start_with(2, |config| {
         config.keyring = ring(&old);
-        // Who is stopped is to count as alive.
+        // The stopped member must still count as alive.
         config.pace.suspicion = std::time::Duration::from_secs(600);
     })
     .await;
     pool.all_alive(2).await;
     pool.members[0].keyring_install(&new).await.unwrap();
-    // It was away meanwhile.
+    // It was down in the meantime.
     let mut late = config("late");
     late.keyring = ring(&old);
     let late = start(late).await;
@@ -104,7 +105,7 @@ async fn no_key_is_used_that_a_member_may_lack() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keyrings_that_differ_are_told_apart_at_the_join() {
+async fn join_names_the_kind_of_key_mismatch() {
     let (one, two) = (generate_key().unwrap(), generate_key().unwrap());
     let mut of_a = config("a");
     of_a.keyring = ring(&one);
@@ -127,7 +128,7 @@ async fn keyrings_that_differ_are_told_apart_at_the_join() {
     }
     let text = JoinError::OtherKey { address }.to_string();
     assert!(text.contains("remove `server/serf.keyring`"), "the file would rule over the setting: {text}");
-    // Each is told before it is counted.
+    // Each peer gets its rejection before the counter is incremented.
     until("all three are counted", || {
         let dropped = a.stats().dropped;
         (dropped.unencrypted, dropped.wrong_key, clear.stats().dropped.encrypted) == (1, 1, 1)
@@ -138,7 +139,7 @@ async fn keyrings_that_differ_are_told_apart_at_the_join() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_are_counted_by_kind_and_change_nothing() {
+async fn foreign_traffic_is_counted_by_kind_and_ignored() {
     let mut of_a = config("a");
     of_a.keyring = ring(&generate_key().unwrap());
     let a = start(of_a).await;
@@ -153,16 +154,16 @@ async fn strangers_are_counted_by_kind_and_change_nothing() {
     })
     .await;
     // HTTP at the gossip port.
-    let answer = tokio::task::spawn_blocking(move || {
+    let response = tokio::task::spawn_blocking(move || {
         let mut stream = std::net::TcpStream::connect(address).unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
-        let mut answer = Vec::new();
-        let _ = stream.read_to_end(&mut answer);
-        answer
+        let mut response = Vec::new();
+        let _ = stream.read_to_end(&mut response);
+        response
     })
     .await
     .unwrap();
-    assert!(answer.is_empty());
+    assert!(response.is_empty());
     until("the connection is counted", || a.stats().dropped.foreign == 3).await;
     assert_eq!(a.members().len(), 1);
 }

@@ -1,4 +1,4 @@
-//! The room over real sockets of 127.0.0.1, from outside: pools, keys, and (in `flood`) a hostile peer.
+//! Tests of the public API over real loopback sockets: pools and keys.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start a member has failed")]
 

@@ -1,4 +1,4 @@
-//! Pools of real members over the sockets of 127.0.0.1: joining, tags, leaving, dying, coming back, conflicts.
+//! Pools over loopback sockets: joining, tags, leaving, failure, rejoining and name conflicts.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ fn status(gossip: &Gossip, name: &str) -> Option<Status> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_join_through_any_and_see_each_others_tags() {
-    // Nobody counts as failed because a busy host is late.
+    // A delay on a busy host must not count as a failure.
     let pool = Pool::start_with(4, |config| config.pace.suspicion = std::time::Duration::from_secs(600)).await;
     pool.all_alive(4).await;
     for gossip in &pool.members {
@@ -116,7 +116,7 @@ async fn a_taken_name_is_refused_with_both_addresses_at_both_sides() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn joins_that_lead_nowhere_say_why() {
+async fn failed_joins_report_the_cause() {
     let a = start(config("a")).await;
     let own = a.local().address.to_string();
     // A port that was free a moment ago.
@@ -160,7 +160,7 @@ async fn members_speak_ipv6_and_names() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_death_is_seen_within_ten_seconds_at_the_default_pace() {
+async fn failure_is_detected_within_ten_seconds_by_default() {
     let mut members = Vec::new();
     for name in ["a", "b", "c"] {
         let mut config = config(name);

@@ -1,4 +1,4 @@
-//! Joining, tags, leaving, being made to leave, coming back, and names that two want.
+//! Joining, tags, leaving, force-leave, rejoining and name conflicts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,7 +53,7 @@ fn leave(world: &mut World, host: usize) {
         world.run(Duration::from_millis(200));
     }
     for (other, request) in world.with(host, |core, now| core.end_leave(now)) {
-        world.ask(host, other.address, crate::core::Why::Sync, request, 0);
+        world.ask(host, other.address, crate::core::ExchangeReason::Sync, request, 0);
     }
     world.run(Duration::from_millis(50));
     world.hosts[host].alive = false;
@@ -70,7 +70,7 @@ fn a_member_that_leaves_is_left_and_never_failed() {
             others.iter().all(|host| world.status(*host, &name(1)) == Some(Status::Left))
         });
         assert_eq!(world.failures, []);
-        // It comes back in another life.
+        // It returns in a new generation.
         world.run(SECOND);
         world.start(1, &name(1));
         world.join(1, 2);
@@ -81,7 +81,7 @@ fn a_member_that_leaves_is_left_and_never_failed() {
 }
 
 #[test]
-fn a_failed_member_is_made_to_leave_and_can_come_back() {
+fn failed_member_can_be_forced_to_leave_and_rejoin() {
     for prune in [Prune::Keep, Prune::Remove] {
         let mut world = World::joined(4, 12);
         let gone = name(5);
@@ -110,7 +110,7 @@ fn a_failed_member_is_made_to_leave_and_can_come_back() {
 }
 
 #[test]
-fn a_member_that_is_made_to_leave_before_its_death_is_noticed_has_left_though_clocks_are_set() {
+fn force_leave_before_failure_detection_applies_despite_clock_steps() {
     let mut world = World::joined(14, 5);
     let gone = name(2);
     world.hosts[2].alive = false;
@@ -176,7 +176,7 @@ fn a_member_whose_clock_went_back_still_gets_in() {
 }
 
 #[test]
-fn the_second_of_one_name_is_refused_and_the_first_stays() {
+fn duplicate_name_is_rejected_and_the_first_member_stays() {
     let mut world = World::joined(9, 3);
     world.start(3, &name(1));
     world.join(3, 0);
@@ -223,7 +223,7 @@ fn what_failed_long_ago_is_forgotten_everywhere() {
 }
 
 #[test]
-fn two_pools_that_meet_agree_on_the_older_of_one_name() {
+fn merging_pools_keep_the_older_member_of_a_name() {
     let mut world = World::joined(12, 3);
     world.run(SECOND);
     for (host, of) in [(3, name(3)), (4, name(1))] {
@@ -263,7 +263,7 @@ fn a_newcomer_takes_a_list_of_thousands_in_one_exchange() {
     let bytes = crate::wire::encode(&response).unwrap();
     let began = std::time::Instant::now();
     let response = crate::wire::decode(&bytes).unwrap();
-    world.with(0, |core, now| core.answered(now, crate::core::Why::Join, response));
+    world.with(0, |core, now| core.handle_response(now, crate::core::ExchangeReason::Join, response));
     println!("4,998 members, {} bytes, taken in {:?}", bytes.len(), began.elapsed());
     assert_eq!(world.count(0, Status::Alive), 4999);
     let began = std::time::Instant::now();

@@ -1,6 +1,7 @@
-//! News beside foca's own: tags, leaving, being made to leave. Travels as foca's custom broadcasts.
+//! The announcements that travel as foca's custom broadcasts: tags, leaving and force-leave.
 //!
-//! Foca asks here whether a piece of news is new; what is goes to a queue that the core empties after each of foca's steps.
+//! foca asks this module whether an announcement is new. New ones are queued, and the core drains the queue after each
+//! step.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -8,13 +9,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use nomadd_model::Text;
 
-use crate::identity::{Identity, NAME_MOST};
-use crate::wire::{News, TAGS_MOST, Version, What, decode, tags_length};
+use crate::identity::{Identity, MAX_NAME_LENGTH};
+use crate::wire::{Announcement, BroadcastKind, MAX_TAGS_SIZE, Version, decode, tags_length};
 
-/// The most bytes of a piece of news. Foca would keep one for ever that fits into no packet.
-const NEWS_MOST: usize = TAGS_MOST + NAME_MOST + 100;
+/// The size limit of an announcement. foca would keep one that fits no packet forever.
+const MAX_BROADCAST: usize = MAX_TAGS_SIZE + MAX_NAME_LENGTH + 100;
 
-/// What a piece of news is about: later news of a kind make earlier ones worthless.
+/// The kind of an announcement. A later announcement supersedes earlier ones of the same kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Tags,
@@ -22,7 +23,7 @@ enum Kind {
     Forced,
 }
 
-/// Name, kind and version of a piece of news.
+/// The name, kind and version of an announcement.
 #[derive(Clone, Debug)]
 pub struct Key {
     name: Text,
@@ -37,28 +38,28 @@ impl foca::Invalidates for Key {
 }
 
 #[derive(Debug, Default)]
-struct Heard {
+struct InboxState {
     versions: BTreeMap<(Text, Kind), Version>,
-    queue: Vec<News>,
+    queue: Vec<Announcement>,
 }
 
-/// What was heard; a clone is the same.
+/// The announcements received. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct Inbox {
-    heard: Arc<Mutex<Heard>>,
-    most: usize,
+    heard: Arc<Mutex<InboxState>>,
+    max: usize,
 }
 
 impl Inbox {
     /// Remembers the versions of at most `most` names.
-    pub fn new(most: usize) -> Self {
-        Self { heard: Arc::default(), most: most.saturating_mul(3) }
+    pub fn new(max: usize) -> Self {
+        Self { heard: Arc::default(), max: max.saturating_mul(3) }
     }
-    /// Takes what is new.
-    pub fn take(&self) -> Vec<News> {
+    /// Takes the new announcements.
+    pub fn take(&self) -> Vec<Announcement> {
         std::mem::take(&mut self.heard.lock().unwrap_or_else(PoisonError::into_inner).queue)
     }
-    /// Forgets the names that `keep` does not want.
+    /// Forgets the names for which `keep` returns false.
     pub fn retain(&self, keep: impl Fn(&Text) -> bool) {
         let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         heard.versions.retain(|(name, _), _| keep(name));
@@ -70,27 +71,27 @@ impl foca::BroadcastHandler<Identity> for Inbox {
     type Error = Infallible;
 
     fn receive_item(&mut self, data: &[u8], _sender: Option<&Identity>) -> Result<Option<Key>, Infallible> {
-        // News of a later release are not passed on; they are no error either.
-        let Some(news) = decode::<News>(data) else { return Ok(None) };
-        if news.name.is_empty() || news.name.len() > NAME_MOST || data.len() > NEWS_MOST {
+        // Announcements from a newer release are dropped without an error.
+        let Some(announcement) = decode::<Announcement>(data) else { return Ok(None) };
+        if announcement.name.is_empty() || announcement.name.len() > MAX_NAME_LENGTH || data.len() > MAX_BROADCAST {
             return Ok(None);
         }
-        let (kind, version) = match &news.what {
-            What::Tags { version, tags } if tags_length(tags) <= TAGS_MOST => (Kind::Tags, *version),
-            What::Tags { .. } => return Ok(None),
-            What::Leaving {} => (Kind::Leaving, (news.generation, 0)),
-            What::Forced { prune } => (Kind::Forced, (news.generation, u64::from(*prune))),
+        let (kind, version) = match &announcement.what {
+            BroadcastKind::Tags { version, tags } if tags_length(tags) <= MAX_TAGS_SIZE => (Kind::Tags, *version),
+            BroadcastKind::Tags { .. } => return Ok(None),
+            BroadcastKind::Leaving {} => (Kind::Leaving, (announcement.generation, 0)),
+            BroadcastKind::Forced { prune } => (Kind::Forced, (announcement.generation, u64::from(*prune))),
         };
         let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        let of = (news.name.clone(), kind);
+        let of = (announcement.name.clone(), kind);
         match heard.versions.get(&of) {
             Some(known) if *known >= version => return Ok(None),
-            None if heard.versions.len() >= self.most => return Ok(None),
+            None if heard.versions.len() >= self.max => return Ok(None),
             _ => {}
         }
         heard.versions.insert(of, version);
-        let key = Key { name: news.name.clone(), kind, version };
-        heard.queue.push(news);
+        let key = Key { name: announcement.name.clone(), kind, version };
+        heard.queue.push(announcement);
         Ok(Some(key))
     }
 }
@@ -103,12 +104,12 @@ mod tests {
     use crate::wire::encode;
 
     fn tags(name: &str, version: Version) -> Vec<u8> {
-        let what = What::Tags { version, tags: BTreeMap::from([("role".into(), "server".into())]) };
-        encode(&News { name: name.into(), generation: version.0, what }).unwrap()
+        let what = BroadcastKind::Tags { version, tags: BTreeMap::from([("role".into(), "server".into())]) };
+        encode(&Announcement { name: name.into(), generation: version.0, what }).unwrap()
     }
 
     #[test]
-    fn only_newer_versions_are_news() {
+    fn only_newer_versions_are_queued() {
         let mut inbox = Inbox::new(2);
         assert!(inbox.receive_item(&tags("a", (1, 1)), None).unwrap().is_some());
         assert!(inbox.receive_item(&tags("a", (1, 1)), None).unwrap().is_none());
@@ -121,19 +122,23 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_into_no_packet_is_not_passed_on() {
+    fn oversized_broadcast_is_dropped() {
         let mut inbox = Inbox::new(10);
         let mut long = tags("a", (1, 1));
-        long.resize(NEWS_MOST + 1, 0);
+        long.resize(MAX_BROADCAST + 1, 0);
         assert!(inbox.receive_item(&long, None).unwrap().is_none());
-        let tags = BTreeMap::from([("k".into(), "v".repeat(TAGS_MOST - 5).into())]);
-        let longest = What::Tags { version: (u64::MAX, u64::MAX), tags };
-        let news = News { name: "n".repeat(NAME_MOST).into(), generation: u64::MAX, what: longest };
-        assert!(inbox.receive_item(&encode(&news).unwrap(), None).unwrap().is_some(), "what members say of themselves");
+        let tags = BTreeMap::from([("k".into(), "v".repeat(MAX_TAGS_SIZE - 5).into())]);
+        let longest = BroadcastKind::Tags { version: (u64::MAX, u64::MAX), tags };
+        let announcement =
+            Announcement { name: "n".repeat(MAX_NAME_LENGTH).into(), generation: u64::MAX, what: longest };
+        assert!(
+            inbox.receive_item(&encode(&announcement).unwrap(), None).unwrap().is_some(),
+            "what members say of themselves"
+        );
     }
 
     #[test]
-    fn made_up_names_do_not_fill_the_memory() {
+    fn forged_names_use_bounded_memory() {
         let mut inbox = Inbox::new(10);
         for count in 0..1000 {
             let _ = inbox.receive_item(&tags(&count.to_string(), (1, 1)), None);

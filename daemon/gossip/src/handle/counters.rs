@@ -1,11 +1,11 @@
-//! Counters of what the sockets see; what the core drops it counts itself.
+//! Counters for the sockets. The core counts the packets that it drops itself.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::member::Dropped;
-use crate::seal::Shut;
+use crate::seal::DecryptError;
 
-/// Counters; only ever go up.
+/// Monotonic counters.
 #[derive(Debug, Default)]
 pub struct Counters {
     pub received: AtomicU64,
@@ -19,36 +19,36 @@ pub struct Counters {
     overload: AtomicU64,
 }
 
-fn more(counter: &AtomicU64) {
+fn increment(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
 impl Counters {
     pub fn received(&self) {
-        more(&self.received);
+        increment(&self.received);
     }
     pub fn sent(&self) {
-        more(&self.sent);
+        increment(&self.sent);
     }
-    pub fn shut(&self, why: Shut) {
-        more(match why {
-            Shut::Foreign => &self.foreign,
-            Shut::WrongKey => &self.wrong_key,
-            Shut::Unencrypted => &self.unencrypted,
-            Shut::Encrypted => &self.encrypted,
+    pub fn decrypt_error(&self, why: DecryptError) {
+        increment(match why {
+            DecryptError::Foreign => &self.foreign,
+            DecryptError::WrongKey => &self.wrong_key,
+            DecryptError::Unencrypted => &self.unencrypted,
+            DecryptError::Encrypted => &self.encrypted,
         });
     }
     pub fn oversized(&self) {
-        more(&self.oversized);
+        increment(&self.oversized);
     }
     pub fn malformed(&self) {
-        more(&self.malformed);
+        increment(&self.malformed);
     }
     pub fn overload(&self) {
-        more(&self.overload);
+        increment(&self.overload);
     }
 
-    /// Together with what the core dropped.
+    /// Adds these counters to the core's.
     pub fn dropped(&self, core: Dropped) -> Dropped {
         let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Dropped {

@@ -1,15 +1,15 @@
-//! The pool as others hold it: starts, joins, leaves, shows members, changes keys.
+//! The public handle of a pool: start, join, leave, list members and change keys.
 //!
-//! A handle; the state is the core's, in one task (`room/turn.rs`). Dropping the handle stops nothing: `leave`, `stop` or the
-//! runtime's shutdown do.
+//! The state lives in the core, which one task owns (`handle/event_loop.rs`). Dropping the handle stops nothing;
+//! `leave`, `stop` or the runtime's shutdown do.
 
-mod count;
+mod counters;
 mod dial;
-mod folder;
+mod event_loop;
 mod join;
 mod keys;
 mod listen;
-mod turn;
+mod persist;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -25,8 +25,8 @@ use nomadd_runtime::{Runtime, TaskKind, Tasks};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::count::Counters;
-use self::turn::Turn;
+use self::counters::Counters;
+use self::event_loop::EventLoop;
 use crate::config::{Config, Pace};
 use crate::core::{Core, Now, check_tags};
 use crate::error::{ForceLeaveError, KeyringError, StartError, TagsError};
@@ -36,28 +36,28 @@ use crate::member::{Dropped, JoinReport, KeyringReport, Member, Prune, Stats, St
 use crate::sockets::Sockets;
 use crate::wire::{KeyOperation, WireKey};
 
-/// Something to be done with the core, in its task. What comes of it is told once the changes are shown, so that who asked
-/// for them sees them.
-type Order = Box<dyn FnOnce(&mut Core, Now) -> Telling + Send>;
-/// Tells who gave an order what came of it.
-type Telling = Box<dyn FnOnce() + Send>;
-/// Orders that may wait.
-const ORDERS_MOST: usize = 256;
+/// A closure to run on the core in the event loop. Its result is delivered after the member list is published, so that
+/// the caller sees its own changes.
+type LoopCommand = Box<dyn FnOnce(&mut Core, Now) -> Completion + Send>;
+/// Delivers the result of a command to its caller.
+type Completion = Box<dyn FnOnce() + Send>;
+/// The capacity of the command queue.
+const MAX_COMMANDS: usize = 256;
 /// How often an echo request is sent before the other member counts as unreachable, and the wait after each.
 const ECHO_ATTEMPTS: usize = 6;
 const ECHO_WAIT: Duration = Duration::from_millis(150);
 const KEY_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What the loop last showed.
+/// The member list that the event loop last published.
 struct View {
     members: Vec<Member>,
     counts: BTreeMap<Status, usize>,
-    /// Where this member stands in the list.
+    /// This member's index in `members`.
     local: usize,
 }
 
 /// What the tasks of a pool share.
-struct Room {
+struct PoolState {
     name: Text,
     advertise: SocketAddr,
     keyring: Option<Keyring>,
@@ -65,14 +65,15 @@ struct Room {
     pace: Pace,
     runtime: Runtime,
     tasks: Tasks,
-    orders: mpsc::Sender<Order>,
+    commands: mpsc::Sender<LoopCommand>,
     view: ArcSwap<View>,
     changes: watch::Sender<u64>,
-    /// Held while what another member said is decoded and taken: a list is many times as large then as it was on the way.
+    /// Held while a received message is decoded and merged. This bounds memory: a decoded list is many times its wire
+    /// size.
     lists: tokio::sync::Mutex<()>,
-    /// Held while the known peers are written: those of a member that leaves are forgotten last.
-    keeping: tokio::sync::Mutex<()>,
-    /// The answer to a newcomer that asks for the servers. The servers' own pool has none.
+    /// Held while the peers file is written, so that clearing it on leave is the last write.
+    persist_lock: tokio::sync::Mutex<()>,
+    /// The response to a new client that asks for the servers. Empty in the servers' pool.
     introduction: ArcSwap<Vec<u8>>,
     counters: Counters,
     /// When a key mismatch was last logged.
@@ -80,16 +81,16 @@ struct Room {
     counts: Mutex<(Dropped, u64, Option<String>)>,
 }
 
-impl Room {
-    /// Has something done with the core; none when the room has stopped.
+impl PoolState {
+    /// Runs `work` on the core in the event loop. Returns `None` if the pool has stopped.
     async fn with<T: Send + 'static>(&self, work: impl FnOnce(&mut Core, Now) -> T + Send + 'static) -> Option<T> {
-        let (done, answer) = oneshot::channel();
-        let order: Order = Box::new(move |core, now| {
+        let (done, response) = oneshot::channel();
+        let order: LoopCommand = Box::new(move |core, now| {
             let result = work(core, now);
             Box::new(move || drop(done.send(result)))
         });
-        self.orders.send(order).await.ok()?;
-        answer.await.ok()
+        self.commands.send(order).await.ok()?;
+        response.await.ok()
     }
 
     /// Logs a key mismatch at most once per [`KEY_WARNING_INTERVAL`], because peers retry every few seconds. The host
@@ -108,9 +109,9 @@ impl Room {
     }
 }
 
-/// A member of a pool; a clone is the same.
+/// This agent's membership of a pool. Clones share it.
 #[derive(Clone)]
-pub struct Gossip(Arc<Room>);
+pub struct Gossip(Arc<PoolState>);
 
 impl std::fmt::Debug for Gossip {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -119,13 +120,13 @@ impl std::fmt::Debug for Gossip {
 }
 
 impl Gossip {
-    /// Listens, and is a pool of one; members of the last run are looked for in the background. Errors name the setting.
+    /// Binds the sockets and starts a pool of one. Peers from the previous run are rejoined in the background.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         let sockets = Sockets::bind(config.bind).await?;
         Self::start_on(config, &sockets).await
     }
 
-    /// The same on a port that is bound already.
+    /// Like [`Self::start`], on sockets that are already bound.
     pub(crate) async fn start_on(config: Config, sockets: &Sockets) -> Result<Self, StartError> {
         let Config { name, bind: _, mut advertise, tags, keyring, folder, pace, runtime } = config;
         check_tags(&tags)?;
@@ -142,22 +143,22 @@ impl Gossip {
             Some(folder) => {
                 let failed = |source| StartError::Folder { folder: folder.clone(), source };
                 let path = folder.clone();
-                let read = move || Ok((folder::next_generation(&path, wall)?, folder::peers(&path)));
+                let read = move || Ok((persist::next_generation(&path, wall)?, persist::peers(&path)));
                 let done: std::io::Result<_> =
                     runtime.pool.run(read).await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
                 done.map_err(failed)?
             }
         };
         let identity = Identity { name: name.clone(), address: advertise, generation };
-        if !identity.is_sound() {
+        if !identity.is_valid() {
             return Err(StartError::Name(name));
         }
         let began = Instant::now();
         let now = Now { at: Duration::ZERO, wall: runtime.clock.now() };
         let core = Core::new(identity, tags, pace.clone(), runtime.seeds.seed(), now);
-        let (orders, waiting) = mpsc::channel(ORDERS_MOST);
+        let (commands, waiting) = mpsc::channel(MAX_COMMANDS);
         let view = View { members: core.table().members(), counts: BTreeMap::from([(Status::Alive, 1)]), local: 0 };
-        let room = Arc::new(Room {
+        let shared = Arc::new(PoolState {
             name,
             advertise,
             keyring,
@@ -165,30 +166,31 @@ impl Gossip {
             pace,
             tasks: runtime.tasks.child(),
             runtime,
-            orders,
+            commands,
             view: ArcSwap::from_pointee(view),
             changes: watch::Sender::new(core.table().revision()),
             lists: tokio::sync::Mutex::default(),
-            keeping: tokio::sync::Mutex::default(),
+            persist_lock: tokio::sync::Mutex::default(),
             introduction: ArcSwap::default(),
             counters: Counters::default(),
             key_warning: Mutex::default(),
             counts: Mutex::default(),
         });
-        room.spawn(Turn { core, room: Arc::clone(&room), socket, orders: waiting, began }.run());
-        room.spawn(listen::serve(Arc::clone(&room), listener));
+        shared.spawn(EventLoop { core, shared: Arc::clone(&shared), socket, commands: waiting, began }.run());
+        shared.spawn(listen::serve(Arc::clone(&shared), listener));
         if !peers.is_empty() {
-            room.spawn(join::rejoin(Arc::clone(&room), peers));
+            shared.spawn(join::rejoin(Arc::clone(&shared), peers));
         }
-        Ok(Self(room))
+        Ok(Self(shared))
     }
 
-    /// Joins the pools of these addresses: `HOST[:PORT]`, `IP[:PORT]`, `[IPv6]:PORT`; without a port the own one.
+    /// Joins the pools at these addresses: `HOST[:PORT]`, `IP[:PORT]` or `[IPv6]:PORT`. The default port is this
+    /// member's own.
     pub async fn join(&self, addresses: &[String]) -> JoinReport {
         join::join(&self.0, addresses).await
     }
 
-    /// Everyone that is known, this member included, by name.
+    /// All known members, including this one, sorted by name.
     pub fn members(&self) -> Vec<Member> {
         self.0.view.load().members.clone()
     }
@@ -254,42 +256,43 @@ impl Gossip {
         }
     }
 
-    /// Replaces what is said of this member. Errors when it does not fit into a packet.
+    /// Replaces this member's tags. Fails if they do not fit into a packet.
     pub async fn set_tags(&self, tags: BTreeMap<Text, Text>) -> Result<(), TagsError> {
         self.0.with(move |core, now| core.set_tags(now, tags)).await.unwrap_or(Err(TagsError::Stopped))
     }
 
-    /// Leaves in order: says so, waits until it was said, goes. Takes `Pace::leave` and an exchange at most; afterwards the
-    /// room answers nobody and remembers nobody.
+    /// Leaves gracefully: announces the leave, waits for it to spread, and notifies a few members directly. Takes at
+    /// most twice `Pace::leave`. Afterwards this member stops responding and forgets its peers.
     pub async fn leave(&self) {
-        let room = &self.0;
-        let Some(anyone) = room.with(|core, now| core.begin_leave(now)).await else { return };
+        let shared = &self.0;
+        let Some(anyone) = shared.with(|core, now| core.begin_leave(now)).await else { return };
         if anyone {
-            let said = async {
-                while room.with(|core, _| core.is_told()).await == Some(false) {
-                    sleep(room.pace.gossip).await;
+            let output = async {
+                while shared.with(|core, _| core.is_leave_announced()).await == Some(false) {
+                    sleep(shared.pace.gossip).await;
                 }
             };
-            let _ = timeout(room.pace.leave, said).await;
+            let _ = timeout(shared.pace.leave, output).await;
         }
-        let told = room.with(|core, now| core.end_leave(now)).await.unwrap_or_default();
-        let telling = told.iter().map(|(member, request)| dial::question(room, member.address, request));
-        let _ = timeout(room.pace.leave, join_all(telling)).await;
-        if let Some(folder) = room.folder.clone() {
-            let _last = room.keeping.lock().await;
-            let forgotten = room.runtime.pool.run(move || folder::keep_peers(&folder, &[])).await;
+        let told = shared.with(|core, now| core.end_leave(now)).await.unwrap_or_default();
+        let completion = told.iter().map(|(member, request)| dial::request_once(shared, member.address, request));
+        let _ = timeout(shared.pace.leave, join_all(completion)).await;
+        if let Some(folder) = shared.folder.clone() {
+            let _last = shared.persist_lock.lock().await;
+            let forgotten = shared.runtime.pool.run(move || persist::persist_peers(&folder, &[])).await;
             if !matches!(forgotten, Ok(Ok(()))) {
                 tracing::warn!("cannot clear the stored list of gossip peers");
             }
         }
     }
 
-    /// Stops without a word, as a crash would.
+    /// Stops without notifying other members, as a crash would.
     pub async fn stop(&self) {
         self.0.tasks.shutdown().await;
     }
 
-    /// Makes a member that is down leave the lists of all (`left`), or vanish from them.
+    /// Marks a failed member as `left`, or prunes it, on all members. For a live member see
+    /// [`Member::reported_status`].
     pub async fn force_leave(&self, name: &str, prune: Prune) -> Result<(), ForceLeaveError> {
         let name = Text::from(name);
         let order = self.0.with(move |core, now| core.force_leave(now, &name, prune));
@@ -298,18 +301,18 @@ impl Gossip {
 
     /// The keys of all members.
     pub async fn keyring_list(&self) -> Result<KeyringReport, KeyringError> {
-        keys::everywhere(&self.0, KeyOperation::List {}).await
+        keys::run_on_all_members(&self.0, KeyOperation::List {}).await
     }
     /// Adds a key everywhere.
     pub async fn keyring_install(&self, key: &str) -> Result<KeyringReport, KeyringError> {
-        keys::everywhere(&self.0, KeyOperation::Install { key: WireKey(key.to_owned()) }).await
+        keys::run_on_all_members(&self.0, KeyOperation::Install { key: WireKey(key.to_owned()) }).await
     }
-    /// Seals with an installed key everywhere.
+    /// Makes an installed key the primary key on all members.
     pub async fn keyring_use(&self, key: &str) -> Result<KeyringReport, KeyringError> {
-        keys::everywhere(&self.0, KeyOperation::Use { key: WireKey(key.to_owned()) }).await
+        keys::run_on_all_members(&self.0, KeyOperation::Use { key: WireKey(key.to_owned()) }).await
     }
-    /// Takes a key that is not in use out of every ring.
+    /// Removes a non-primary key from all members.
     pub async fn keyring_remove(&self, key: &str) -> Result<KeyringReport, KeyringError> {
-        keys::everywhere(&self.0, KeyOperation::Remove { key: WireKey(key.to_owned()) }).await
+        keys::run_on_all_members(&self.0, KeyOperation::Remove { key: WireKey(key.to_owned()) }).await
     }
 }

@@ -1,4 +1,4 @@
-//! From what an operator writes to members: names and addresses, with and without port, IPv4 and IPv6.
+//! Joins members by host name or IP address, and rejoins the previous pool after a restart.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -7,23 +7,23 @@ use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use super::{Room, dial};
-use crate::core::{Answered, Why};
+use super::{PoolState, dial};
+use crate::core::{ExchangeOutcome, ExchangeReason};
 use crate::error::JoinError;
 use crate::member::JoinReport;
 
-/// How long a name may take to resolve: each name server that is down costs five seconds before the next one is asked.
-const RESOLVE: Duration = Duration::from_secs(12);
+/// The DNS timeout. Each name server that is down adds five seconds.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(12);
 /// Addresses of one name that are tried.
-const ADDRESSES_MOST: usize = 16;
-/// The longest pause between attempts to find remembered peers.
-const PAUSE_MOST: Duration = Duration::from_secs(30);
+const MAX_ADDRESSES: usize = 16;
+/// The maximum backoff between attempts to rejoin.
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Joins each of `texts`.
-pub async fn join(room: &Arc<Room>, texts: &[String]) -> JoinReport {
+pub async fn join(shared: &Arc<PoolState>, texts: &[String]) -> JoinReport {
     let mut report = JoinReport::default();
     for text in texts {
-        let addresses = match resolve(text, room.advertise.port()).await {
+        let addresses = match resolve(text, shared.advertise.port()).await {
             Ok(addresses) => addresses,
             Err(error) => {
                 report.errors.push((text.clone(), error));
@@ -32,7 +32,7 @@ pub async fn join(room: &Arc<Room>, texts: &[String]) -> JoinReport {
         };
         let (mut joined, mut failed) = (0, None);
         for address in addresses {
-            match one(room, address).await {
+            match join_address(shared, address).await {
                 Ok(count) => {
                     joined += count;
                     report.own |= count == 0;
@@ -41,7 +41,7 @@ pub async fn join(room: &Arc<Room>, texts: &[String]) -> JoinReport {
             }
         }
         report.joined += joined;
-        // A name with several addresses has served when one of them did.
+        // A name with several addresses succeeds if any of them does.
         if let Some(error) = failed.filter(|_| joined == 0) {
             report.errors.push((text.clone(), error));
         }
@@ -49,32 +49,32 @@ pub async fn join(room: &Arc<Room>, texts: &[String]) -> JoinReport {
     report
 }
 
-/// Joins one address: one when a member answered, none when it is this agent.
-async fn one(room: &Arc<Room>, address: SocketAddr) -> Result<usize, JoinError> {
-    if address == room.advertise {
+/// Joins one address. Returns 1 if a member responded, and 0 if the address is this agent.
+async fn join_address(shared: &Arc<PoolState>, address: SocketAddr) -> Result<usize, JoinError> {
+    if address == shared.advertise {
         return Ok(0);
     }
-    let (left, request) = room.with(|core, _| (core.has_left(), core.join())).await.ok_or(JoinError::Stopped)?;
+    let (left, request) = shared.with(|core, _| (core.has_left(), core.join())).await.ok_or(JoinError::Stopped)?;
     if left {
         return Err(JoinError::Stopped);
     }
-    match dial::exchange(room, address, Why::Join, request).await? {
-        Answered::Done | Answered::Ask(_) => Ok(1),
-        Answered::Own => Ok(0),
-        Answered::Conflict { holder } => {
-            Err(JoinError::Conflict { name: room.name.clone(), holder, own: room.advertise })
+    match dial::exchange(shared, address, ExchangeReason::Join, request).await? {
+        ExchangeOutcome::Done | ExchangeOutcome::Ask(_) => Ok(1),
+        ExchangeOutcome::Own => Ok(0),
+        ExchangeOutcome::Conflict { holder } => {
+            Err(JoinError::Conflict { name: shared.name.clone(), holder, own: shared.advertise })
         }
-        Answered::Refused(reason) => Err(JoinError::Refused { address, reason }),
+        ExchangeOutcome::Refused(reason) => Err(JoinError::Refused { address, reason }),
     }
 }
 
-/// Looks for the members of the last run until somebody is there.
-pub async fn rejoin(room: Arc<Room>, peers: Vec<SocketAddr>) {
+/// Retries the peers of the previous run until this member is in a pool.
+pub async fn rejoin(shared: Arc<PoolState>, peers: Vec<SocketAddr>) {
     let mut backoff =
-        nomadd_runtime::Backoff::new(Duration::from_secs(1), PAUSE_MOST).with_jitter(&room.runtime.seeds, 0.25);
+        nomadd_runtime::Backoff::new(Duration::from_secs(1), MAX_BACKOFF).with_jitter(&shared.runtime.seeds, 0.25);
     loop {
         for peer in &peers {
-            match one(&room, *peer).await {
+            match join_address(&shared, *peer).await {
                 Ok(count) if count > 0 => {
                     tracing::info!(%peer, "rejoined the previous gossip pool");
                     return;
@@ -88,7 +88,7 @@ pub async fn rejoin(room: Arc<Room>, peers: Vec<SocketAddr>) {
             }
         }
         backoff.sleep().await;
-        if room.with(|core, _| !core.present().is_empty()).await != Some(false) {
+        if shared.with(|core, _| !core.present().is_empty()).await != Some(false) {
             return;
         }
     }
@@ -96,7 +96,7 @@ pub async fn rejoin(room: Arc<Room>, peers: Vec<SocketAddr>) {
 
 /// The addresses of `HOST`, `HOST:PORT`, `IP`, `IP:PORT` or `[IPv6]:PORT`.
 async fn resolve(text: &str, port: u16) -> Result<Vec<SocketAddr>, JoinError> {
-    // What else is there may be the keys of an account: it goes neither to a name server nor into an error.
+    // The rest of the text may contain cloud credentials, which must reach neither a name server nor an error.
     if let Some(provider) = text.split_whitespace().find(|word| word.starts_with("provider=")) {
         let reason = "cloud auto-join is not supported; list the servers' addresses".to_owned();
         return Err(JoinError::Resolve { text: provider.to_owned(), reason });
@@ -106,9 +106,10 @@ async fn resolve(text: &str, port: u16) -> Result<Vec<SocketAddr>, JoinError> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
-    let found = timeout(RESOLVE, lookup_host((host, port))).await.map_err(|_| failed("the DNS lookup timed out"))?;
+    let found =
+        timeout(RESOLVE_TIMEOUT, lookup_host((host, port))).await.map_err(|_| failed("the DNS lookup timed out"))?;
     let mut addresses: Vec<_> =
-        found.map_err(|error| failed(&nomadd_text::error_chain(&error)))?.take(ADDRESSES_MOST).collect();
+        found.map_err(|error| failed(&nomadd_text::error_chain(&error)))?.take(MAX_ADDRESSES).collect();
     addresses.sort_unstable();
     addresses.dedup();
     if addresses.is_empty() { Err(failed("the name has no address")) } else { Ok(addresses) }

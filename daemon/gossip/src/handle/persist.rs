@@ -1,6 +1,7 @@
-//! What outlives the process: the generation, and addresses of members to join again.
+//! Persists the generation and the addresses of peers to rejoin.
 //!
-//! Both are helps: an unreadable peers file means no rejoin, a lost generation means the wall clock's. Every function blocks.
+//! Both are optional: an unreadable peers file means no rejoin, and a lost generation falls back to the wall clock. All
+//! functions block.
 
 use std::fs;
 use std::io;
@@ -9,21 +10,21 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 /// At most this many addresses are kept.
-pub const PEERS_MOST: usize = 64;
-const FILE_MOST: u64 = 64 * 1024;
+pub const MAX_PEERS: usize = 64;
+const MAX_FILE_SIZE: u64 = 64 * 1024;
 
-/// The generation of this life, higher than any before and at least `now` (milliseconds since 1970); it is kept before it is
-/// used.
+/// Returns a generation that is higher than any earlier one and at least `now` (Unix milliseconds), after persisting
+/// it.
 pub fn next_generation(folder: &Path, now: u64) -> io::Result<u64> {
     fs::create_dir_all(folder)?;
     let before: u64 = read(&folder.join("generation")).and_then(|text| text.trim().parse().ok()).unwrap_or_default();
     let generation = now.max(before.saturating_add(1));
-    keep_generation(folder, generation)?;
+    persist_generation(folder, generation)?;
     Ok(generation)
 }
 
-/// Keeps a generation. On a disk without room for a new file it goes into the place of the one before, which is as long.
-pub fn keep_generation(folder: &Path, generation: u64) -> io::Result<()> {
+/// Persists a generation. On a full disk it overwrites the old value in place, which has the same length.
+pub fn persist_generation(folder: &Path, generation: u64) -> io::Result<()> {
     let text = generation.to_string();
     match replace(folder, "generation", text.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::StorageFull => {
@@ -35,20 +36,20 @@ pub fn keep_generation(folder: &Path, generation: u64) -> io::Result<()> {
     }
 }
 
-/// Members known when they were last written.
+/// Reads the persisted peer addresses.
 pub fn peers(folder: &Path) -> Vec<SocketAddr> {
     let peers: Vec<SocketAddr> =
         read(&folder.join("peers.json")).and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
-    peers.into_iter().take(PEERS_MOST).collect()
+    peers.into_iter().take(MAX_PEERS).collect()
 }
 
-/// Keeps addresses of members.
-pub fn keep_peers(folder: &Path, peers: &[SocketAddr]) -> io::Result<()> {
+/// Persists the peer addresses.
+pub fn persist_peers(folder: &Path, peers: &[SocketAddr]) -> io::Result<()> {
     replace(folder, "peers.json", &serde_json::to_vec(peers)?)
 }
 
 fn read(file: &Path) -> Option<String> {
-    nomadd_fs::read_text(file, FILE_MOST).ok()
+    nomadd_fs::read_text(file, MAX_FILE_SIZE).ok()
 }
 
 fn replace(folder: &Path, name: &str, content: &[u8]) -> io::Result<()> {
@@ -60,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_life_has_a_higher_generation_even_when_the_clock_goes_back() {
+    fn generation_increases_even_when_the_clock_goes_back() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(next_generation(folder.path(), 1000).unwrap(), 1000);
         assert_eq!(next_generation(folder.path(), 1000).unwrap(), 1001);
@@ -70,11 +71,11 @@ mod tests {
     }
 
     #[test]
-    fn peers_are_read_back_and_junk_is_none() {
+    fn peers_round_trip_and_a_corrupt_file_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
         assert!(peers(folder.path()).is_empty());
         let known = ["127.0.0.1:1".parse().unwrap(), "[::1]:2".parse().unwrap()];
-        keep_peers(folder.path(), &known).unwrap();
+        persist_peers(folder.path(), &known).unwrap();
         assert_eq!(peers(folder.path()), known);
         fs::write(folder.path().join("peers.json"), "{").unwrap();
         assert!(peers(folder.path()).is_empty());

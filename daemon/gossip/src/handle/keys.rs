@@ -1,13 +1,13 @@
-//! Keyring commands for the whole pool: each member is asked over TCP and answers for itself.
+//! Pool-wide keyring commands, sent to each member over TCP.
 //!
-//! A key is installed everywhere before it is used and used everywhere before the old one is removed; the operator does the
-//! three steps. In each, members that do not answer are named; nobody uses a key before all that are present have it.
+//! The operator rotates a key in three steps: install, use, and remove the old key. Each step reports the members that
+//! did not respond. No member starts using a key until all present members have it.
 
 use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 
-use super::{Room, dial};
+use super::{PoolState, dial};
 use crate::error::{JoinError, KeyringError};
 use crate::identity::Identity;
 use crate::key::GossipKey;
@@ -16,29 +16,32 @@ use crate::member::KeyringReport;
 use crate::wire::{KeyOperation, Request, Response, WireKey};
 
 /// Members asked at a time.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT: usize = 16;
 
-/// Asks every present member, this one included.
-pub async fn everywhere(room: &Arc<Room>, operation: KeyOperation) -> Result<KeyringReport, KeyringError> {
-    let keyring = room.keyring.clone().ok_or(KeyringError::NoKeyring)?;
+/// Runs an operation on every present member, including this one.
+pub async fn run_on_all_members(
+    shared: &Arc<PoolState>,
+    operation: KeyOperation,
+) -> Result<KeyringReport, KeyringError> {
+    let keyring = shared.keyring.clone().ok_or(KeyringError::NoKeyring)?;
     check(&keyring, &operation)?;
     let (from, others) =
-        room.with(|core, _| (core.identity().clone(), core.present())).await.ok_or(KeyringError::Stopped)?;
+        shared.with(|core, _| (core.identity().clone(), core.present())).await.ok_or(KeyringError::Stopped)?;
     if let KeyOperation::Use { key } = &operation {
         let key = GossipKey::from_base64(&key.0)?;
-        for (other, answer) in ask(room, &from, others.clone(), &KeyOperation::List {}).await {
-            if let Some(reason) = hindrance(&key, answer) {
+        for (other, answer) in ask(shared, &from, others.clone(), &KeyOperation::List {}).await {
+            if let Some(reason) = missing_key_reason(&key, answer) {
                 return Err(KeyringError::CutOff { member: other.name, reason });
             }
         }
     }
     let mut report = KeyringReport { nodes: others.len() + 1, ..KeyringReport::default() };
-    // This member is the last to use a key, so that all that it sends until then is opened by those that lag.
+    // This member switches last, so that members that have not switched yet can decrypt all its requests.
     let own_last = matches!(operation, KeyOperation::Use { .. });
     if !own_last {
-        count(&mut report, &from, apply(room, keyring.clone(), operation.clone()).await);
+        count(&mut report, &from, apply(shared, keyring.clone(), operation.clone()).await);
     }
-    for (other, answer) in ask(room, &from, others, &operation).await {
+    for (other, answer) in ask(shared, &from, others, &operation).await {
         match answer {
             Ok(response) => count(&mut report, &other, response),
             Err(error) => {
@@ -47,14 +50,14 @@ pub async fn everywhere(room: &Arc<Room>, operation: KeyOperation) -> Result<Key
         }
     }
     if own_last {
-        count(&mut report, &from, apply(room, keyring, operation).await);
+        count(&mut report, &from, apply(shared, keyring, operation).await);
     }
     Ok(report)
 }
 
-/// What other members answer.
+/// Sends an operation to other members and collects their responses.
 async fn ask(
-    room: &Arc<Room>,
+    shared: &Arc<PoolState>,
     from: &Identity,
     others: Vec<Identity>,
     operation: &KeyOperation,
@@ -63,17 +66,17 @@ async fn ask(
         .map(|other| {
             let request = Request::Keyring { from: from.clone(), operation: operation.clone() };
             async move {
-                let answer = dial::question(room, other.address, &request).await;
+                let answer = dial::request_once(shared, other.address, &request).await;
                 (other, answer)
             }
         })
-        .buffer_unordered(AT_ONCE)
+        .buffer_unordered(MAX_CONCURRENT)
         .collect()
         .await
 }
 
-/// Why the member that answered a list so must not hear a key yet.
-fn hindrance(key: &GossipKey, answer: Result<Response, JoinError>) -> Option<String> {
+/// Given a member's response to `List`, explains why it might not be able to decrypt `key`.
+fn missing_key_reason(key: &GossipKey, answer: Result<Response, JoinError>) -> Option<String> {
     match answer {
         Ok(Response::Keyring { keys, error: None }) => {
             let is_there = keys.iter().filter_map(|held| GossipKey::from_base64(&held.0).ok()).any(|held| held == *key);
@@ -85,9 +88,9 @@ fn hindrance(key: &GossipKey, answer: Result<Response, JoinError>) -> Option<Str
     }
 }
 
-/// Another member asks.
-pub async fn asked(room: &Arc<Room>, from: &Identity, operation: KeyOperation) -> Response {
-    let Some(keyring) = room.keyring.clone() else {
+/// Handles a keyring request from another member.
+pub async fn handle_request(shared: &Arc<PoolState>, from: &Identity, operation: KeyOperation) -> Response {
+    let Some(keyring) = shared.keyring.clone() else {
         return Response::Keyring { keys: Vec::new(), error: Some(KeyringError::NoKeyring.to_string()) };
     };
     if keyring.is_managed() {
@@ -103,10 +106,10 @@ pub async fn asked(room: &Arc<Room>, from: &Identity, operation: KeyOperation) -
         };
         tracing::info!(from = %from.name, what, "changing the gossip keyring");
     }
-    apply(room, keyring, operation).await
+    apply(shared, keyring, operation).await
 }
 
-/// What would fail here is not asked of others.
+/// Validates an operation locally before it is sent to other members.
 fn check(keyring: &Keyring, operation: &KeyOperation) -> Result<(), KeyringError> {
     let keys = keyring.keys();
     match operation {
@@ -128,8 +131,8 @@ fn check(keyring: &Keyring, operation: &KeyOperation) -> Result<(), KeyringError
     Ok(())
 }
 
-/// Changes the own ring, beside the reactor as it writes a file.
-async fn apply(room: &Arc<Room>, keyring: Keyring, operation: KeyOperation) -> Response {
+/// Applies an operation to the local keyring, on the blocking pool because it writes a file.
+async fn apply(shared: &Arc<PoolState>, keyring: Keyring, operation: KeyOperation) -> Response {
     let work = move || {
         let done = match &operation {
             KeyOperation::List {} => Ok(()),
@@ -146,7 +149,7 @@ async fn apply(room: &Arc<Room>, keyring: Keyring, operation: KeyOperation) -> R
         let keys = keyring.keys().iter().map(WireKey::from).collect();
         Response::Keyring { keys, error: done.err().map(|error| nomadd_text::error_chain(&error)) }
     };
-    room.runtime.pool.run(work).await.unwrap_or_else(|error| Response::Refused { reason: error.to_string() })
+    shared.runtime.pool.run(work).await.unwrap_or_else(|error| Response::Refused { reason: error.to_string() })
 }
 
 fn count(report: &mut KeyringReport, of: &Identity, response: Response) {

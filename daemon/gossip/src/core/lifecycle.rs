@@ -1,4 +1,4 @@
-//! A member's own life and what it hears of others': foca's notices, news, leaving, tags, being declared dead by mistake.
+//! Membership changes: foca's notifications, broadcasts, tags, leaving, and refuting a false death.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,28 +9,28 @@ use rand::RngExt as _;
 
 use super::table::Record;
 use super::timers::Due;
-use super::{Action, Core, HOUSE, Now, Stage, nanos};
+use super::{Action, Core, HOUSEKEEPING_INTERVAL, Now, Stage, nanos};
 use crate::error::{ForceLeaveError, TagsError};
 use crate::identity::Identity;
 use crate::member::{Prune, Status};
-use crate::wire::{Entry, News, Request, State, TAGS_MOST, Version, What, encode, tags_length};
+use crate::wire::{Announcement, BroadcastKind, Entry, MAX_TAGS_SIZE, Request, State, Version, encode, tags_length};
 
-/// Tags of names that foca has not told of yet: at most this many.
-const EARLY_MOST: usize = 1000;
-/// An operator's wish that a member leaves holds for so long when it still lives.
-const FORCED_FOR: Duration = Duration::from_secs(60);
-/// How many members are told of a leave one by one.
-const TOLD_MOST: usize = 5;
+/// The maximum number of tag sets held for members that foca has not reported yet.
+const MAX_EARLY_TAGS: usize = 1000;
+/// How long a force-leave of a live member stays in effect.
+const FORCE_LEAVE_TTL: Duration = Duration::from_secs(60);
+/// How many members are notified directly of a leave.
+const MAX_LEAVE_NOTIFICATIONS: usize = 5;
 
 impl Core {
-    /// Foca says something.
-    pub(super) fn noticed(&mut self, now: Now, notice: OwnedNotification<Identity>) {
+    /// Handles a notification from foca.
+    pub(super) fn on_notification(&mut self, now: Now, notice: OwnedNotification<Identity>) {
         match notice {
             OwnedNotification::MemberUp(identity) => self.up(now, identity),
             OwnedNotification::MemberDown(identity) => self.down(now, &identity),
             OwnedNotification::Rename(old, new) => self.renamed(now, &old, new),
-            // Somebody answers: say what we are; a life that begins anew says it again.
-            OwnedNotification::Active => self.spread_own_tags(),
+            // This member is connected. Broadcast its tags, which also happens in each new generation.
+            OwnedNotification::Active => self.broadcast_own_tags(),
             OwnedNotification::Defunct if self.stage == Stage::Running => {
                 self.renew(now, self.identity.generation + 1);
             }
@@ -40,14 +40,18 @@ impl Core {
 
     fn up(&mut self, now: Now, identity: Identity) {
         if let Some(holder) = self.holder_against(&identity) {
-            // Foca forgets it without telling anyone.
+            // Drop it from foca without telling other members.
             self.dropped.conflict += 1;
             self.note_conflict(&identity.name, holder, identity.address);
             self.forget_in_foca(now, identity);
             return;
         }
-        self.make_way(now, &identity);
-        if self.table.tomb(&identity.name).is_some_and(|tomb| tomb.identity.generation >= identity.generation) {
+        self.evict_newer_namesake(now, &identity);
+        if self
+            .table
+            .tombstone(&identity.name)
+            .is_some_and(|tombstone| tombstone.identity.generation >= identity.generation)
+        {
             self.forget_in_foca(now, identity);
             return;
         }
@@ -59,7 +63,7 @@ impl Core {
         let (mut version, mut tags) = Default::default();
         let mut since = self.date(now);
         if let Some(known) = self.table.get(&identity.name) {
-            // What a younger one of the same name said of itself is not this one's.
+            // Tags from a later generation of this name do not belong to this member.
             if known.identity.generation <= identity.generation {
                 (version, tags) = (known.version, known.tags.clone());
             }
@@ -82,7 +86,8 @@ impl Core {
     fn down(&mut self, now: Now, identity: &Identity) {
         let since = self.date(now);
         let Some(record) = self.table.get(&identity.name).filter(|record| record.identity == *identity) else { return };
-        let forced = record.forced.filter(|(_, at)| now.at.saturating_sub(*at) < FORCED_FOR).map(|(prune, _)| prune);
+        let forced =
+            record.forced.filter(|(_, at)| now.at.saturating_sub(*at) < FORCE_LEAVE_TTL).map(|(prune, _)| prune);
         match (forced, record.status) {
             (Some(Prune::Remove), _) => self.table.prune(identity.clone(), since),
             (Some(Prune::Keep), _) | (None, Status::Leaving | Status::Left) => {
@@ -92,7 +97,7 @@ impl Core {
         }
     }
 
-    /// Another life, or another name, is at an address now.
+    /// Handles a new generation or a new name at a known address.
     fn renamed(&mut self, now: Now, old: &Identity, new: Identity) {
         if old.name != new.name && self.table.get(&old.name).is_some_and(|record| record.identity == *old) {
             self.table.set_status(&old.name, Status::Failed, self.date(now));
@@ -110,15 +115,15 @@ impl Core {
         }
     }
 
-    /// Foca takes it as down and tells nobody.
+    /// Marks a member as down in foca without broadcasting that.
     pub(super) fn forget_in_foca(&mut self, now: Now, identity: Identity) {
         self.foca_step(now, |foca, effects| {
             foca.apply_many(std::iter::once(foca::Member::down(identity)), false, effects)
         });
     }
 
-    /// Makes way for a member that has its name from before the one in the list. True when there was one.
-    pub(super) fn make_way(&mut self, now: Now, older: &Identity) -> bool {
+    /// Evicts the listed member in favor of `older`, which had the name first. Returns whether there was one to evict.
+    pub(super) fn evict_newer_namesake(&mut self, now: Now, older: &Identity) -> bool {
         let Some(record) = self.table.get(&older.name) else { return false };
         if self.held(older).is_none() || record.identity.name == self.identity.name {
             return false;
@@ -130,9 +135,10 @@ impl Core {
         true
     }
 
-    /// Begins another life: the others took this one for dead, or remember a later one.
+    /// Starts a new generation, because other members declared this one dead or remember a later generation.
     pub(super) fn renew(&mut self, now: Now, generation: u64) {
-        // No more than needed: among two of one name the lower generation is the older, and a mistake makes nobody younger.
+        // Increase it as little as possible: in a name conflict the lower generation wins, and a false death must not
+        // cost a member its name.
         let generation = generation.max(self.identity.generation + 1);
         if generation == u64::MAX {
             return;
@@ -147,31 +153,31 @@ impl Core {
         });
         self.foca_step(now, |foca, effects| {
             foca.change_identity(identity, &mut *effects)?;
-            // Foca waits for a packet before it probes again; whoever it knows is enough.
+            // foca waits for a packet before it probes again. An empty update resumes probing of the known members.
             foca.apply_many(std::iter::empty(), false, effects)
         });
     }
 
-    /// A piece of news that is new here.
-    pub(super) fn heard(&mut self, now: Now, news: News) {
-        let News { name, generation, what } = news;
+    /// Handles a broadcast that has not been seen before.
+    pub(super) fn on_announcement(&mut self, now: Now, announcement: Announcement) {
+        let Announcement { name, generation, what } = announcement;
         let own = name == self.identity.name;
         match what {
-            What::Tags { version, tags } if own => self.own_tags_heard(version, &tags),
-            What::Tags { version, tags } => match self.table.get(&name) {
+            BroadcastKind::Tags { version, tags } if own => self.on_own_tags(version, &tags),
+            BroadcastKind::Tags { version, tags } => match self.table.get(&name) {
                 Some(record) if version <= record.version => {}
                 Some(record) if version.0 <= record.identity.generation => self.table.change(&name, |record| {
                     record.version = version;
                     record.tags = tags;
                 }),
-                // Of a life that foca has not told of yet, or of a name that it has not.
-                _ if self.early.len() < EARLY_MOST => {
+                // foca has not reported this name or generation yet.
+                _ if self.early.len() < MAX_EARLY_TAGS => {
                     self.early.insert(name, (version, tags));
                 }
                 _ => {}
             },
-            What::Leaving {} if own => {}
-            What::Leaving {} => {
+            BroadcastKind::Leaving {} if own => {}
+            BroadcastKind::Leaving {} => {
                 let since = self.date(now);
                 let Some(record) = self.table.get(&name).filter(|record| record.identity.generation == generation)
                 else {
@@ -183,7 +189,7 @@ impl Core {
                     Status::Leaving | Status::Left => {}
                 }
             }
-            What::Forced { prune } => {
+            BroadcastKind::Forced { prune } => {
                 let prune = if prune { Prune::Remove } else { Prune::Keep };
                 self.forced(now, &name, generation, prune);
             }
@@ -196,7 +202,7 @@ impl Core {
             return;
         };
         match (record.status.is_present(), prune) {
-            // It may be dead and nobody has noticed yet; a living one does not become down.
+            // It may be dead but not yet detected. Only mark it: a live member is never taken down.
             (true, _) => self.table.change(name, |record| record.forced = Some((prune, now.at))),
             (false, Prune::Remove) => {
                 let identity = record.identity.clone();
@@ -206,9 +212,9 @@ impl Core {
         }
     }
 
-    /// Others say something of this life that it did not say: say more. What another life, or another of the same name, said
-    /// is no matter of tags.
-    fn own_tags_heard(&mut self, version: Version, tags: &BTreeMap<Text, Text>) {
+    /// Refutes wrong tags that others attribute to this generation by broadcasting a higher version. Tags of other
+    /// generations are ignored.
+    fn on_own_tags(&mut self, version: Version, tags: &BTreeMap<Text, Text>) {
         let Some(own) = self.table.get(&self.identity.name) else { return };
         let known = version < own.version || (version == own.version && *tags == own.tags);
         if known || version.0 != self.identity.generation {
@@ -216,24 +222,24 @@ impl Core {
         }
         let name = self.identity.name.clone();
         self.table.change(&name, |record| record.version = (version.0, version.1.saturating_add(1)));
-        self.spread_own_tags();
+        self.broadcast_own_tags();
     }
 
-    /// Tells everyone the own tags in their present version.
-    pub(super) fn spread_own_tags(&mut self) {
+    /// Broadcasts this member's current tags.
+    pub(super) fn broadcast_own_tags(&mut self) {
         let Some(own) = self.table.get(&self.identity.name) else { return };
-        let what = What::Tags { version: own.version, tags: own.tags.clone() };
-        self.spread(&News { name: self.identity.name.clone(), generation: self.identity.generation, what });
+        let what = BroadcastKind::Tags { version: own.version, tags: own.tags.clone() };
+        self.broadcast(&Announcement { name: self.identity.name.clone(), generation: self.identity.generation, what });
     }
 
-    pub(super) fn spread(&mut self, news: &News) {
-        if let Some(bytes) = encode(news) {
-            // Too big or known already: neither is spread.
+    pub(super) fn broadcast(&mut self, announcement: &Announcement) {
+        if let Some(bytes) = encode(announcement) {
+            // A broadcast that is too large or already known is dropped.
             let _ = self.foca.add_broadcast(&bytes);
         }
     }
 
-    /// Changes what is said of this agent.
+    /// Replaces this member's tags.
     pub fn set_tags(&mut self, now: Now, tags: BTreeMap<Text, Text>) -> Result<(), TagsError> {
         check_tags(&tags)?;
         let name = self.identity.name.clone();
@@ -244,45 +250,50 @@ impl Core {
             record.version.1 += 1;
             record.tags = tags;
         });
-        self.spread_own_tags();
+        self.broadcast_own_tags();
         self.foca_step(now, |foca, effects| foca.gossip(effects));
         Ok(())
     }
 
-    /// Makes a member that is down leave the lists of all; one that lives is only marked for a while, should it fall.
+    /// Marks a failed member as left, or prunes it, on all members. A live member is only marked for
+    /// [`FORCE_LEAVE_TTL`], in case it fails in that time.
     pub fn force_leave(&mut self, now: Now, name: &Text, prune: Prune) -> Result<(), ForceLeaveError> {
         let Some(record) = self.table.get(name) else {
-            return match self.table.tomb(name) {
+            return match self.table.tombstone(name) {
                 Some(_) => Ok(()),
                 None => Err(ForceLeaveError::Unknown(name.clone())),
             };
         };
-        let (generation, what) = (record.identity.generation, What::Forced { prune: prune == Prune::Remove });
-        self.spread(&News { name: name.clone(), generation, what });
-        // Foca may have known this piece of news already, from an earlier try.
+        let (generation, what) = (record.identity.generation, BroadcastKind::Forced { prune: prune == Prune::Remove });
+        self.broadcast(&Announcement { name: name.clone(), generation, what });
+        // Apply it directly too: foca ignores a broadcast that it knows from an earlier attempt.
         self.forced(now, name, generation, prune);
         self.foca_step(now, |foca, effects| foca.gossip(effects));
         Ok(())
     }
 
-    /// Says that this member is about to leave. False when there is nobody to tell.
+    /// Announces that this member is leaving. Returns false if there are no other members.
     pub fn begin_leave(&mut self, now: Now) -> bool {
         if self.stage == Stage::Running {
             self.stage = Stage::Leaving;
             let name = self.identity.name.clone();
             self.table.set_status(&name, Status::Leaving, self.date(now));
-            self.spread(&News { name, generation: self.identity.generation, what: What::Leaving {} });
+            self.broadcast(&Announcement {
+                name,
+                generation: self.identity.generation,
+                what: BroadcastKind::Leaving {},
+            });
             self.foca_step(now, |foca, effects| foca.gossip(effects));
         }
         self.foca.num_members() > 0
     }
 
-    /// Whether the news of leaving have been sent as often as they should.
-    pub fn is_told(&self) -> bool {
+    /// Whether all broadcasts, including the leave, have been fully transmitted.
+    pub fn is_leave_announced(&self) -> bool {
         self.foca.custom_broadcast_backlog() == 0
     }
 
-    /// Leaves. What is returned is to be asked of those members, so that at least they know for certain.
+    /// Leaves the pool. Returns requests to send over TCP, so that at least a few members learn of it reliably.
     pub fn end_leave(&mut self, now: Now) -> Vec<(Identity, Request)> {
         if self.stage == Stage::Left {
             return Vec::new();
@@ -298,7 +309,7 @@ impl Core {
         let own = self.own_entry();
         let mut others = self.present();
         let mut told = Vec::new();
-        while told.len() < TOLD_MOST && !others.is_empty() {
+        while told.len() < MAX_LEAVE_NOTIFICATIONS && !others.is_empty() {
             let other = others.swap_remove(self.rng.random_range(0..others.len()));
             let entries = vec![Entry { state: State::Left, ..own.clone() }];
             told.push((other, Request::Entries { from: self.identity.clone(), entries }));
@@ -311,40 +322,40 @@ impl Core {
         self.stage == Stage::Left
     }
 
-    /// Begins a life with a generation far ahead, as a clock that is wrong would.
+    /// Starts a generation far in the future, as a wrong clock would.
     #[cfg(test)]
     pub fn begin_ahead_for_test(&mut self, now: Now, generation: u64) {
         self.renew(now, generation);
     }
 
-    /// What others made it remember: foca's members, who of them is down, and news to pass on.
+    /// The sizes that other members can influence: foca's members, down members, and pending broadcasts.
     #[cfg(test)]
     pub fn remembered_for_test(&self) -> [usize; 3] {
-        [self.foca.iter_membership_state().len(), self.fallen.len(), self.foca.custom_broadcast_backlog()]
+        [self.foca.iter_membership_state().len(), self.down_members.len(), self.foca.custom_broadcast_backlog()]
     }
 
-    pub(super) fn keep_house(&mut self, now: Now) {
-        // At the bound all that are down make way at once: strangers may have made them up.
+    pub(super) fn run_housekeeping(&mut self, now: Now) {
+        // At the member limit, reap all down members at once: an attacker may have invented them.
         let is_full = self.table.len().max(self.foca.iter_membership_state().len()) >= self.pace.members;
         self.table.reap(if is_full { self.date(now) } else { self.oldest(now) });
-        self.table.expire_forced(|at| now.at.saturating_sub(at) >= FORCED_FOR);
-        let over = self.fallen.values().filter(|(at, _)| is_full || *at <= now.at);
+        self.table.expire_forced(|at| now.at.saturating_sub(at) >= FORCE_LEAVE_TTL);
+        let over = self.down_members.values().filter(|(at, _)| is_full || *at <= now.at);
         for identity in over.map(|(_, identity)| identity.clone()).collect::<Vec<_>>() {
-            self.fallen.remove(&identity.address);
+            self.down_members.remove(&identity.address);
             self.foca_step(now, |foca, effects| foca.handle_timer(foca::Timer::RemoveDown(identity), effects));
         }
         let (table, early) = (&self.table, &mut self.early);
-        self.inbox.retain(|name| table.get(name).is_some() || table.tomb(name).is_some());
+        self.inbox.retain(|name| table.get(name).is_some() || table.tombstone(name).is_some());
         early.clear();
-        self.timers.push(now.at + HOUSE, Due::House);
+        self.timers.push(now.at + HOUSEKEEPING_INTERVAL, Due::Housekeeping);
     }
 
-    /// What is down or taken off the list since then, or longer, is forgotten.
+    /// The cutoff for reaping: members that went down or were pruned at or before this time are forgotten.
     pub(super) fn oldest(&self, now: Now) -> Time {
         Time(self.date(now).0.saturating_sub(nanos(self.pace.reap)))
     }
 
-    /// Between four and six fifths of a span.
+    /// Scales a duration by a random factor between 0.8 and 1.2.
     pub(super) fn jittered(&mut self, span: Duration) -> Duration {
         span.mul_f64(self.rng.random_range(0.8..1.2))
     }
@@ -353,7 +364,7 @@ impl Core {
 /// Whether tags fit into a packet.
 pub fn check_tags(tags: &BTreeMap<Text, Text>) -> Result<(), TagsError> {
     match tags_length(tags) {
-        size if size > TAGS_MOST => Err(TagsError::TooLarge { size, most: TAGS_MOST }),
+        size if size > MAX_TAGS_SIZE => Err(TagsError::TooLarge { size, max: MAX_TAGS_SIZE }),
         _ => Ok(()),
     }
 }

@@ -1,0 +1,222 @@
+//! The event loop that owns the core. It feeds in datagrams, commands and timers, and performs the resulting actions.
+//!
+//! Other tasks reach the core by sending it a closure (`PoolState::with`).
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::UdpSocket;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{Instant, sleep_until};
+
+use super::{Completion, LoopCommand, PoolState, View, dial, persist};
+use crate::core::{Action, Core, ExchangeOutcome, MAX_PACKET, Now};
+use crate::member::Status;
+use crate::seal::{DATAGRAM, open, seal};
+
+/// The maximum number of concurrent background exchanges.
+const MAX_EXCHANGES: usize = 16;
+/// How many datagrams are read before other work gets a turn.
+const MAX_DATAGRAM_BATCH: usize = 64;
+/// The delay between a change of the member list and writing the peers file.
+const PERSIST_DELAY: Duration = Duration::from_secs(2);
+/// The minimum interval between publications of a large member list.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
+/// Lists up to this length are published on every change.
+const SMALL_POOL: usize = 100;
+
+/// The state owned by the event loop.
+pub struct EventLoop {
+    pub core: Core,
+    pub shared: Arc<PoolState>,
+    pub socket: UdpSocket,
+    pub commands: mpsc::Receiver<LoopCommand>,
+    pub began: Instant,
+}
+
+impl EventLoop {
+    /// Runs until it is cancelled.
+    pub async fn run(mut self) {
+        let exchanges = Arc::new(Semaphore::new(MAX_EXCHANGES));
+        let mut buffer = vec![0; 2 * MAX_PACKET];
+        let (mut published, mut published_at) = (0, self.began);
+        let mut persister = PeerPersister { revision: 0, due: None };
+        let mut completion: Option<Completion> = None;
+        loop {
+            let revision = self.core.table().revision();
+            let mut wake = self.core.next().map_or_else(far_future, |at| self.began + at);
+            if revision != published {
+                if self.core.table().len() <= SMALL_POOL || published_at.elapsed() >= PUBLISH_INTERVAL {
+                    (published, published_at) = (revision, Instant::now());
+                    self.publish(revision);
+                } else {
+                    wake = wake.min(published_at + PUBLISH_INTERVAL);
+                }
+            }
+            if let Some(tell) = completion.take() {
+                tell();
+            }
+            wake = wake.min(persister.poll_due(&self, revision).unwrap_or_else(far_future));
+            tokio::select! {
+                received = self.socket.recv_from(&mut buffer) => self.received(received, &mut buffer),
+                order = self.commands.recv() => match order {
+                    Some(order) => {
+                        let now = self.now();
+                        completion = Some(order(&mut self.core, now));
+                    }
+                    None => return,
+                },
+                () = sleep_until(wake) => {
+                    // After a stall, handle the packets that arrived before the overdue timers.
+                    self.drain(&mut buffer);
+                    let now = self.now();
+                    self.core.tick(now);
+                }
+            }
+            self.act(&exchanges);
+            *self.shared.counts.lock().unwrap_or_else(std::sync::PoisonError::into_inner) =
+                (self.core.dropped(), self.core.suspicions(), self.core.conflict().map(str::to_owned));
+        }
+    }
+
+    fn now(&self) -> Now {
+        Now { at: self.began.elapsed(), wall: self.shared.runtime.clock.now() }
+    }
+
+    fn received(&mut self, received: io::Result<(usize, SocketAddr)>, buffer: &mut [u8]) {
+        match received {
+            Ok((length, _)) => {
+                self.datagram(buffer.get(..length).unwrap_or_default());
+                self.drain(buffer);
+            }
+            Err(error) => tracing::debug!(%error, "cannot receive a gossip packet"),
+        }
+    }
+
+    fn drain(&mut self, buffer: &mut [u8]) {
+        for _ in 0..MAX_DATAGRAM_BATCH {
+            let Ok((length, _)) = self.socket.try_recv_from(buffer) else { return };
+            self.datagram(buffer.get(..length).unwrap_or_default());
+        }
+    }
+
+    fn datagram(&mut self, packet: &[u8]) {
+        self.shared.counters.received();
+        if packet.len() > MAX_PACKET {
+            return self.shared.counters.oversized();
+        }
+        match open(self.shared.keyring.as_ref(), DATAGRAM, packet) {
+            Ok(packet) => {
+                let now = self.now();
+                self.core.packet(now, &packet);
+            }
+            Err(why) => self.shared.counters.decrypt_error(why),
+        }
+    }
+
+    fn act(&mut self, exchanges: &Arc<Semaphore>) {
+        for action in self.core.actions() {
+            match action {
+                Action::Send { to, packet } => {
+                    let sealed = seal(self.shared.keyring.as_ref(), DATAGRAM, &packet);
+                    match sealed.map(|packet| self.socket.try_send_to(&packet, to)) {
+                        Some(Ok(_)) => self.shared.counters.sent(),
+                        // A full send buffer counts as packet loss.
+                        Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {
+                            self.shared.counters.overload()
+                        }
+                        Some(Err(error)) => tracing::debug!(%to, %error, "cannot send a gossip packet"),
+                        None => tracing::warn!(
+                            "cannot encrypt a gossip packet: the system's random number generator failed"
+                        ),
+                    }
+                }
+                Action::Exchange { to, why, request } => {
+                    let Ok(permit) = Arc::clone(exchanges).try_acquire_owned() else {
+                        self.shared.counters.overload();
+                        continue;
+                    };
+                    let shared = Arc::clone(&self.shared);
+                    self.shared.spawn(async move {
+                        let _permit = permit;
+                        match dial::exchange(&shared, to, why, request).await {
+                            Ok(ExchangeOutcome::Done) => {}
+                            Ok(answer) => {
+                                tracing::debug!(%to, ?why, ?answer, "a member list exchange was not completed")
+                            }
+                            Err(error) => tracing::debug!(%to, ?why, %error, "cannot reach a member"),
+                        }
+                    });
+                }
+                Action::Keep { generation } => {
+                    if let Some(folder) = self.shared.folder.clone() {
+                        let pool = self.shared.runtime.pool.clone();
+                        self.shared.spawn(async move {
+                            let persister = pool.run(move || persist::persist_generation(&folder, generation)).await;
+                            if !matches!(persister, Ok(Ok(()))) {
+                                tracing::warn!("cannot persist the gossip generation");
+                            }
+                        });
+                    }
+                }
+                Action::Warn(warning) => tracing::warn!("{warning}"),
+            }
+        }
+    }
+
+    fn publish(&self, revision: u64) {
+        let members = self.core.table().members();
+        let mut counts = BTreeMap::<Status, usize>::new();
+        for member in &members {
+            *counts.entry(member.status).or_default() += 1;
+        }
+        let name = &self.core.identity().name;
+        let local = members.iter().position(|member| member.name == *name).unwrap_or_default();
+        self.shared.view.store(Arc::new(View { members, counts, local }));
+        self.shared.changes.send_replace(revision);
+    }
+}
+
+fn far_future() -> Instant {
+    Instant::now() + Duration::from_secs(3600)
+}
+
+/// Writes the peers file shortly after the member list changes.
+struct PeerPersister {
+    revision: u64,
+    due: Option<Instant>,
+}
+
+impl PeerPersister {
+    fn poll_due(&mut self, event_loop: &EventLoop, revision: u64) -> Option<Instant> {
+        let folder = event_loop.shared.folder.clone()?;
+        if self.revision != revision && self.due.is_none() {
+            self.due = Some(Instant::now() + PERSIST_DELAY);
+        }
+        let due = self.due?;
+        if due > Instant::now() || event_loop.core.has_left() {
+            return Some(due).filter(|_| !event_loop.core.has_left());
+        }
+        (self.revision, self.due) = (revision, None);
+        let peers: Vec<_> =
+            event_loop.core.present().into_iter().take(persist::MAX_PEERS).map(|identity| identity.address).collect();
+        // If all other members have failed, keep the old file: those are still the peers to try.
+        if !peers.is_empty() {
+            let shared = Arc::clone(&event_loop.shared);
+            event_loop.shared.spawn(async move {
+                let _guard = shared.persist_lock.lock().await;
+                if shared.with(|core, _| core.has_left()).await != Some(false) {
+                    return;
+                }
+                if !matches!(shared.runtime.pool.run(move || persist::persist_peers(&folder, &peers)).await, Ok(Ok(())))
+                {
+                    tracing::warn!("cannot persist the list of gossip peers");
+                }
+            });
+        }
+        None
+    }
+}

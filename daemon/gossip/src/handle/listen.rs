@@ -1,0 +1,95 @@
+//! The server side of TCP exchanges, with limits on connections, time, requests and bytes.
+
+use std::sync::Arc;
+
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use super::dial::MAX_REQUESTS;
+use super::{PoolState, keys};
+use crate::hosts::{LOCATE, answer_locate};
+use crate::seal::DecryptError;
+use crate::stream::{Session, StreamError};
+use crate::wire::{Request, Response, decode, encode};
+
+/// Connections at a time.
+const MAX_CONNECTIONS: usize = 64;
+
+/// Accepts until it is cancelled.
+pub async fn serve(shared: Arc<PoolState>, listener: TcpListener) {
+    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    loop {
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                // Usually a temporary lack of file descriptors.
+                tracing::debug!(%error, "cannot accept a gossip connection");
+                sleep(std::time::Duration::from_millis(100)).await;
+                continue;
+            }
+        };
+        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+            shared.counters.overload();
+            continue;
+        };
+        let task_state = Arc::clone(&shared);
+        shared.spawn(async move {
+            let _place = place;
+            let bound = task_state.pace.exchange * 2;
+            match timeout(bound, connection(&task_state, stream)).await {
+                Ok(Err(StreamError::DecryptError(why))) => {
+                    task_state.counters.decrypt_error(why);
+                    if why != DecryptError::Foreign {
+                        task_state.warn_key_mismatch(format_args!(
+                            "rejected gossip from {}: {why}; all servers need the same `encrypt` key",
+                            peer.ip().to_canonical()
+                        ));
+                    }
+                }
+                Ok(Err(StreamError::TooLarge)) => task_state.counters.oversized(),
+                // Closed, broken and slow connections are not counted.
+                _ => {}
+            }
+        });
+    }
+}
+
+async fn connection(shared: &Arc<PoolState>, stream: TcpStream) -> Result<(), StreamError> {
+    let _ = stream.set_nodelay(true);
+    let introduction = shared.introduction.load_full();
+    if !introduction.is_empty() {
+        let mut first = [0];
+        let Ok(peeked) = timeout(shared.pace.exchange / 2, stream.peek(&mut first)).await else { return Ok(()) };
+        if peeked? == 1 && first == [LOCATE] {
+            return Ok(answer_locate(stream, &introduction).await?);
+        }
+    }
+    let greeting = Session::accept(stream, shared.keyring.clone());
+    // A silent peer must not hold a connection slot.
+    let Ok(session) = timeout(shared.pace.exchange / 2, greeting).await else { return Ok(()) };
+    let mut session = session?;
+    for _ in 0..MAX_REQUESTS {
+        let bytes = match session.receive(shared.pace.max_message()).await {
+            Ok(bytes) => bytes,
+            Err(StreamError::Io(_)) => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        let turn = shared.lists.lock().await;
+        let response = match decode::<Request>(&bytes) {
+            Some(Request::Keyring { from, operation }) => keys::handle_request(shared, &from, operation).await,
+            Some(request) => match shared.with(move |core, now| core.handle_request(now, request)).await {
+                Some(response) => response,
+                None => return Ok(()),
+            },
+            None => {
+                shared.counters.malformed();
+                Response::Refused { reason: "unknown request: do the two agents run different releases?".into() }
+            }
+        };
+        drop(turn);
+        let Some(bytes) = encode(&response) else { return Ok(()) };
+        session.send(&bytes).await?;
+    }
+    Ok(())
+}
