@@ -1,6 +1,6 @@
-//! Measures the room on this disk: durable commands per second at 1, 16 and 1024 in flight, and how long opening takes.
+//! Measures Raft on this disk: durable commands per second with 1, 16 and 1024 in flight, and the time to open the log.
 //!
-//! `cargo run --release -p nomadd-raft --example durable [FOLDER]`
+//! `cargo run --release -p nomadd-raft --example durable [DIRECTORY]`
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -10,9 +10,9 @@ use nomadd_raft::{Config, Durability, Raft, Server};
 use nomadd_runtime::Runtime;
 use nomadd_state::{Command, NamespaceUpsert};
 
-fn config(folder: &Path, durability: Durability) -> Config {
+fn config(directory: &Path, durability: Durability) -> Config {
     let server = Server { name: "bench.global".into(), address: "127.0.0.1:4647".into() };
-    let mut config = Config::new(folder.to_owned(), server, durability, Runtime::real(2));
+    let mut config = Config::new(directory.to_owned(), server, durability, Runtime::real(2));
     config.limits.free = 0;
     config
 }
@@ -54,11 +54,12 @@ async fn measure(raft: &Raft, in_flight: u64, size: usize) -> anyhow::Result<()>
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let folder = std::env::args().nth(1).map_or_else(|| std::env::temp_dir().join("nomadd-raft-bench"), PathBuf::from);
+    let directory =
+        std::env::args().nth(1).map_or_else(|| std::env::temp_dir().join("nomadd-raft-bench"), PathBuf::from);
     for durability in [Durability::Sync, Durability::NoSync] {
-        let _old = std::fs::remove_dir_all(&folder);
+        let _old = std::fs::remove_dir_all(&directory);
         let start = Instant::now();
-        let (raft, _) = Raft::open(config(&folder, durability)).await?;
+        let (raft, _) = Raft::open(config(&directory, durability)).await?;
         println!("{durability:?}: new directory opened in {:.1?}", start.elapsed());
         for chunk in 0..1000 {
             raft.propose(upsert(chunk, 1024)).await?;
@@ -67,7 +68,7 @@ async fn main() -> anyhow::Result<()> {
         raft.shutdown().await;
         let down = start.elapsed();
         let start = Instant::now();
-        let (raft, recovered) = Raft::open(config(&folder, durability)).await?;
+        let (raft, recovered) = Raft::open(config(&directory, durability)).await?;
         println!(
             "shut down in {down:.1?}, opened again in {:.1?}, {} entries applied",
             start.elapsed(),
@@ -78,7 +79,7 @@ async fn main() -> anyhow::Result<()> {
         }
         raft.shutdown().await;
         let start = Instant::now();
-        let (raft, recovered) = Raft::open(config(&folder, durability)).await?;
+        let (raft, recovered) = Raft::open(config(&directory, durability)).await?;
         println!(
             "opened again in {:.1?}, {} entries applied, snapshot {:?}",
             start.elapsed(),
@@ -87,6 +88,6 @@ async fn main() -> anyhow::Result<()> {
         );
         raft.shutdown().await;
     }
-    let _gone = std::fs::remove_dir_all(&folder);
+    let _gone = std::fs::remove_dir_all(&directory);
     Ok(())
 }

@@ -1,8 +1,8 @@
-//! The form of a snapshot, in the data folder as in the file of `operator snapshot save`: a header that says what it is, the
-//! state's own stream in checked chunks, and a trailer with length and checksum of the whole. Chunks are compressed (LZ4
-//! blocks); in the first format they were not. Field names make most of the stream, so a sixth of it is left.
+//! The snapshot file format, used in the data directory and by `operator snapshot save`.
 //!
-//! `inspect` reads a file to its end and answers its header; nothing is believed before the trailer agrees.
+//! A file has a header, the state's stream in checksummed chunks, and a trailer with the total length and checksum.
+//! Since format 2 the chunks are LZ4 blocks; field names dominate the stream, so it shrinks to a sixth. Nothing in a
+//! file is trusted until the trailer has been verified.
 
 use std::io::{self, Read, Write};
 
@@ -18,13 +18,13 @@ use crate::space::Size;
 const MAGIC: [u8; 7] = *b"nomaddS";
 /// The format this release writes.
 const FORMAT: u8 = 2;
-/// The one before, which it reads.
+/// The previous, uncompressed format, which is still read.
 const PLAIN: u8 = 1;
-const MOST_HEADER: usize = 1 << 20;
+const MAX_HEADER: usize = 1 << 20;
 /// Bytes of the stream in a chunk.
 const CHUNK: usize = 256 << 10;
 
-/// What a snapshot says of itself.
+/// The metadata of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHeader {
     /// The index of the last entry in it.
@@ -36,7 +36,7 @@ pub struct SnapshotHeader {
     /// The release that wrote it.
     #[serde(default)]
     pub release: String,
-    /// Whether any entry is in it at all (index 0 is a real entry).
+    /// Whether the snapshot contains no entry. Index 0 is a real entry, so the index cannot show this.
     #[serde(default)]
     pub empty: bool,
     /// Index and term of the membership in it.
@@ -46,10 +46,10 @@ pub struct SnapshotHeader {
     pub(crate) servers: StoredServers,
 }
 
-/// A snapshot that was read to its end.
+/// The result of verifying a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspected {
-    /// What it says of itself.
+    /// The snapshot's metadata.
     pub header: SnapshotHeader,
     /// The format that it is written in.
     pub format: u8,
@@ -63,14 +63,14 @@ fn io_error(what: &'static str) -> impl FnOnce(io::Error) -> SnapshotError {
     move |source| SnapshotError::Io { what, source }
 }
 
-/// Counts and sums what passes through.
-struct Summed<'a> {
+/// A writer that tracks length and checksum.
+struct ChecksumWriter<'a> {
     inner: &'a mut dyn Write,
     length: u64,
     checksum: u32,
 }
 
-impl Summed<'_> {
+impl ChecksumWriter<'_> {
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.inner.write_all(bytes)?;
         self.length += bytes.len() as u64;
@@ -79,11 +79,11 @@ impl Summed<'_> {
     }
 }
 
-/// Cuts the state's stream into chunks.
+/// Splits the state's stream into compressed chunks.
 struct Chunks<'a, 'b> {
-    out: &'a mut Summed<'b>,
+    out: &'a mut ChecksumWriter<'b>,
     chunk: Vec<u8>,
-    /// Room for a compressed one.
+    /// The buffer for a compressed chunk.
     packed: Vec<u8>,
 }
 
@@ -104,12 +104,12 @@ impl Chunks<'_, '_> {
 
 impl Write for Chunks<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = (CHUNK - self.chunk.len()).min(bytes.len());
-        self.chunk.extend_from_slice(&bytes[..room]);
+        let fits = (CHUNK - self.chunk.len()).min(bytes.len());
+        self.chunk.extend_from_slice(&bytes[..fits]);
         if self.chunk.len() == CHUNK {
             self.cut()?;
         }
-        Ok(room)
+        Ok(fits)
     }
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
@@ -119,7 +119,7 @@ impl Write for Chunks<'_, '_> {
 /// Writes a snapshot; returns its length in bytes.
 pub(crate) fn write(state: &State, header: &SnapshotHeader, out: &mut dyn Write) -> Result<u64, SnapshotError> {
     let failed = || io_error("write the snapshot");
-    let mut out = Summed { inner: out, length: 0, checksum: 0 };
+    let mut out = ChecksumWriter { inner: out, length: 0, checksum: 0 };
     let head = rmp_serde::to_vec_named(header).map_err(|error| SnapshotError::Damaged(error.to_string()))?;
     out.put(&MAGIC).map_err(failed())?;
     out.put(&[FORMAT]).map_err(failed())?;
@@ -139,23 +139,23 @@ pub(crate) fn write(state: &State, header: &SnapshotHeader, out: &mut dyn Write)
     Ok(out.length)
 }
 
-/// Reads a snapshot piece by piece, and no more than `most` bytes of it, compressed or not.
+/// Reads a snapshot incrementally, limiting both the compressed and the decompressed size to `max` bytes.
 struct Source<'a> {
     inner: &'a mut dyn Read,
     format: u8,
     length: u64,
     checksum: u32,
     unpacked: u64,
-    most: u64,
+    max: u64,
 }
 
 impl<'a> Source<'a> {
-    fn new(inner: &'a mut dyn Read, most: u64) -> Self {
-        Self { inner, format: FORMAT, length: 0, checksum: 0, unpacked: 0, most }
+    fn new(inner: &'a mut dyn Read, max: u64) -> Self {
+        Self { inner, format: FORMAT, length: 0, checksum: 0, unpacked: 0, max }
     }
     fn fill(&mut self, into: &mut [u8]) -> Result<(), SnapshotError> {
-        if self.length + into.len() as u64 > self.most {
-            return Err(SnapshotError::TooLarge(Size(self.most)));
+        if self.length + into.len() as u64 > self.max {
+            return Err(SnapshotError::TooLarge(Size(self.max)));
         }
         self.inner.read_exact(into).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
@@ -186,7 +186,7 @@ impl<'a> Source<'a> {
             return Err(SnapshotError::Version { found: self.format, known: FORMAT });
         }
         let (length, crc) = (self.number()? as usize, self.number()?);
-        if length > MOST_HEADER {
+        if length > MAX_HEADER {
             return Err(SnapshotError::Damaged(format!("its header claims {length} bytes")));
         }
         let mut head = vec![0; length];
@@ -196,7 +196,7 @@ impl<'a> Source<'a> {
         }
         rmp_serde::from_slice(&head).map_err(|error| SnapshotError::Damaged(format!("its header: {error}")))
     }
-    /// The next chunk as it is stored; false at the end.
+    /// Reads the next chunk as stored. Returns false at the end.
     fn chunk(&mut self, into: &mut Vec<u8>) -> Result<bool, SnapshotError> {
         let length = self.number()? as usize;
         into.clear();
@@ -214,7 +214,7 @@ impl<'a> Source<'a> {
         }
         Ok(true)
     }
-    /// The next chunk as the state wrote it; `stored` is room for what is read.
+    /// Reads and decompresses the next chunk. `stored` is a scratch buffer.
     fn unpacked(&mut self, stored: &mut Vec<u8>, into: &mut Vec<u8>) -> Result<bool, SnapshotError> {
         into.clear();
         if !self.chunk(stored)? {
@@ -229,8 +229,8 @@ impl<'a> Source<'a> {
             .map_err(|error| SnapshotError::Damaged(format!("the chunk before byte {}: {error}", self.length)))?;
         into.truncate(length);
         self.unpacked += length as u64;
-        if self.unpacked > self.most {
-            return Err(SnapshotError::TooLarge(Size(self.most)));
+        if self.unpacked > self.max {
+            return Err(SnapshotError::TooLarge(Size(self.max)));
         }
         Ok(true)
     }
@@ -246,7 +246,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// The chunks in a row, as the state reads them.
+/// A reader over the decompressed chunks.
 struct Body<'a, 'b> {
     source: &'a mut Source<'b>,
     stored: Vec<u8>,
@@ -277,20 +277,15 @@ impl Read for Body<'_, '_> {
     }
 }
 
-/// Reads a snapshot whole: the state counts only when everything agreed, and when this server knows all commands that its
-/// cluster uses.
-pub(crate) fn read(
-    from: &mut dyn Read,
-    most: u64,
-    known: CommandSet,
-) -> Result<(SnapshotHeader, State), SnapshotError> {
-    let mut source = Source::new(from, most);
+/// Reads a whole snapshot. Fails unless all checksums match and this server supports the snapshot's command set.
+pub(crate) fn read(from: &mut dyn Read, max: u64, known: CommandSet) -> Result<(SnapshotHeader, State), SnapshotError> {
+    let mut source = Source::new(from, max);
     let header = source.header()?;
     let mut failed = None;
     let (stored, chunk) = (Vec::new(), Vec::new());
     let mut body = Body { source: &mut source, stored, chunk, at: 0, ended: false, failed: &mut failed };
     let state = snapshot::read(&mut body);
-    // What the tables did not read must be there and sound, too.
+    // Verify any remaining chunks too.
     let rest = io::copy(&mut body, &mut io::sink());
     match (failed, state, rest) {
         (Some(error), ..) => Err(error),
@@ -312,7 +307,7 @@ pub(crate) fn header(from: &mut dyn Read) -> Result<SnapshotHeader, SnapshotErro
     Source::new(from, u64::MAX).header()
 }
 
-/// Reads a snapshot to its end, checking it without building the state, and says what it is.
+/// Verifies a whole snapshot without building its state, and returns its metadata.
 pub fn inspect(mut from: impl Read) -> Result<Inspected, SnapshotError> {
     let mut source = Source::new(&mut from, u64::MAX);
     let header = source.header()?;

@@ -1,4 +1,4 @@
-//! What the room is told when it opens.
+//! The configuration of a Raft node.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -15,26 +15,26 @@ use crate::peers::Peers;
 /// Bounds and policies; the defaults are Nomad's where Nomad has them.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Writes are refused while less is free on the data folder's file system, in bytes.
+    /// Writes are rejected while the data directory's file system has fewer free bytes than this.
     pub free: u64,
-    /// The most bytes of one command.
+    /// The size limit of one command, in bytes.
     pub entry: u64,
-    /// The most bytes of commands under way at a time; more wait, then are refused as busy.
+    /// The maximum bytes of commands in flight. Further commands wait, then fail as busy.
     pub waiting: usize,
-    /// How long a command waits for its turn before it is refused as busy.
+    /// How long a command waits for capacity before it fails as busy.
     pub patience: Duration,
-    /// A snapshot is made when so many entries came since the last (`raft_snapshot_threshold`) …
+    /// The number of new entries that triggers a snapshot (`raft_snapshot_threshold`).
     pub snapshot_threshold: u64,
-    /// … which is looked at so often (`raft_snapshot_interval`), and sooner when there is no work …
+    /// How often the threshold is checked (`raft_snapshot_interval`). An idle server checks sooner.
     pub snapshot_interval: Duration,
-    /// … or at once when so many bytes of entries came, or eight times the last snapshot, which is compressed, if that is more.
-    /// When there is no work, so many are enough.
+    /// A snapshot is taken at once after this many bytes of entries, or after eight times the compressed size of the
+    /// last snapshot if that is more. On an idle server this many bytes always suffice.
     pub snapshot_bytes: u64,
-    /// So many entries before the snapshot stay in the log (`raft_trailing_logs`).
+    /// How many entries before the snapshot stay in the log (`raft_trailing_logs`).
     pub trailing_logs: u64,
-    /// A file of the log is closed when it is longer, in bytes (at most 1 GiB).
+    /// The size at which a log segment is closed, in bytes (at most 1 GiB).
     pub segment: u64,
-    /// The most bytes of a snapshot that is restored.
+    /// The size limit of a restored snapshot, in bytes.
     pub restore: u64,
 }
 
@@ -55,23 +55,23 @@ impl Default for Limits {
     }
 }
 
-/// What becomes of a new, empty folder.
+/// How a server with an empty data directory starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// This server is a cluster of its own at once.
+    /// It bootstraps a single-server cluster at once.
     #[default]
     Alone,
-    /// It waits until a cluster is made (`Raft::bootstrap`) or a leader takes it in.
+    /// It waits for `Raft::bootstrap`, or for a leader to add it.
     Wait,
 }
 
-/// How quickly servers notice that their leader is gone. A follower waits for `election.end` since it last heard the leader,
+/// The heartbeat and election timeouts. A follower waits for `election.end` after its last contact with the leader,
 /// then for a random time within `election`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// How often a leader is heard at least.
+    /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// The time before an election.
+    /// The range of the election timeout.
     pub election: Range<Duration>,
 }
 
@@ -81,25 +81,25 @@ impl Default for Pace {
     }
 }
 
-/// How to open the room.
+/// The settings for opening a Raft node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The folder of log and snapshots (`DATA_DIR/server/raft`); made when it is not there.
-    pub folder: PathBuf,
-    /// The id of this server if the folder is new; otherwise the folder's own is kept.
+    /// The directory of the log and snapshots (`DATA_DIR/server/raft`). It is created if missing.
+    pub directory: PathBuf,
+    /// The server id for a new directory. An existing directory keeps its own.
     pub fresh_id: ServerId,
     /// Name and RPC address of this server, for the cluster's configuration.
     pub server: Server,
-    /// The way to other servers; without it there are none.
+    /// The connections to other servers. `None` for a server without networking.
     pub peers: Option<Arc<dyn Peers>>,
-    /// What becomes of a new folder.
+    /// How to start with an empty directory.
     pub bootstrap: Bootstrap,
-    /// How quickly a lost leader is replaced.
+    /// The heartbeat and election timeouts.
     pub pace: Pace,
     /// Bounds and policies.
     pub limits: Limits,
-    /// The commands that this server can apply; less than `CommandSet::CURRENT` makes it an earlier release, more the next one
-    /// (tests of upgrades).
+    /// The command set that this server can apply. Upgrade tests set it below or above `CommandSet::CURRENT` to
+    /// simulate other releases.
     pub commands: CommandSet,
     /// The disk.
     pub disk: Arc<dyn Disk>,
@@ -108,12 +108,12 @@ pub struct Config {
 }
 
 impl Config {
-    /// The defaults for a folder of the real disk.
-    pub fn new(folder: PathBuf, server: Server, durability: Durability, runtime: Runtime) -> Self {
+    /// The default configuration for a directory on the real disk.
+    pub fn new(directory: PathBuf, server: Server, durability: Durability, runtime: Runtime) -> Self {
         let fresh_id = ServerId(nomadd_model::NodeId::from_random(runtime.seeds.id()));
         let disk = Arc::new(RealDisk { durability });
         Self {
-            folder,
+            directory,
             fresh_id,
             server,
             peers: None,

@@ -1,7 +1,7 @@
-//! The disk as the raft room sees it: a small trait, so that tests break it and a simulation loses what was not synced.
+//! The disk abstraction, which lets tests inject faults and the simulation lose unsynced writes.
 //!
-//! Everything that must survive a crash (log segments, snapshots, the folder's version) goes through here; nothing else does.
-//! `disk/real.rs` is the operating system, `disk/faulty.rs` a wrapper that fails on demand.
+//! Everything that must survive a crash goes through it: log segments, snapshots and the version file. `disk/real.rs`
+//! uses the operating system, and `disk/faulty.rs` is a wrapper that fails on demand.
 
 mod faulty;
 mod real;
@@ -27,28 +27,28 @@ pub enum Durability {
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Open {
-    /// It exists and is only read.
+    /// Open an existing file read-only.
     Read,
-    /// It exists and is written, too, where it has its blocks.
+    /// Open an existing file for writing in place.
     Write,
-    /// It is made anew and empty; what was there is gone.
+    /// Create the file, or truncate an existing one.
     Create,
 }
 
-/// A place for files. Paths are whole paths; names beneath one folder are unique.
+/// A file system. All paths are complete, not relative to the data directory.
 pub trait Disk: Debug + Send + Sync + 'static {
-    /// Makes a folder and those above it; one that exists is fine.
+    /// Creates a directory and its parents, unless it exists.
     fn create_folder(&self, path: &Path) -> io::Result<()>;
-    /// The names in a folder, sorted.
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>>;
+    /// Lists the names in a directory, sorted.
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>>;
     /// Opens a file.
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>>;
-    /// Puts a file in the place of another, at once.
+    /// Renames a file atomically, replacing the target.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Makes names in a folder durable.
-    fn sync_folder(&self, folder: &Path) -> io::Result<()>;
+    /// Makes a directory's entries durable.
+    fn sync_folder(&self, directory: &Path) -> io::Result<()>;
     /// Bytes that this process can still write on the file system of `path`.
     fn free(&self, path: &Path) -> io::Result<u64>;
 }
@@ -61,7 +61,7 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Writes all of `data` at `offset`.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
-    /// Makes it at least `length` long, with zeros, so that later writes need no new blocks.
+    /// Extends the file with zeros to at least `length`, so that later writes need no new blocks.
     fn reserve(&self, length: u64) -> io::Result<()>;
     /// Makes what was written durable.
     fn sync(&self) -> io::Result<()>;
@@ -76,15 +76,15 @@ pub(crate) fn read_all(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Writes a small file so that it is there whole or not at all: beside it, synced, then renamed.
-pub(crate) fn write_whole(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
-    let beside = path.with_extension("tmp");
-    let file = disk.open(&beside, Open::Create)?;
+/// Writes a small file atomically and durably. It cannot use `nomadd_fs`, because the write must go through [`Disk`].
+pub(crate) fn write_atomic(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
+    let temporary = path.with_extension("tmp");
+    let file = disk.open(&temporary, Open::Create)?;
     file.write_at(content, 0)?;
     file.sync()?;
-    disk.rename(&beside, path)?;
+    disk.rename(&temporary, path)?;
     match path.parent() {
-        Some(folder) => disk.sync_folder(folder),
+        Some(directory) => disk.sync_folder(directory),
         None => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! What goes wrong, for those above: at opening, at proposing, with snapshots. Each says what to do.
+//! The errors of opening, proposing, membership changes and snapshots. Each message says what to do.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,48 +6,48 @@ use std::sync::Arc;
 
 use nomadd_state::CommandSet;
 
-use crate::folder::begin_anew;
+use crate::data_dir::recovery_advice;
 use crate::log::LogError;
 use crate::membership::{Server, ServerId};
 use crate::space::Size;
 
-/// Why the room does not open.
+/// An error opening a Raft node.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The file system failed.
     #[error("cannot {what} {path}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// Where.
+        /// The path.
         path: PathBuf,
         /// Why it failed.
         source: io::Error,
     },
-    /// Another process has it.
+    /// Another process has locked the data directory.
     #[error("data directory {path} is in use by pid {pid}: stop that process, or give this agent another data_dir")]
     InUse {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
         /// The process that holds the lock.
         pid: String,
     },
-    /// Another release made it.
+    /// The data directory has another release's format.
     #[error(
         "data directory {path} has format {found}, this release reads format {known}: run the release that wrote \
          it, or give this agent another data_dir"
     )]
     Version {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// What it says.
+        /// The format found.
         found: u64,
-        /// What this release reads.
+        /// The format that this release reads.
         known: u64,
     },
-    /// The version file is not one.
+    /// The version file is missing or invalid.
     #[error("{path} is damaged: {reason}; restore it from a backup of this server's data directory")]
-    Folder {
+    DataDir {
         /// The file.
         path: PathBuf,
         /// What is wrong.
@@ -69,10 +69,10 @@ pub enum OpenError {
     /// Entries between snapshot and log are gone.
     #[error(
         "the log begins at entry {first}, but the newest snapshot in {path} ends at {index}: put the newer snapshot back; or, {}",
-        begin_anew(path)
+        recovery_advice(path)
     )]
     Gap {
-        /// The folder of the snapshots.
+        /// The snapshot directory.
         path: PathBuf,
         /// The first entry of the log.
         first: u64,
@@ -82,10 +82,10 @@ pub enum OpenError {
     /// Acknowledged entries are gone.
     #[error(
         "the log on the disk ends at entry {found}, but entry {applied} was acknowledged: the disk lost synced data; {}",
-        begin_anew(log)
+        recovery_advice(log)
     )]
     Lost {
-        /// The folder of the log.
+        /// The log directory.
         log: PathBuf,
         /// The last entry found.
         found: u64,
@@ -98,10 +98,10 @@ pub enum OpenError {
          backup of this server, or remove all of {path} to start with empty state"
     )]
     Emptied {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
     },
-    /// The operator's list of servers cannot be used.
+    /// `peers.json` or `recovered.json` is invalid.
     #[error("{path} cannot be used: {reason}")]
     Peers {
         /// The file.
@@ -117,19 +117,19 @@ pub enum OpenError {
     Start(String),
 }
 
-/// Why the servers of the cluster are not changed.
+/// An error changing the Raft membership.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum MembershipError {
-    /// Another server leads, or none.
+    /// This server is not the leader.
     #[error("this server is not the leader{}", leader.as_ref().map_or_else(|| ", and none is known: try again".to_owned(), |leader| format!(": ask {} at {}", leader.server.name, leader.server.address)))]
     NotLeader {
         /// The leader, when known.
         leader: Option<Leader>,
     },
-    /// A change is under way.
+    /// Another change is in progress.
     #[error("another membership change is in progress: try again in a moment")]
     Busy,
-    /// A cluster exists already, with other servers.
+    /// This server already belongs to a cluster with other servers.
     #[error(
         "this server is already in a cluster with {servers} and cannot bootstrap another; does bootstrap_expect \
          differ between servers?"
@@ -144,7 +144,7 @@ pub enum MembershipError {
         /// What is wrong with it.
         reason: String,
     },
-    /// Nobody has that id.
+    /// No member has this id.
     #[error("no server of this cluster has the id {id}")]
     Unknown {
         /// The id.
@@ -164,7 +164,7 @@ pub enum MembershipError {
         /// The member's id.
         known: ServerId,
     },
-    /// The same id is alive at two addresses.
+    /// Two live servers have the same id.
     #[error(
         "the servers at {first} and {second} both have the id {id}: a data directory was copied; stop one of the \
          two, clear the raft directory of the copy, and let it join as a new server"
@@ -177,17 +177,17 @@ pub enum MembershipError {
         /// The other.
         second: String,
     },
-    /// Another server answers there.
+    /// A different server responds at the address.
     #[error("the server at {address} is {found}, not {id}")]
     Stranger {
-        /// Where.
+        /// The address.
         address: String,
-        /// Who answers.
+        /// The id of the server that responded.
         found: ServerId,
-        /// Who was expected.
+        /// The expected id.
         id: ServerId,
     },
-    /// The server takes no part.
+    /// The server is excluded from Raft.
     #[error("server {name} is excluded from Raft: {reason}")]
     Refused {
         /// Its name.
@@ -205,40 +205,40 @@ pub enum MembershipError {
         /// Why.
         reason: String,
     },
-    /// The cluster would be without a voter.
+    /// The change would leave no voter.
     #[error("{id} is the only voter: a cluster needs at least one")]
     LastVoter {
         /// The id.
         id: ServerId,
     },
-    /// Those that are left would have no majority.
+    /// The remaining voters would have no quorum.
     #[error(
         "{name} is needed for quorum while the leader cannot reach {silent}: first remove the servers that will not \
          return (operator raft remove-peer), or wait until they are back"
     )]
     Needed {
-        /// The name of the one that was to go.
+        /// The name of the server to remove.
         name: String,
-        /// The names of the voters that are not heard.
+        /// The names of the unreachable voters.
         silent: String,
     },
-    /// Leadership did not move.
+    /// A leadership transfer failed.
     #[error("the leadership transfer to {to} timed out: {reason}")]
     NotMoved {
-        /// To whom, by name.
+        /// The name of the intended leader.
         to: String,
-        /// What is known.
+        /// The likely cause.
         reason: &'static str,
     },
-    /// It may or may not have happened.
+    /// Leadership was lost, so the change may or may not have been committed.
     #[error("leadership was lost; the membership change may have been committed, so check before retrying")]
     Uncertain,
-    /// It cannot be written.
+    /// The change cannot be written to the log.
     #[error(transparent)]
     Refuse(#[from] ProposeError),
 }
 
-/// Where the leader is.
+/// The leader's id and address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
     /// Its id.
@@ -250,29 +250,29 @@ pub struct Leader {
 /// Why a command was not written.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// Another server leads, or none.
+    /// This server is not the leader.
     #[error("this server is not the leader{}", leader.as_ref().map_or_else(|| ", and none is known: try again".to_owned(), |leader| format!(": ask {} at {}", leader.server.name, leader.server.address)))]
     NotLeader {
         /// The leader, when known.
         leader: Option<Leader>,
     },
-    /// This server leads, but no majority has answered it for a moment.
+    /// This server is the leader, but has briefly lost contact with a quorum.
     #[error("the leader briefly lost contact with a quorum of servers, and nothing was written: try again")]
     NoMajority,
-    /// Too little room.
+    /// The disk has too little free space.
     #[error(
         "no space to write to {path}: {free} free, {needed} needed; free some space on that file system, and writes \
          resume automatically"
     )]
     DiskFull {
-        /// The data folder.
+        /// The data directory.
         path: PathBuf,
-        /// What is free.
+        /// The free space.
         free: Size,
-        /// What must be.
+        /// The required free space.
         needed: Size,
     },
-    /// The log cannot be written; the room is being opened again.
+    /// The log cannot be written and is being reopened.
     #[error(
         "the log cannot be written ({}): this write may or may not have been committed; reads continue, and writes resume when the disk recovers",
         nomadd_text::without_errno(reason)
@@ -281,37 +281,37 @@ pub enum ProposeError {
         /// What failed.
         reason: Arc<str>,
     },
-    /// Leadership changed under way.
+    /// Leadership was lost, so the write may or may not have been committed.
     #[error("leadership was lost; the write may have been committed, so check before retrying")]
     Uncertain,
     /// The command is too large for one entry.
-    #[error("the command is {size}, but a log entry can hold at most {most}: split it")]
+    #[error("the command is {size}, but a log entry can hold at most {max}: split it")]
     TooLarge {
         /// Its size.
         size: Size,
         /// The limit.
-        most: Size,
+        max: Size,
     },
     /// Not all servers can apply the command yet.
     #[error(
         "this needs command set {needed}, and the cluster uses set {used} until every server runs a release that knows set {needed}"
     )]
     NotYet {
-        /// The set that the command is of.
+        /// The command set that the command belongs to.
         needed: CommandSet,
         /// The set that the cluster may use.
         used: CommandSet,
     },
-    /// Too many writes are under way.
+    /// Too many writes are in flight.
     #[error("too many writes are waiting for the disk: try again in a moment")]
     Busy,
-    /// The command has no stored form.
+    /// The command cannot be serialized.
     #[error("the command cannot be encoded: {reason}")]
     Encode {
-        /// Why not.
+        /// The encoder's error.
         reason: Arc<str>,
     },
-    /// The room was shut down.
+    /// Raft has been shut down.
     #[error("this server is shutting down: use another server, or try again when it is back")]
     Stopped,
 }
@@ -322,7 +322,7 @@ pub enum SnapshotError {
     /// Reading or writing failed.
     #[error("cannot {what}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
         /// Why it failed.
         source: io::Error,
@@ -330,15 +330,15 @@ pub enum SnapshotError {
     /// It is not a snapshot.
     #[error("this is not a snapshot of nomadd: its header is not recognized")]
     Foreign,
-    /// Another release made it.
+    /// The snapshot has another release's format.
     #[error("the snapshot has format {found}, this release reads {known}: use the release that wrote it")]
     Version {
-        /// What it says.
+        /// The format found.
         found: u8,
-        /// What this release reads.
+        /// The format that this release reads.
         known: u8,
     },
-    /// A newer release made it.
+    /// The snapshot needs a newer command set.
     #[error(
         "the snapshot comes from a cluster that uses command set {found}, and only sets up to {known} can be used \
          here: run the release that wrote it on every server"
@@ -349,7 +349,7 @@ pub enum SnapshotError {
         /// The newest set that can be used.
         known: CommandSet,
     },
-    /// It is damaged or cut.
+    /// It is corrupt or truncated.
     #[error("the snapshot is damaged: {0}")]
     Damaged(String),
     /// It is too large.
@@ -361,13 +361,13 @@ pub enum SnapshotError {
     /// The caller's check of its content failed.
     #[error("{0}")]
     Rejected(String),
-    /// Another one is being restored.
+    /// Another snapshot is being restored.
     #[error("a snapshot is being restored: try again when the restore has finished")]
     Restoring,
-    /// This server cannot take it now.
+    /// This server cannot accept a restore now.
     #[error(transparent)]
     Refused(#[from] ProposeError),
-    /// The room did not start with it.
+    /// Raft could not restart with the restored state.
     #[error("the restored state could not be started: {0}")]
     Start(String),
 }

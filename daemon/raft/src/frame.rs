@@ -1,8 +1,9 @@
-//! How bytes stand in a log segment: a header, then batches of records. Everything is little-endian.
+//! The framing of a log segment: a header, then batches of records. All integers are little-endian.
 //!
-//! A batch is what one write and one sync put there: after a crash only the last one can be incomplete, so a bad batch with
-//! nothing after it was never acknowledged and is cut off, and a bad batch with a good one after it is damage that stops the
-//! server. Checksums start from the segment's salt, so that bytes of a job never look like a batch. Knows no meaning of records.
+//! A batch is one write and one sync, so after a crash only the last batch can be incomplete. A bad final batch was
+//! never acknowledged and is truncated; a bad batch followed by a good one is corruption and stops the server.
+//! Checksums are seeded with the segment's salt, so that job data can never look like a batch. `log/record.rs`
+//! interprets the records.
 
 use std::ops::Range;
 
@@ -13,19 +14,19 @@ const MAGIC: [u8; 8] = *b"nomaddL\x01";
 const BATCH_MAGIC: [u8; 4] = *b"nLb\xa7";
 /// The format byte of batches and records.
 pub(crate) const FORMAT: u8 = 1;
-/// The most records of a batch.
-pub(crate) const MOST_RECORDS: usize = 60_000;
+/// The maximum number of records in a batch.
+pub(crate) const MAX_RECORDS: usize = 60_000;
 
-/// What a segment says of itself.
+/// The header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    /// Its place among the segments.
+    /// The segment's sequence number.
     pub(crate) number: u64,
     /// The number of its first batch.
     pub(crate) first_batch: u64,
     /// Index and term of the entry before its first.
     pub(crate) previous: Option<(u64, u64)>,
-    /// Where checksums start from.
+    /// The initial value of the segment's checksums.
     pub(crate) salt: u32,
 }
 
@@ -45,7 +46,7 @@ impl Header {
         bytes[60..].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
-    /// None when it is not a header, or damaged.
+    /// Returns `None` if the bytes are not a valid header.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes = bytes.get(..HEADER)?;
         if bytes[..8] != MAGIC || u32_at(bytes, 60)? != crc32c::crc32c(&bytes[..60]) {
@@ -60,7 +61,7 @@ impl Header {
     }
 }
 
-/// Makes one batch in a buffer that is used again and again.
+/// Builds one batch in a reusable buffer.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) bytes: Vec<u8>,
@@ -70,7 +71,7 @@ pub(crate) struct Batch {
 impl Batch {
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
-        // One huge entry does not keep its memory for ever.
+        // Release the memory of an unusually large entry.
         self.bytes.shrink_to(1 << 20);
         self.bytes.resize(BATCH, 0);
         self.records = 0;
@@ -79,9 +80,9 @@ impl Batch {
         self.records == 0
     }
     pub(crate) const fn is_full(&self) -> bool {
-        self.records as usize >= MOST_RECORDS
+        self.records as usize >= MAX_RECORDS
     }
-    /// Adds a record whose body is the parts in a row; returns where the record stands in the batch.
+    /// Adds a record whose body is the concatenation of `parts`. Returns its byte range in the batch.
     pub(crate) fn push(&mut self, salt: u32, kind: u8, parts: &[&[u8]]) -> Range<usize> {
         let start = self.bytes.len();
         let length: usize = parts.iter().map(|part| part.len()).sum();
@@ -115,7 +116,7 @@ impl Batch {
     }
 }
 
-/// A record as it stands in a file.
+/// The location of a record in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) kind: u8,
@@ -129,16 +130,16 @@ impl Record {
     }
 }
 
-/// A whole batch: its number, its records, and where it ends.
+/// A complete batch: its number, its records and its end offset.
 #[derive(Debug)]
-pub(crate) struct Whole {
+pub(crate) struct DecodedBatch {
     pub(crate) number: u64,
     pub(crate) records: Vec<Record>,
     pub(crate) end: usize,
 }
 
-/// Reads the batch at `start`; None when there is none, or it is damaged or cut.
-pub(crate) fn batch(file: &[u8], start: usize, salt: u32) -> Option<Whole> {
+/// Reads the batch at `start`. Returns `None` if it is absent, corrupt or truncated.
+pub(crate) fn batch(file: &[u8], start: usize, salt: u32) -> Option<DecodedBatch> {
     let head = file.get(start..start.checked_add(BATCH)?)?;
     if head[..4] != BATCH_MAGIC
         || head[4] != FORMAT
@@ -157,7 +158,7 @@ pub(crate) fn batch(file: &[u8], start: usize, salt: u32) -> Option<Whole> {
         records.push(Record { kind: found.kind, at: at..at + found.at.end });
         at += found.at.end;
     }
-    (at == end).then_some(Whole { number: u64_at(head, 12)?, records, end })
+    (at == end).then_some(DecodedBatch { number: u64_at(head, 12)?, records, end })
 }
 
 /// Reads the record that `bytes` starts with.
@@ -165,13 +166,13 @@ pub(crate) fn record(bytes: &[u8], salt: u32) -> Option<Record> {
     let head = bytes.get(..RECORD)?;
     let end = RECORD.checked_add(u32_at(head, 4)? as usize)?;
     let body = bytes.get(RECORD..end)?;
-    let sound = head[0] == FORMAT
+    let intact = head[0] == FORMAT
         && head[2..4] == [0, 0]
         && u32_at(head, 8)? == crc32c::crc32c_append(crc32c::crc32c_append(salt, &head[..8]), body);
-    sound.then_some(Record { kind: head[1], at: 0..end })
+    intact.then_some(Record { kind: head[1], at: 0..end })
 }
 
-/// Whether a whole batch stands anywhere after `start`: then what is at `start` was there before it, and is damage.
+/// Finds a valid batch after `start`. If there is one, the bad data at `start` is corruption and not a torn write.
 pub(crate) fn batch_after(file: &[u8], start: usize, salt: u32) -> Option<usize> {
     let rest = file.get(start..)?;
     let candidates = rest.windows(BATCH_MAGIC.len()).enumerate().filter(|(_, window)| **window == BATCH_MAGIC);
@@ -191,15 +192,15 @@ mod tests {
 
     fn two_batches() -> (Vec<u8>, usize) {
         let mut file = Vec::new();
-        let mut made = Batch::default();
-        made.clear();
-        made.push(7, 1, &[b"first", b" record"]);
-        made.push(7, 2, &[b""]);
-        file.extend_from_slice(made.seal(7, 1));
+        let mut created = Batch::default();
+        created.clear();
+        created.push(7, 1, &[b"first", b" record"]);
+        created.push(7, 2, &[b""]);
+        file.extend_from_slice(created.seal(7, 1));
         let second = file.len();
-        made.clear();
-        made.push(7, 1, &[b"second batch"]);
-        file.extend_from_slice(made.seal(7, 2));
+        created.clear();
+        created.push(7, 1, &[b"second batch"]);
+        file.extend_from_slice(created.seal(7, 2));
         (file, second)
     }
 
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_seen_and_damage_before_a_good_batch_is_told_from_a_torn_end() {
+    fn bit_flips_are_detected_and_distinguished_from_a_torn_write() {
         let (file, second) = two_batches();
         for bit in 0..file.len() * 8 {
             let mut bent = file.clone();

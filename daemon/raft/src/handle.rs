@@ -1,6 +1,7 @@
-//! The handle that other rooms hold: propose, read, watch, snapshots. Nothing of openraft is seen here.
+//! The public [`Raft`] handle: propose, read, watch and snapshot. It exposes no openraft types.
 //!
-//! Futures that reach far into it are boxed: every crate that awaits one that is not would compile the consensus again.
+//! Futures that reach deep into openraft are boxed, because otherwise every crate that awaits one would compile
+//! openraft's generic code again.
 
 mod restore;
 
@@ -22,39 +23,39 @@ use openraft::{LinearizerOption, ReadPolicy, ServerState};
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 
 use crate::archive::{self, SnapshotHeader};
+use crate::async_runtime;
 use crate::config::{Config, Limits};
+use crate::data_dir::{DataDir, LockMode};
 use crate::error::{Leader, OpenError, ProposeError, SnapshotError};
-use crate::folder::{Alone, Folder};
-use crate::machine::{Happened, Machine, Published, encode};
+use crate::fsm::{Fsm, Happened, Published, encode};
 use crate::membership::{Configuration, Member, Server, ServerId};
-use crate::prompt;
-use crate::room::{Order, Room};
-use crate::shared::{Core, Shared};
+use crate::node::{NodeRequest, RaftNode};
+use crate::shared::{Core, NodeShared};
 use crate::snapshots::{self, Snapshots};
 use crate::space::{Purpose, Size, Space};
 use crate::types::{Proposal, Types};
 use crate::watch::Watcher;
 
-/// A unit of what may be under way, in bytes; so small commands are bounded by number, too.
-const UNIT: usize = 1 << 10;
-/// So often a write is handed in before a leader gives up whose majority is always late.
-const TRIES: usize = 16;
-/// A leader that was not heard for so long is none that this server knows; a leader waits as long for its majority.
-const LOST_CONTACT: Duration = Duration::from_secs(3);
+/// The bytes per in-flight permit. Each command takes at least one, so small commands are limited in number too.
+const PERMIT_BYTES: usize = 1 << 10;
+/// How often a write is attempted while the leader's quorum lease keeps expiring.
+const MAX_ATTEMPTS: usize = 16;
+/// A leader that has been silent for this long counts as unknown. A leader waits equally long for its quorum.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The replicated log of this server; a clone is the same one. The room ends when the last is dropped, or by `shutdown`.
+/// This server's replicated log. Clones share it. It stops on `shutdown`, or when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Raft(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     space: Space,
-    under_way: Arc<Semaphore>,
+    in_flight: Arc<Semaphore>,
     limits: Limits,
     commands: CommandSet,
     runtime: Runtime,
-    orders: mpsc::Sender<Order>,
+    requests: mpsc::Sender<NodeRequest>,
     /// One restore at a time.
     restoring: tokio::sync::Mutex<()>,
 }
@@ -64,11 +65,11 @@ struct Inner {
 pub struct Committed {
     /// The index of its log entry.
     pub index: u64,
-    /// What the state answered.
+    /// The state machine's response.
     pub response: Response,
 }
 
-/// What was found when the room opened.
+/// What was recovered from disk at startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
     /// The index of the last applied entry.
@@ -77,30 +78,30 @@ pub struct Recovered {
     pub snapshot_index: Option<u64>,
     /// Entries applied since that snapshot, the entries of the new term among them.
     pub replayed: u64,
-    /// Bytes of an unfinished write that were cut off the log; nothing in them was acknowledged.
+    /// Bytes of a torn write that were truncated from the log. Nothing in them had been acknowledged.
     pub torn: u64,
 }
 
-/// Who leads, as far as this server knows.
+/// The leadership as this server knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The newest term.
     pub term: u64,
     /// The leader.
     pub leader: Option<ServerId>,
-    /// Whether this server leads, and everything written before its term is applied here.
+    /// Whether this server is the leader and has applied all entries of earlier terms.
     pub leading: bool,
 }
 
 words! {
-    /// What a server is in the consensus.
+    /// A server's Raft role.
     pub enum Role { #[default] Follower = "Follower", Candidate = "Candidate", Leader = "Leader", Learner = "Learner", Stopped = "Shutdown" }
 }
 
 /// Figures for `agent-info` and metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// What this server is.
+    /// This server's role.
     pub role: Role,
     /// The newest term.
     pub term: u64,
@@ -125,56 +126,56 @@ pub struct Stats {
 }
 
 impl Raft {
-    /// Opens the data folder, or makes it. A single voter leads and has applied everything when this returns; one of several
-    /// has applied what it knew to be committed and does not wait for a leader.
+    /// Opens or creates the data directory and starts Raft. On return a single voter is the leader and has applied
+    /// everything. One of several voters has applied what it knew to be committed, and does not wait for a leader.
     pub fn open(config: Config) -> BoxFuture<'static, Result<(Self, Recovered), OpenError>> {
         Box::pin(async move {
             let (limits, runtime) = (config.limits.clone(), config.runtime.clone());
             let commands = config.commands;
-            let space = Space::new(Arc::clone(&config.disk), config.folder.clone(), limits.free);
-            let (orders, taken) = mpsc::channel(8);
+            let space = Space::new(Arc::clone(&config.disk), config.directory.clone(), limits.free);
+            let (requests, taken) = mpsc::channel(8);
             let (ready, started) = oneshot::channel();
-            let (made, opened) = oneshot::channel();
+            let (created, opened) = oneshot::channel();
             let (ended, end) = oneshot::channel();
             let restoring = tokio::sync::Mutex::default();
-            let under_way = Arc::new(Semaphore::new((limits.waiting / UNIT).max(1)));
+            let in_flight = Arc::new(Semaphore::new((limits.waiting / PERMIT_BYTES).max(1)));
             if runtime.pool.is_inline() {
-                let (shared, room) = {
+                let (shared, node) = {
                     let (shared, build) = open(&config, taken)?;
                     (shared, build(config))
                 };
-                let room = prompt::seeded(runtime.seeds.clone(), room.run(ready));
-                runtime.tasks.spawn(TaskKind::Background, room);
+                let node = async_runtime::seeded(runtime.seeds.clone(), node.run(ready));
+                runtime.tasks.spawn(TaskKind::Background, node);
                 let ended = |_| OpenError::Start("the Raft task was cancelled".to_owned());
                 let recovered = started.await.map_err(ended)??;
-                let inner = Inner { shared, space, under_way, limits, commands, runtime, orders, restoring };
+                let inner = Inner { shared, space, in_flight, limits, commands, runtime, requests, restoring };
                 return Ok((Self(Arc::new(inner)), recovered));
             }
-            let folder = config.folder.clone();
+            let directory = config.directory.clone();
             let thread = std::thread::Builder::new().name("raft".into()).spawn(move || {
-                run(config, taken, made, ready);
+                run(config, taken, created, ready);
                 let _nobody = ended.send(());
             });
-            let failed = |what: &'static str, source| OpenError::Io { what, path: folder.clone(), source };
+            let failed = |what: &'static str, source| OpenError::Io { what, path: directory.clone(), source };
             drop(thread.map_err(|source| failed("start the raft thread for", source))?);
             let gone = || failed("open", std::io::Error::other("the raft thread exited unexpectedly"));
             let shared = opened.await.map_err(|_| gone())??;
             let recovered = started.await.map_err(|_| gone())??;
-            // The thread's end is the room's; only one that nobody ordered is a failure of the agent.
+            // A panic of the Raft thread is fatal to the agent. An orderly exit is not.
             runtime.tasks.spawn(TaskKind::Raft, async move {
                 if end.await.is_ok() {
                     std::future::pending::<()>().await;
                 }
             });
-            let inner = Inner { shared, space, under_way, limits, commands, runtime, orders, restoring };
+            let inner = Inner { shared, space, in_flight, limits, commands, runtime, requests, restoring };
             Ok((Self(Arc::new(inner)), recovered))
         })
     }
 
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn shared(&self) -> &Arc<NodeShared> {
         &self.0.shared
     }
-    /// This server's id, as its data folder keeps it.
+    /// This server's id, from its data directory.
     pub fn id(&self) -> ServerId {
         self.0.shared.id
     }
@@ -189,9 +190,10 @@ impl Raft {
         let proposal = self.proposal(command)?;
         metrics::counter!("nomad.raft.apply").increment(1);
         let (begun, time) = (std::time::Instant::now(), metrics::histogram!("nomad.raft.commitTime"));
-        for _ in 0..TRIES {
-            match self.hand_in(proposal.clone()).await?.await {
-                // A busy host is late with its answers now and then. Nothing was written: again, once a majority has answered.
+        for _ in 0..MAX_ATTEMPTS {
+            match self.submit(proposal.clone()).await?.await {
+                // On a busy host the quorum lease occasionally expires. Nothing was written, so retry once a quorum has
+                // responded.
                 Err(ProposeError::NoMajority) if self.leads() => {
                     self.read_barrier().await?;
                 }
@@ -202,38 +204,38 @@ impl Raft {
         Err(ProposeError::NotLeader { leader: None })
     }
 
-    /// A command as it goes into the log, if it may.
+    /// Validates and encodes a command for the log.
     fn proposal(&self, command: Command) -> Result<Proposal, ProposeError> {
         let inner = &self.0;
         let now = inner.runtime.clock.now();
         let used = inner.shared.published.applied.load().state.command_set();
-        // The wish to use a set is written before the set is used; whoever cannot apply it stops there.
+        // A raise of the command set is logged before the set is used. Servers that cannot apply it halt at that entry.
         let raises = matches!(command, Command::CommandSetRaise(_));
         let needed = command.since();
         if needed > used && !raises || needed > inner.commands {
             return Err(ProposeError::NotYet { needed, used });
         }
-        inner.space.must_have_room(Purpose::of(&command), now)?;
+        inner.space.require_space(Purpose::of(&command), now)?;
         let stored =
             encode(now, &command).map_err(|error| ProposeError::Encode { reason: error.to_string().into() })?;
         if stored.len() as u64 > inner.limits.entry {
-            let (size, most) = (Size(stored.len() as u64), Size(inner.limits.entry));
-            return Err(ProposeError::TooLarge { size, most });
+            let (size, max) = (Size(stored.len() as u64), Size(inner.limits.entry));
+            return Err(ProposeError::TooLarge { size, max });
         }
         Ok(Proposal::new(stored.into(), now, command))
     }
 
-    /// Hands it over; the future answers when it is applied.
-    async fn hand_in(
+    /// Submits a proposal. The returned future resolves when it has been applied.
+    async fn submit(
         &self,
         proposal: Proposal,
     ) -> Result<impl Future<Output = Result<Committed, ProposeError>> + use<>, ProposeError> {
         let inner = &self.0;
-        let units = (1 + proposal.stored.len() / UNIT).min(inner.limits.waiting / UNIT).max(1) as u32;
-        let place = match Arc::clone(&inner.under_way).try_acquire_many_owned(units) {
+        let units = (1 + proposal.stored.len() / PERMIT_BYTES).min(inner.limits.waiting / PERMIT_BYTES).max(1) as u32;
+        let place = match Arc::clone(&inner.in_flight).try_acquire_many_owned(units) {
             Ok(place) => place,
             Err(_) => {
-                let wait = Arc::clone(&inner.under_way).acquire_many_owned(units);
+                let wait = Arc::clone(&inner.in_flight).acquire_many_owned(units);
                 let waited = tokio::time::timeout(inner.limits.patience, wait).await;
                 waited.map_err(|_| ProposeError::Busy)?.map_err(|_| ProposeError::Stopped)?
             }
@@ -260,7 +262,7 @@ impl Raft {
     pub(crate) fn core(&self) -> Result<Arc<Core>, ProposeError> {
         match self.0.shared.core.load_full() {
             Some(core) => Ok(core),
-            None => Err(ProposeError::clone(&self.0.shared.trouble.load())),
+            None => Err(ProposeError::clone(&self.0.shared.unavailable_reason.load())),
         }
     }
 
@@ -275,24 +277,24 @@ impl Raft {
     /// The state once the entry at `index` is applied; waits as long as that takes.
     pub async fn wait_for(&self, index: u64) -> Arc<State> {
         let mut applied = self.0.shared.published.index.subscribe();
-        // The sender lives as long as this handle, so this only ends when the index is there.
+        // The sender lives as long as this handle, so this returns only once the index is applied.
         let _ended = applied.wait_for(|applied| *applied >= index).await;
         self.state()
     }
-    /// Watches keys from now on: first watch, then look at the state, then wait.
+    /// Starts watching keys. To miss no change, watch first, then read the state, then wait.
     pub fn watch(&self, keys: impl IntoIterator<Item = WatchKey>) -> Watcher {
         self.0.shared.published.watchers.watch(keys)
     }
-    /// Who leads.
+    /// Subscribes to leadership changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.0.shared.leadership.subscribe()
     }
-    /// Whether this server leads, and everything written before its term is applied here. Not while it lets another one lead: what is
-    /// written then waits for that.
+    /// Whether this server is the leader and has applied all entries of earlier terms. False during a leadership
+    /// transfer, so that writes wait for the new leader.
     pub fn leads(&self) -> bool {
         self.0.shared.leads()
     }
-    /// How long ago this server heard the leader: nothing while it leads itself, `NEVER` before the first word.
+    /// The time since the last contact with the leader: zero on the leader, and `NEVER` before the first contact.
     pub fn last_contact(&self) -> Duration {
         self.0.shared.last_contact()
     }
@@ -300,27 +302,28 @@ impl Raft {
     pub fn knows_leader(&self) -> bool {
         self.leader_in_contact().is_some()
     }
-    /// The leader, unless it was lost: whoever has no majority to elect another one keeps the vote for it.
+    /// The leader, unless contact was lost. Without a quorum for an election, a server keeps its vote for the old
+    /// leader.
     fn leader_in_contact(&self) -> Option<ServerId> {
         let leader = self.0.shared.leadership.borrow().leader;
-        leader.filter(|_| self.last_contact() < LOST_CONTACT)
+        leader.filter(|_| self.last_contact() < CONTACT_TIMEOUT)
     }
-    /// The leader and where it is, unless it was lost.
+    /// The leader and its address, unless contact was lost.
     pub fn leader(&self) -> Option<(ServerId, Server)> {
         let leader = self.leader_in_contact()?;
         let server = self.0.shared.server(leader)?;
         Some((leader, server))
     }
-    /// The events of what is applied from now on; a reader that is too slow is told how many it missed.
+    /// Subscribes to the events of applied entries. A slow receiver is told how many it missed.
     pub fn events(&self) -> broadcast::Receiver<Happened> {
         self.0.shared.published.events.subscribe()
     }
-    /// Makes sure that this server still leads, and answers an index: what is applied up to it holds everything that was
-    /// acknowledged before the call.
+    /// Confirms that this server is still the leader, and returns an index that covers every write acknowledged before
+    /// the call.
     pub fn read_barrier(&self) -> BoxFuture<'_, Result<u64, ProposeError>> {
         Box::pin(async move {
             let core = self.core()?;
-            let patient = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(LOST_CONTACT);
+            let patient = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(CONTACT_TIMEOUT);
             match core.raft.ensure_linearizable(patient).await {
                 Ok(id) => Ok(self.0.shared.published.index_of(id.index())),
                 Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => Err(not_leader(forward)),
@@ -351,7 +354,7 @@ impl Raft {
         }
     }
 
-    /// Figures of the consensus.
+    /// Raft statistics.
     pub fn stats(&self) -> Stats {
         let shared = &self.0.shared;
         let applied = shared.published.applied.load();
@@ -385,7 +388,7 @@ impl Raft {
         stats
     }
 
-    /// Writes a snapshot of the newest state to `out`; returns what it is.
+    /// Writes a snapshot of the latest state to `out` and returns its header.
     pub async fn snapshot_save(&self, mut out: impl Write + Send + 'static) -> Result<SnapshotHeader, SnapshotError> {
         let applied = self.0.shared.published.applied.load_full();
         let header = snapshots::header(&applied, self.0.runtime.clock.now());
@@ -396,26 +399,26 @@ impl Raft {
         written.await.map_err(|error| SnapshotError::Start(error.to_string()))?
     }
 
-    /// Writes a snapshot into the data folder now; returns its index.
+    /// Writes a snapshot into the data directory and returns its index.
     pub async fn snapshot_now(&self) -> Result<u64, SnapshotError> {
-        self.order(|done| Order::Snapshot { done }).await?
+        self.request(|done| NodeRequest::Snapshot { done }).await?
     }
 
-    /// Ends the room: what was acknowledged is on the disk, the data folder is free for another process.
+    /// Stops Raft. On return all acknowledged writes are on disk and the data directory is unlocked.
     pub async fn shutdown(&self) {
-        let _ended_already = self.order(|done| Order::Stop { done }).await;
+        let _ended_already = self.request(|done| NodeRequest::Stop { done }).await;
     }
 
-    async fn order<T>(&self, order: impl FnOnce(oneshot::Sender<T>) -> Order) -> Result<T, ProposeError> {
-        let (done, told) = oneshot::channel();
-        self.0.orders.send(order(done)).await.map_err(|_| ProposeError::Stopped)?;
-        told.await.map_err(|_| ProposeError::Stopped)
+    async fn request<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> NodeRequest) -> Result<T, ProposeError> {
+        let (done, result) = oneshot::channel();
+        self.0.requests.send(request(done)).await.map_err(|_| ProposeError::Stopped)?;
+        result.await.map_err(|_| ProposeError::Stopped)
     }
 }
 
-/// Why the consensus is gone.
-fn ended(shared: &Shared) -> ProposeError {
-    let Some(core) = shared.core.load_full() else { return ProposeError::clone(&shared.trouble.load()) };
+/// Why Raft has stopped.
+fn ended(shared: &NodeShared) -> ProposeError {
+    let Some(core) = shared.core.load_full() else { return ProposeError::clone(&shared.unavailable_reason.load()) };
     let reason = core.log.failed().borrow().clone();
     ProposeError::Storage { reason: reason.unwrap_or_else(|| "Raft has stopped".into()) }
 }
@@ -430,47 +433,47 @@ pub(crate) fn leader_of(forward: ForwardToLeader<Types>) -> Option<Leader> {
     forward.leader_id.map(|id| Leader { id, server: forward.leader_node.unwrap_or_default() })
 }
 
-/// The thread: opens everything that can fail before openraft starts, then runs the room.
+/// The Raft thread: opens everything that can fail before openraft starts, then runs the node.
 fn run(
     config: Config,
-    orders: mpsc::Receiver<Order>,
-    made: oneshot::Sender<Result<Arc<Shared>, OpenError>>,
+    requests: mpsc::Receiver<NodeRequest>,
+    created: oneshot::Sender<Result<Arc<NodeShared>, OpenError>>,
     ready: oneshot::Sender<Result<Recovered, OpenError>>,
 ) {
-    // Connections with other servers are driven here, apart from everything else.
+    // This runtime drives the connections to other servers, isolated from the agent's other load.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(source) => {
-            let (what, path) = ("start the Raft runtime for", config.folder);
-            return drop(made.send(Err(OpenError::Io { what, path, source })));
+            let (what, path) = ("start the Raft runtime for", config.directory);
+            return drop(created.send(Err(OpenError::Io { what, path, source })));
         }
     };
-    let opened = open(&config, orders);
-    let (shared, room) = match opened {
+    let opened = open(&config, requests);
+    let (shared, node) = match opened {
         Ok((shared, build)) => (shared, build),
-        Err(error) => return drop(made.send(Err(error))),
+        Err(error) => return drop(created.send(Err(error))),
     };
     let seeds = config.runtime.seeds.clone();
-    let room = room(config);
-    if made.send(Ok(shared)).is_ok() {
-        runtime.block_on(prompt::seeded(seeds, room.run(ready)));
+    let node = node(config);
+    if created.send(Ok(shared)).is_ok() {
+        runtime.block_on(async_runtime::seeded(seeds, node.run(ready)));
     }
 }
 
-type Build = Box<dyn FnOnce(Config) -> Room>;
+type Build = Box<dyn FnOnce(Config) -> RaftNode>;
 
-fn open(config: &Config, orders: mpsc::Receiver<Order>) -> Result<(Arc<Shared>, Build), OpenError> {
-    let failed = |what| move |source| OpenError::Io { what, path: config.folder.clone(), source };
-    let alone = if config.runtime.pool.is_inline() { Alone::Known } else { Alone::Lock };
-    let folder = Folder::open(&*config.disk, &config.folder, config.fresh_id, alone)?;
-    let (snapshots, newest) = Snapshots::open(Arc::clone(&config.disk), &folder.snapshots, config.commands)?;
+fn open(config: &Config, requests: mpsc::Receiver<NodeRequest>) -> Result<(Arc<NodeShared>, Build), OpenError> {
+    let failed = |what| move |source| OpenError::Io { what, path: config.directory.clone(), source };
+    let lock_mode = if config.runtime.pool.is_inline() { LockMode::Known } else { LockMode::Lock };
+    let directory = DataDir::open(&*config.disk, &config.directory, config.fresh_id, lock_mode)?;
+    let (snapshots, newest) = Snapshots::open(Arc::clone(&config.disk), &directory.snapshots, config.commands)?;
     let (snapshots, published) = (Arc::new(snapshots), Arc::new(Published::new(newest.unwrap_or_default())));
     let clock = config.runtime.clock.clone();
     let inline = config.runtime.pool.is_inline();
-    let machine = Machine::start(Arc::clone(&published), Arc::clone(&snapshots), clock, inline)
+    let fsm = Fsm::start(Arc::clone(&published), Arc::clone(&snapshots), clock, inline)
         .map_err(failed("start the apply thread for"))?;
-    let shared = Arc::new(Shared::new(config, folder.server, published, snapshots));
-    let in_room = Arc::clone(&shared);
-    let build = move |config| Room::new(config, folder, in_room, machine, orders);
+    let shared = Arc::new(NodeShared::new(config, directory.server, published, snapshots));
+    let for_node = Arc::clone(&shared);
+    let build = move |config| RaftNode::new(config, directory, for_node, fsm, requests);
     Ok((shared, Box::new(build)))
 }

@@ -1,5 +1,5 @@
-//! What servers of each release wrote to their disks and said to each other is read by this one: the log with every kind of
-//! record, a snapshot file, the folder's own files, and the messages of raft. What commands and states are, `state` keeps.
+//! Checks that the Raft formats of every release still decode: the log with every record kind, a snapshot file, the
+//! data directory's files, and the RPC messages. The `state` crate covers commands and state.
 
 use std::fmt::Debug;
 use std::path::Path;
@@ -13,19 +13,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::archive::{self, SnapshotHeader};
+use crate::data_dir::{DataDir, LockMode};
 use crate::disk::{Durability, RealDisk};
-use crate::folder::{Alone, Folder};
 use crate::frame;
+use crate::fsm;
 use crate::log::record;
 use crate::log::segments::{Change, Segments};
-use crate::machine;
 use crate::membership::{Server, ServerId, StoredServers};
-use crate::restore::Piece;
+use crate::restore::RestoreChunk;
 use crate::testing::Scratch;
 use crate::types::{Entry, LogId, Membership, Payload, Proposal, Vote, log_id};
 use crate::wire::{
-    AppendAnswer, AppendHead, Head, Refusal, Reply, SnapshotAnswer, SnapshotAsk, VoteAnswer, VoteAsk, Why, WireVote,
-    Word, WordAnswer, read_append, write_append,
+    AppendHead, AppendResponse, ControlMessage, ControlResponse, Head, Refusal, RejectReason, Reply, SnapshotChunk,
+    SnapshotChunkResponse, WireVote, WireVoteRequest, WireVoteResponse, read_append, write_append,
 };
 
 fn server(number: u8) -> ServerId {
@@ -41,12 +41,12 @@ fn membership() -> Membership {
     Membership::new(voters, [1, 2, 3, 4].map(named).into_iter().collect::<std::collections::BTreeMap<_, _>>()).unwrap()
 }
 
-/// What an entry says, in a form that can be compared.
+/// The content of an entry, in comparable form.
 #[derive(Debug, PartialEq)]
 enum Said {
     Blank,
     Command(Time, Box<Command>),
-    Piece(Vec<u8>),
+    RestoreChunk(Vec<u8>),
     Servers(StoredServers),
 }
 
@@ -54,10 +54,10 @@ fn said(entry: &Entry) -> (LogId, Said) {
     let said = match &entry.payload {
         EntryPayload::Blank => Said::Blank,
         EntryPayload::Membership(membership) => Said::Servers(membership.into()),
-        EntryPayload::Normal(proposal) => match Piece::of(&proposal.stored).unwrap() {
-            Some(piece) => Said::Piece(piece.stored(Time(11)).unwrap()),
+        EntryPayload::Normal(proposal) => match RestoreChunk::of(&proposal.stored).unwrap() {
+            Some(chunk) => Said::RestoreChunk(chunk.stored(Time(11)).unwrap()),
             None => {
-                let (now, command) = machine::read(proposal, CommandSet::CURRENT).unwrap();
+                let (now, command) = fsm::read(proposal, CommandSet::CURRENT).unwrap();
                 Said::Command(now, Box::new(command))
             }
         },
@@ -67,36 +67,36 @@ fn said(entry: &Entry) -> (LogId, Said) {
 
 fn entries() -> Vec<Entry> {
     let command = Command::ClusterId(ClusterIdSet { id: "c".into(), create_time: 5 });
-    let stored = machine::encode(Time(7), &command).unwrap();
-    let mut piece = 11_i64.to_le_bytes().to_vec();
-    piece.push(0xc1);
-    rmp_serde::encode::write_named(&mut piece, &Piece::default()).unwrap();
+    let stored = fsm::encode(Time(7), &command).unwrap();
+    let mut chunk = 11_i64.to_le_bytes().to_vec();
+    chunk.push(0xc1);
+    rmp_serde::encode::write_named(&mut chunk, &RestoreChunk::default()).unwrap();
     let payloads: [Payload; 4] = [
         EntryPayload::Membership(membership()),
         EntryPayload::Blank,
         EntryPayload::Normal(Proposal::stored(stored.into())),
-        EntryPayload::Normal(Proposal::stored(piece.into())),
+        EntryPayload::Normal(Proposal::stored(chunk.into())),
     ];
     payloads.into_iter().enumerate().map(|(at, payload)| Entry { log_id: log_id(2, at as u64), payload }).collect()
 }
 
-/// What a log holds: the vote, what is committed, what its entries say.
+/// The content of a log: its vote, commit index and entries.
 type Log = (Vote, Option<LogId>, Vec<(LogId, Said)>);
 
 fn log() -> Log {
     (Vote::new_committed(2, server(1)), Some(log_id(2, 1)), entries().iter().map(said).collect())
 }
 
-fn open(folder: &Path) -> (Segments, crate::log::segments::Found) {
+fn open(directory: &Path) -> (Segments, crate::log::segments::Found) {
     let disk = Arc::new(RealDisk { durability: Durability::NoSync });
-    Segments::open(disk, folder, 7, 1 << 20).unwrap()
+    Segments::open(disk, directory, 7, 1 << 20).unwrap()
 }
 
 fn write_log(_: &Log) -> Vec<u8> {
     let scratch = Scratch::new("kept");
     let (mut segments, _) = open(&scratch.0);
     let change = |entry: &Entry| Change::Entry(record::entry(entry).unwrap());
-    // The last two are written, taken back, and written again.
+    // The last two entries are written, truncated and written again.
     let mut changes = vec![Change::Vote(Vote::new(1, server(2)))];
     changes.extend(entries().iter().map(change));
     changes.push(Change::Vote(Vote::new_committed(2, server(1))));
@@ -128,7 +128,7 @@ fn read_log(bytes: &[u8]) -> Log {
     (found.vote.unwrap(), found.committed, found.positions.iter().map(entry).collect())
 }
 
-/// Messages are compared as they are written: then nothing of them was passed over.
+/// Messages are compared in encoded form, which proves that no field was dropped.
 fn spoken<T: Serialize + DeserializeOwned>(kept: &mut Kept, name: &str, samples: &[T]) {
     let samples: Vec<Vec<u8>> = samples.iter().map(|sample| nomadd_rpc::encode(sample).unwrap()).collect();
     let read = |bytes: &[u8]| nomadd_rpc::encode(&nomadd_rpc::decode::<T>(bytes).unwrap()).unwrap();
@@ -153,19 +153,31 @@ fn messages(kept: &mut Kept) {
         let (head, entries) = read_append(bytes).unwrap();
         write_append(&head, &entries).unwrap()
     });
-    spoken(kept, "append-answers", &[AppendAnswer::Done, AppendAnswer::Conflict, AppendAnswer::Newer(vote)]);
-    spoken(kept, "vote", &[VoteAsk { head: head.clone(), vote, last, transfer: true }]);
-    spoken(kept, "vote-answer", &[VoteAnswer { vote, granted: true, last }]);
+    spoken(kept, "append-answers", &[AppendResponse::Done, AppendResponse::Conflict, AppendResponse::Newer(vote)]);
+    spoken(kept, "vote", &[WireVoteRequest { head: head.clone(), vote, last, transfer: true }]);
+    spoken(kept, "vote-answer", &[WireVoteResponse { vote, granted: true, last }]);
     let data = nomadd_model::Bytes(vec![1, 2, 3]);
-    let ask = SnapshotAsk { head: head.clone(), vote, last, size: 9, checksum: 8, offset: 7, data, crc: 6 };
+    let ask = SnapshotChunk { head: head.clone(), vote, last, size: 9, checksum: 8, offset: 7, data, crc: 6 };
     spoken(kept, "snapshot-piece", &[ask]);
-    spoken(kept, "snapshot-answer", &[SnapshotAnswer { vote, want: 4, installed: true, failed: Some("e".into()) }]);
-    let whys = [Why::Removed, Why::Lost, Why::Cloned, Why::Stranger, Why::Away];
-    let mut words =
-        vec![Word::Lead { head: head.clone(), vote, to: server(2), last }, Word::Who { head: head.clone() }];
-    words.extend(whys.map(|why| Word::Out { head: head.clone(), refusal: refusal(why) }));
+    spoken(
+        kept,
+        "snapshot-answer",
+        &[SnapshotChunkResponse { vote, want: 4, installed: true, failed: Some("e".into()) }],
+    );
+    let whys = [
+        RejectReason::Removed,
+        RejectReason::Lost,
+        RejectReason::Cloned,
+        RejectReason::WrongServer,
+        RejectReason::Unavailable,
+    ];
+    let mut words = vec![
+        ControlMessage::TransferLeader { head: head.clone(), vote, to: server(2), last },
+        ControlMessage::Identify { head: head.clone() },
+    ];
+    words.extend(whys.map(|why| ControlMessage::Exclude { head: head.clone(), refusal: refusal(why) }));
     spoken(kept, "words", &words);
-    let answer = WordAnswer {
+    let response = ControlResponse {
         id: server(2),
         name: "s2.global".into(),
         instance: 5,
@@ -173,11 +185,11 @@ fn messages(kept: &mut Kept) {
         refused: Some("r".into()),
         reason: Some("w".into()),
     };
-    spoken(kept, "replies", &[Reply::Yes(answer), Reply::No(refusal(Why::Lost))]);
+    spoken(kept, "replies", &[Reply::Yes(response), Reply::No(refusal(RejectReason::Lost))]);
 }
 
 #[test]
-fn what_servers_of_every_release_wrote_and_said_is_read_as_it_was_meant() {
+fn files_and_messages_of_every_release_decode() {
     let mut kept = Kept::of(env!("CARGO_MANIFEST_DIR"), env!("CARGO_PKG_VERSION"));
     kept.check("log", &[log()], write_log, read_log);
     let mut state = State::new();
@@ -193,7 +205,7 @@ fn what_servers_of_every_release_wrote_and_said_is_read_as_it_was_meant() {
     };
     kept.check(
         "snapshot",
-        // As it was before chunks were compressed, and since.
+        // Both the uncompressed and the compressed format.
         &[(header.clone(), state.clone()), (header, state)],
         |(header, state)| {
             let mut bytes = Vec::new();
@@ -208,13 +220,13 @@ fn what_servers_of_every_release_wrote_and_said_is_read_as_it_was_meant() {
         &[server(1)],
         |id| {
             let scratch = Scratch::new("kept");
-            drop(Folder::open(&disk, &scratch.0, *id, Alone::Known).unwrap());
+            drop(DataDir::open(&disk, &scratch.0, *id, LockMode::Known).unwrap());
             std::fs::read(scratch.0.join("version.json")).unwrap()
         },
         |bytes| {
             let scratch = Scratch::new("kept");
             std::fs::write(scratch.0.join("version.json"), bytes).unwrap();
-            Folder::open(&disk, &scratch.0, server(2), Alone::Known).unwrap().server
+            DataDir::open(&disk, &scratch.0, server(2), LockMode::Known).unwrap().server
         },
     );
     messages(&mut kept);

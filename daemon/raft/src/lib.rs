@@ -1,41 +1,42 @@
-//! The replicated log of a server: openraft over a log and snapshots on disk, and the state machine around `nomadd_state`.
+//! A server's replicated log: openraft over an on-disk log and snapshots, with `nomadd_state` as the state machine.
 //!
-//! The only owner of openraft's types. Everything acknowledged survives the process at any instant and, with
-//! `Durability::Sync`, the machine. `server` holds the `Raft` handle; nothing here knows what commands mean.
+//! No other crate uses openraft's types. Acknowledged writes survive a process crash at any point and, with
+//! `Durability::Sync`, a power loss. The `server` crate holds the [`Raft`] handle; this crate does not interpret
+//! commands.
 //!
-//! Other servers are reached through `Peers`, and reach this one through `Raft::answer`; snapshots go over a connection of
-//! their own. `members.rs` says who the servers are, `answer.rs` who must not take part.
+//! Outgoing RPCs use [`Peers`], incoming ones arrive at [`Raft::answer`], and snapshots use a separate connection.
+//! `members.rs` changes the membership, and `rpc_handler.rs` excludes servers whose data was lost or copied.
 //!
-//! | thread | does |
+//! | Thread | Work |
 //! |---|---|
-//! | `raft` | openraft, the connections with other servers, and the room that starts it again after a failure of the disk |
-//! | `raft-log` | writes and syncs what came meanwhile, in one go |
-//! | `raft-apply` | applies, publishes, answers, wakes |
+//! | `raft` | Runs openraft and its connections, and restarts it after a disk failure |
+//! | `raft-log` | Writes and syncs queued entries as one batch |
+//! | `raft-apply` | Applies entries, publishes the state, responds to proposers and wakes watchers |
 //!
-//! With simulated surroundings (`Runtime::simulated`) there are no threads: all of it runs where it is asked for, draws from the
-//! runtime's seeds, and waits in tokio's time.
+//! With `Runtime::simulated` there are no threads: all work runs inline, with the runtime's seeds and tokio's virtual
+//! time.
 
-mod answer;
 pub mod archive;
+mod async_runtime;
 mod check;
 mod config;
+mod data_dir;
 pub mod disk;
 mod error;
-mod folder;
 mod frame;
+mod fsm;
 mod handle;
 #[cfg(test)]
 mod kept;
 mod log;
-mod machine;
 mod members;
 mod membership;
 mod network;
+mod node;
 mod peers;
-mod prompt;
 mod recovery;
 mod restore;
-mod room;
+mod rpc_handler;
 mod shared;
 mod snapshots;
 mod space;
@@ -50,9 +51,9 @@ pub use check::check_message;
 pub use config::{Bootstrap, Config, Limits, Pace};
 pub use disk::Durability;
 pub use error::{Leader, MembershipError, OpenError, ProposeError, SnapshotError};
+pub use fsm::Happened;
 pub use handle::{Committed, Leadership, Raft, Recovered, Role, Stats};
 pub use log::{Checked, LogError, check_segment};
-pub use machine::Happened;
 pub use members::PeerHealth;
 pub use membership::{Configuration, Member, Server, ServerId};
 pub use peers::Peers;

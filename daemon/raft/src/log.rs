@@ -1,8 +1,8 @@
-//! The log of this server: what openraft appends, held until it is durable and applied, and the thread that writes it.
+//! The Raft log: an in-memory tail of entries that are not yet durable or applied, and the thread that writes them.
 //!
-//! Appends only queue; the writer thread takes everything that is queued, writes it in one go and syncs once (group commit: no
-//! timer, the batch is what came while the last one was synced). After the first failure nothing is written any more: the
-//! room opens the log again from the disk (`room.rs`). `log/store.rs` is openraft's side, `log/segments.rs` the files.
+//! Appends only enqueue. The writer thread takes everything queued, writes it and syncs once (group commit without a
+//! timer: a batch is whatever arrived during the previous sync). After the first failure nothing more is written, and
+//! `node.rs` reopens the log from disk. `log/store.rs` implements openraft's traits and `log/segments.rs` the files.
 
 mod check;
 pub(crate) mod record;
@@ -24,7 +24,7 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use crate::disk::Disk;
 use crate::frame;
-use crate::machine::Published;
+use crate::fsm::Published;
 use crate::recovery::Override;
 use crate::types::{Entry, LogId, StoredMembership, Types, Vote};
 pub use check::{Checked, check_segment};
@@ -33,31 +33,31 @@ pub use segments::LogError;
 use segments::{Change, Found, Position, Readable, Segments};
 pub(crate) use synced::Synced;
 
-/// Entries nearer to each other than this, in bytes, are read together.
-const RUN: u32 = 64 << 10;
+/// Entries less than this many bytes apart are fetched in one read.
+const MAX_READ_GAP: u32 = 64 << 10;
 
-/// The log; a clone is the same one.
+/// A handle to the log. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Log(Arc<Shared>);
+pub(crate) struct Log(Arc<LogShared>);
 
 #[derive(Debug)]
-struct Shared {
+struct LogShared {
     view: Mutex<View>,
     queue: Mutex<Queue>,
     wake: Condvar,
-    /// What is applied need not be held.
+    /// The applied state. Applied entries can be dropped from memory.
     published: Arc<Published>,
-    /// Woken each time so many more bytes of entries have come.
+    /// Notified each time this many more bytes of entries have been appended.
     grown: (Arc<Notify>, u64),
-    /// Entries at or below this index may be removed from the disk at most.
+    /// Only entries at or below this index may be removed from disk.
     removable: AtomicU64,
-    /// Bytes of entries appended since the log was opened, and of those that no snapshot had then.
+    /// Bytes of entries appended since the log was opened, plus those that no snapshot covered then.
     appended: AtomicU64,
     failed: watch::Sender<Option<Arc<str>>>,
-    /// Who the servers are, whatever the entries say.
+    /// A recovered membership that overrides those in the entries.
     members: OnceLock<Override>,
-    /// The files, when whoever asks writes them (simulation); otherwise the writer's thread has them.
-    here: Mutex<Option<Segments>>,
+    /// The segments, if writes run inline (simulation). Otherwise the writer thread owns them.
+    inline_segments: Mutex<Option<Segments>>,
     inline: bool,
     synced: Synced,
 }
@@ -68,7 +68,7 @@ struct View {
     /// The entries from index `held_from` on: those that are not yet durable or not yet applied.
     held: VecDeque<Entry>,
     held_from: u64,
-    /// Where the durable entries stand, from `first` on.
+    /// The file positions of the durable entries, starting at `first`.
     positions: VecDeque<Position>,
     first: u64,
     previous: Option<LogId>,
@@ -121,7 +121,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The writer thread; waits for it when it is closed.
+/// The handle of the writer thread. Closing it joins the thread.
 #[derive(Debug)]
 pub(crate) struct Writer {
     log: Log,
@@ -129,11 +129,11 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Ends the thread; what is queued is still written.
+    /// Stops the thread after it has written everything queued.
     pub(crate) fn close(&mut self) {
         locked(&self.log.0.queue).closed = true;
         self.log.0.wake.notify_all();
-        locked(&self.log.0.here).take();
+        locked(&self.log.0.inline_segments).take();
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
@@ -148,18 +148,18 @@ impl Drop for Writer {
 }
 
 impl Log {
-    /// Opens the log in a folder and starts its writer. Entries that are published as applied are not held in memory; `grown` is
-    /// woken each time that so many bytes of entries came; `synced` follows what is durable.
+    /// Opens the log in a directory and starts its writer. Entries that `published` shows as applied are dropped from
+    /// memory, `grown` is notified after each given number of bytes, and `synced` tracks the durable end of the log.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
-        folder: &Path,
+        directory: &Path,
         (salt, segment): (u32, u64),
         published: Arc<Published>,
         grown: (Arc<Notify>, u64),
         inline: bool,
         synced: Synced,
     ) -> Result<(Self, Writer, Opened), LogError> {
-        let (segments, found) = Segments::open(disk, folder, salt, segment)?;
+        let (segments, found) = Segments::open(disk, directory, salt, segment)?;
         let last = found.last();
         let first = found.first_index();
         let Found { vote, committed, previous, positions, memberships, torn } = found;
@@ -176,7 +176,7 @@ impl Log {
             committed,
             files: segments.readable(),
         };
-        let log = Self(Arc::new(Shared {
+        let log = Self(Arc::new(LogShared {
             view: Mutex::new(view),
             queue: Mutex::default(),
             wake: Condvar::new(),
@@ -186,33 +186,33 @@ impl Log {
             appended: AtomicU64::new(0),
             failed: watch::Sender::new(None),
             members: OnceLock::new(),
-            here: Mutex::default(),
+            inline_segments: Mutex::default(),
             inline,
             synced,
         }));
         if inline {
-            *locked(&log.0.here) = Some(segments);
+            *locked(&log.0.inline_segments) = Some(segments);
             return Ok((log.clone(), Writer { log, thread: None }, opened));
         }
         let shared = Arc::clone(&log.0);
         let run = move || shared.run(segments);
         let thread = std::thread::Builder::new().name("raft-log".into()).spawn(run).map_err(|source| LogError::Io {
             what: "start the writer of",
-            path: folder.to_owned(),
+            path: directory.to_owned(),
             source,
         })?;
         Ok((log.clone(), Writer { log, thread: Some(thread) }, opened))
     }
 
-    /// Turns to the reason once the log can no longer be written.
+    /// A watch that receives the reason once the log can no longer be written.
     pub(crate) fn failed(&self) -> watch::Receiver<Option<Arc<str>>> {
         self.0.failed.subscribe()
     }
-    /// Bytes of entries appended since it was opened, and of those that no snapshot had then.
+    /// Bytes of entries appended since the log was opened, plus those that no snapshot covered then.
     pub(crate) fn appended(&self) -> u64 {
         self.0.appended.load(Ordering::Relaxed)
     }
-    /// Counts the durable entries from index `start` on as appended: no snapshot has them.
+    /// Counts the durable entries from index `start` on as appended, because no snapshot covers them.
     pub(crate) fn count_from(&self, start: u64) {
         let view = locked(&self.0.view);
         let before = usize::try_from(start.saturating_sub(view.first)).unwrap_or(usize::MAX);
@@ -228,44 +228,47 @@ impl Log {
         let view = locked(&self.0.view);
         view.last.is_none() && view.vote.is_none()
     }
-    /// Up to where its entries are known to be committed, counted from index 0.
+    /// The number of entries known to be committed, counted from index 0.
     pub(crate) fn committed(&self) -> u64 {
         let view = locked(&self.0.view);
         view.committed.min(view.last).map_or(0, |id| id.index + 1)
     }
-    /// The durable entries of a range, for those who apply them before openraft runs.
+    /// Reads a range of durable entries, for replay before openraft starts.
     pub(crate) fn entries(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
         self.read(range)
     }
-    /// Entries above this index stay on the disk whatever openraft purges: an older snapshot needs them.
+    /// Keeps the entries above this index on disk even if openraft purges them, because an older snapshot needs them.
     pub(crate) fn keep_after(&self, index: u64) {
         self.0.removable.store(index, Ordering::Relaxed);
     }
-    /// Entries say from now on that these are the servers.
+    /// Overrides the membership in the entries that are read from now on.
     pub(crate) fn override_members(&self, members: Override) {
         let _once = self.0.members.set(members);
     }
-    /// Says that all durable entries up to the last are committed (a single voter's are).
+    /// Marks all durable entries as committed, which is correct for a single voter.
     pub(crate) fn commit_all(&self) {
         let mut view = locked(&self.0.view);
         view.committed = view.last;
     }
 
-    fn ask(&self, request: Request) {
+    fn enqueue(&self, request: Request) {
         locked(&self.0.queue).requests.push(request);
         if self.0.inline {
-            self.0.write_here();
+            self.0.write_inline();
         } else {
             self.0.wake.notify_one();
         }
     }
-    async fn ask_and_wait(&self, request: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Request) -> io::Result<()> {
-        let (done, told) = oneshot::channel();
-        self.ask(request(done));
-        told.await.unwrap_or_else(|_| Err(io::Error::other("the log writer has exited")))
+    async fn enqueue_and_wait(
+        &self,
+        request: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Request,
+    ) -> io::Result<()> {
+        let (done, completions) = oneshot::channel();
+        self.enqueue(request(done));
+        completions.await.unwrap_or_else(|_| Err(io::Error::other("the log writer has exited")))
     }
 
-    /// The entries of a range, as far as they are there.
+    /// Reads the entries of a range that exist.
     fn read(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut wanted = Vec::new();
@@ -291,9 +294,9 @@ impl Log {
             return Ok(entries);
         }
         let mut read = Vec::with_capacity(wanted.len() + entries.len());
-        // Neighbours are read in one go.
+        // Read neighboring entries together.
         let near = |a: &(u64, Position), b: &(u64, Position)| {
-            a.1.segment == b.1.segment && b.1.offset - a.1.offset < RUN && b.1.length < RUN
+            a.1.segment == b.1.segment && b.1.offset - a.1.offset < MAX_READ_GAP && b.1.length < MAX_READ_GAP
         };
         for run in wanted.chunk_by(near).flat_map(|run| run.chunks(256)) {
             let (Some((_, first)), Some((_, last))) = (run.first(), run.last()) else { continue };
@@ -332,7 +335,7 @@ fn read_one(file: &Readable, index: u64, position: Position, bytes: &[u8]) -> io
 }
 
 impl View {
-    /// Lets go of held entries that are durable and applied.
+    /// Drops the entries that are durable and applied from memory.
     fn release(&mut self, applied: u64) {
         let durable = self.first + self.positions.len() as u64;
         while self.held_from < applied.min(durable) && self.held.pop_front().is_some() {
@@ -341,22 +344,22 @@ impl View {
     }
 }
 
-/// Whom to tell when a batch is durable.
-enum Told {
+/// A caller to notify when a batch is durable.
+enum Completion {
     Flushed(IOFlushed<Types>),
     Sender(oneshot::Sender<io::Result<()>>),
 }
-impl Told {
-    fn tell(self, result: io::Result<()>) {
+impl Completion {
+    fn complete(self, result: io::Result<()>) {
         match self {
             Self::Flushed(flushed) => flushed.io_completed(result),
-            // Nobody waits any more: openraft was shut down.
+            // The receiver is gone if openraft has shut down.
             Self::Sender(sender) => drop(sender.send(result)),
         }
     }
 }
 
-impl Shared {
+impl LogShared {
     /// The writer thread.
     fn run(&self, mut segments: Segments) {
         let mut newest = segments.newest();
@@ -379,14 +382,14 @@ impl Shared {
         }
     }
 
-    /// What is queued, where it is asked for.
-    fn write_here(&self) {
-        let mut here = locked(&self.here);
+    /// Writes the queued requests on the calling thread.
+    fn write_inline(&self) {
+        let mut inline_segments = locked(&self.inline_segments);
         let (requests, committed) = {
             let mut queue = locked(&self.queue);
             (std::mem::take(&mut queue.requests), queue.committed.take())
         };
-        if let Some(segments) = here.as_mut() {
+        if let Some(segments) = inline_segments.as_mut() {
             let newest = segments.newest();
             self.serve(segments, requests, committed);
             if segments.newest() != newest {
@@ -395,43 +398,43 @@ impl Shared {
         }
     }
 
-    /// Writes requests in their order, together as far as that goes.
+    /// Writes requests in order, batching as many as possible.
     fn serve(&self, segments: &mut Segments, requests: Vec<Request>, committed: Option<LogId>) {
         let mut changes = Vec::new();
-        let mut told = Vec::new();
+        let mut completions = Vec::new();
         changes.extend(committed.map(Change::Committed));
         for request in requests {
             match request {
                 Request::Append { entries, done } => {
                     changes.extend(entries.into_iter().map(Change::Entry));
-                    told.push(Told::Flushed(done));
+                    completions.push(Completion::Flushed(done));
                 }
                 Request::Vote { vote, done } => {
                     changes.push(Change::Vote(vote));
-                    told.push(Told::Sender(done));
+                    completions.push(Completion::Sender(done));
                 }
                 Request::Truncate { stay, last, done } => {
-                    // Positions change, so what stands before it is written first.
-                    self.write(segments, &mut changes, &mut told);
+                    // Truncation changes positions, so flush the earlier requests first.
+                    self.write(segments, &mut changes, &mut completions);
                     self.synced.lower(last);
                     changes.push(Change::Truncate { stay, last });
-                    told.push(Told::Sender(done));
-                    self.write(segments, &mut changes, &mut told);
+                    completions.push(Completion::Sender(done));
+                    self.write(segments, &mut changes, &mut completions);
                     let mut view = locked(&self.view);
                     let keep = usize::try_from(stay.saturating_sub(view.first)).unwrap_or(usize::MAX);
                     view.positions.truncate(keep);
                 }
                 Request::Purge { upto } => {
-                    self.write(segments, &mut changes, &mut told);
+                    self.write(segments, &mut changes, &mut completions);
                     self.purge(segments, upto);
                 }
                 Request::Reset { previous, done } => {
-                    self.write(segments, &mut changes, &mut told);
+                    self.write(segments, &mut changes, &mut completions);
                     self.reset(segments, previous, done);
                 }
             }
         }
-        self.write(segments, &mut changes, &mut told);
+        self.write(segments, &mut changes, &mut completions);
     }
 
     fn fail(&self, error: &io::Error) -> io::Error {
@@ -444,13 +447,13 @@ impl Shared {
         });
         io::Error::new(error.kind(), error.to_string())
     }
-    /// The first failure, if there was one: the files are not touched any more.
+    /// The first write failure, if any. After it the files are not touched.
     fn broken(&self) -> Option<io::Error> {
         self.failed.borrow().as_ref().map(|reason| io::Error::other(reason.to_string()))
     }
 
-    fn write(&self, segments: &mut Segments, changes: &mut Vec<Change>, told: &mut Vec<Told>) {
-        if changes.is_empty() && told.is_empty() {
+    fn write(&self, segments: &mut Segments, changes: &mut Vec<Change>, completions: &mut Vec<Completion>) {
+        if changes.is_empty() && completions.is_empty() {
             return;
         }
         let newest = segments.newest();
@@ -469,11 +472,11 @@ impl Shared {
                 view.positions.extend(positions);
                 view.release(self.published.count());
                 drop(view);
-                told.drain(..).for_each(|one| one.tell(Ok(())));
+                completions.drain(..).for_each(|one| one.complete(Ok(())));
             }
             Err(error) => {
                 tracing::error!(%error, "cannot write the log");
-                told.drain(..).for_each(|one| one.tell(Err(self.fail(&error))));
+                completions.drain(..).for_each(|one| one.complete(Err(self.fail(&error))));
                 self.fail(&error);
             }
         }
@@ -495,7 +498,7 @@ impl Shared {
                 }
                 view.files = segments.readable();
             }
-            // The file is tried again with the next purge.
+            // The next purge retries.
             Err(error) => tracing::warn!(%error, "cannot remove an old segment of the log"),
         }
     }
@@ -514,6 +517,6 @@ impl Shared {
             (view.previous, view.last) = (Some(previous), Some(previous));
             view.files = segments.readable();
         }
-        Told::Sender(done).tell(result);
+        Completion::Sender(done).complete(result);
     }
 }

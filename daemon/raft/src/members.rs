@@ -1,8 +1,7 @@
-//! Who the servers of the cluster are, and how that changes: begin a cluster, take servers in, let them vote, remove them, move
-//! the leadership; and how they fare, as the leader sees it.
+//! Membership changes (bootstrap, add, promote, remove, leadership transfer) and peer health as the leader sees it.
 //!
-//! A server is asked who it is before it is taken in: one that lost its disk, or whose folder was copied, is refused here with a
-//! sentence for the operator and is told so itself. Called by the agent's cluster wiring and the operator's endpoints.
+//! A server must identify itself before it is added. One that lost its disk or has a copied directory is rejected with
+//! an explanation, and is notified itself. Autopilot and the operator endpoints call this module.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,18 +18,18 @@ use crate::handle::{Raft, leader_of};
 use crate::membership::{Member, Server, ServerId};
 use crate::network::Peer;
 use crate::types::Types;
-use crate::wire::{Refusal, Why, Word, WordAnswer};
+use crate::wire::{ControlMessage, ControlResponse, Refusal, RejectReason};
 
-/// How long a server may take to say who it is.
-const WHO: Duration = Duration::from_secs(2);
-/// How long a change waits for another one that is under way.
-const TURN: Duration = Duration::from_secs(5);
-/// How long the leadership may take to move.
-const MOVE: Duration = Duration::from_secs(3);
-/// A voter must have been heard so lately to become one.
-const RECENT: Duration = Duration::from_secs(2);
+/// The timeout of an identify request.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a membership change waits for one that is in progress.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of a leadership transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// A server must have responded within this time to be promoted or to count toward quorum.
+const MAX_CONTACT_AGE: Duration = Duration::from_secs(2);
 
-/// How one server fares, as the leader sees it.
+/// The health of one server, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerHealth {
     /// Its id.
@@ -41,7 +40,7 @@ pub struct PeerHealth {
     pub voter: bool,
     /// Whether it leads.
     pub leader: bool,
-    /// How long ago it was heard; None: never, or this server does not lead.
+    /// The time since the last contact. `None` if there was none, or if this server is not the leader.
     pub last_contact: Option<Duration>,
     /// The last entry it is known to have.
     pub matched: u64,
@@ -49,11 +48,11 @@ pub struct PeerHealth {
     pub lag: u64,
 }
 
-/// The best server to lead after this one. Among equals it is the next by id, so that handing on reaches every server.
+/// The most up-to-date voter to take over. Ties go to the next id, so that repeated transfers reach every server.
 pub(crate) fn successor(metrics: &RaftMetrics<Types>, me: ServerId) -> Option<ServerId> {
     let heard = |id: &ServerId| {
         let contact = metrics.heartbeat.as_ref().and_then(|all| all.get(id).copied().flatten());
-        contact.is_some_and(|at| at.into_inner().elapsed() < RECENT)
+        contact.is_some_and(|at| at.into_inner().elapsed() < MAX_CONTACT_AGE)
     };
     let matched = |id: &ServerId| metrics.replication.as_ref().and_then(|all| all.get(id).copied().flatten());
     let voters = metrics.membership_config.voter_ids().filter(|id| *id != me && heard(id));
@@ -61,8 +60,8 @@ pub(crate) fn successor(metrics: &RaftMetrics<Types>, me: ServerId) -> Option<Se
 }
 
 impl Raft {
-    /// Makes a cluster of these servers, this one among them. Once: by one of them, or by all with the same list; again with the
-    /// same servers it does nothing.
+    /// Bootstraps a cluster of these servers, which must include this one. One of them may call it, or all with the
+    /// same list. Repeating it with the same servers does nothing.
     pub fn bootstrap(&self, servers: Vec<(ServerId, Server)>) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             let list = |reason: String| MembershipError::List { reason };
@@ -82,7 +81,7 @@ impl Raft {
             }
             let core = self.core()?;
             for (id, server) in members.iter().filter(|(id, _)| **id != self.id()) {
-                self.who(*id, server).await?;
+                self.identify(*id, server).await?;
             }
             match core.raft.initialize(members.clone()).await {
                 Ok(()) => Ok(()),
@@ -101,9 +100,9 @@ impl Raft {
         })
     }
 
-    /// Takes a server in; it gets the log, and does not vote. Does nothing when it is a member already.
+    /// Adds a server as a non-voting learner. Does nothing if it is already a member.
     pub async fn add_learner(&self, id: ServerId, server: Server) -> Result<(), MembershipError> {
-        self.must_lead()?;
+        self.require_leader()?;
         let members = self.configuration().members;
         if let Some(member) = members.iter().find(|member| member.id == id) {
             if member.server == server {
@@ -116,21 +115,23 @@ impl Raft {
         if let Some(known) = taken {
             let (newcomer, member) = (Box::new(server.clone()), Box::new(known.server.clone()));
             let error = MembershipError::Known { newcomer, found: id, member, known: known.id };
-            self.peer(id, &server).tell(Refusal { why: Why::Removed, text: error.to_string() }).await;
+            self.peer(id, &server)
+                .notify_excluded(Refusal { why: RejectReason::Removed, text: error.to_string() })
+                .await;
             return Err(error);
         }
-        self.who(id, &server).await?;
+        self.identify(id, &server).await?;
         self.shared().forget(id);
         self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, server)])), Retain::Learners).await
     }
 
-    /// Lets servers vote that were taken in before and are heard.
+    /// Promotes learners to voters. They must have responded recently.
     pub async fn promote(&self, ids: &[ServerId]) -> Result<(), MembershipError> {
-        self.must_lead()?;
+        self.require_leader()?;
         let health = self.health();
         for id in ids {
             let peer = health.iter().find(|peer| peer.id == *id).ok_or(MembershipError::Unknown { id: *id })?;
-            if *id != self.id() && peer.last_contact.is_none_or(|since| since > RECENT) {
+            if *id != self.id() && peer.last_contact.is_none_or(|since| since > MAX_CONTACT_AGE) {
                 return Err(MembershipError::Unreachable {
                     name: peer.server.name.clone(),
                     address: peer.server.address.clone(),
@@ -141,24 +142,24 @@ impl Raft {
         self.change(ChangeMembers::AddVoterIds(ids.iter().copied().collect()), Retain::Learners).await
     }
 
-    /// Takes the vote of servers, which stay as learners.
+    /// Demotes voters to learners.
     pub async fn demote(&self, ids: &[ServerId]) -> Result<(), MembershipError> {
-        self.must_lead()?;
+        self.require_leader()?;
         let ids: BTreeSet<ServerId> = ids.iter().copied().collect();
-        self.must_leave_voters(&ids)?;
+        self.require_remaining_voter(&ids)?;
         self.change(ChangeMembers::RemoveVoters(ids), Retain::Learners).await
     }
 
-    /// Removes a server, voter or not; it is told. A leader that removes itself leads until another one does. Refused while the others
-    /// that are heard are no majority without it.
+    /// Removes a server and notifies it. A leader that removes itself leads until another is elected. Fails if the
+    /// remaining reachable voters would have no quorum.
     pub async fn remove(&self, id: ServerId) -> Result<(), MembershipError> {
-        self.must_lead()?;
+        self.require_leader()?;
         let members = self.configuration().members;
         let member = members.iter().find(|member| member.id == id).ok_or(MembershipError::Unknown { id })?;
         if member.voter {
             let ids = BTreeSet::from([id]);
-            self.must_leave_voters(&ids)?;
-            self.must_leave_majority(member).await?;
+            self.require_remaining_voter(&ids)?;
+            self.require_remaining_quorum(member).await?;
             self.change(ChangeMembers::RemoveVoters(ids), Retain::Nothing).await?;
         } else {
             self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id])), Retain::Learners).await?;
@@ -168,15 +169,15 @@ impl Raft {
                 "this server ({}, {id}) was removed from the cluster: it can join again with its current data",
                 member.server.name
             );
-            self.peer(id, &member.server).tell(Refusal { why: Why::Removed, text }).await;
+            self.peer(id, &member.server).notify_excluded(Refusal { why: RejectReason::Removed, text }).await;
         }
         self.shared().forget(id);
         Ok(())
     }
 
-    /// A member is elsewhere now. Refused when both addresses answer with its id.
+    /// Changes a member's address. Fails if both addresses respond with its id.
     pub async fn update_address(&self, id: ServerId, server: Server) -> Result<(), MembershipError> {
-        self.must_lead()?;
+        self.require_leader()?;
         let members = self.configuration().members;
         let member = members.iter().find(|member| member.id == id).ok_or(MembershipError::Unknown { id })?;
         if member.server == server {
@@ -186,15 +187,18 @@ impl Raft {
             && member.server.address != server.address
             && let Err(error) = self.is_at(id, &member.server, &server).await
         {
-            self.peer(id, &server).tell(Refusal { why: Why::Cloned, text: error.to_string() }).await;
+            self.peer(id, &server)
+                .notify_excluded(Refusal { why: RejectReason::Cloned, text: error.to_string() })
+                .await;
             return Err(error);
         }
         self.change(ChangeMembers::SetNodes(BTreeMap::from([(id, server)])), Retain::Learners).await
     }
 
-    /// A member seems to be elsewhere, and nobody leads who could write that down: this server reaches it there from now on, if it
-    /// answers. Without that nobody would lead any more after most servers have moved. Refused as `update_address` is; but nobody is told
-    /// to take no part, as the membership that this server knows may be old.
+    /// Uses a member's new address without a membership change, if it responds there. This lets a leaderless cluster
+    /// elect a leader after most servers have moved.
+    ///
+    /// Fails like `update_address`, but excludes no server, because this server's membership may be outdated.
     pub async fn reach_at(&self, id: ServerId, server: Server) -> Result<(), MembershipError> {
         let shared = self.shared();
         let known = shared.servers.load().get(&id).cloned().ok_or(MembershipError::Unknown { id })?;
@@ -208,25 +212,27 @@ impl Raft {
         Ok(())
     }
 
-    /// Whether a member answers at its new address. Refused when another process answers with its id at the one before.
+    /// Whether a member responds at its new address. Fails if another process responds with its id at the old one.
     async fn is_at(&self, id: ServerId, before: &Server, now: &Server) -> Result<bool, MembershipError> {
-        let word = || Word::Who { head: self.shared().head(id) };
-        let ask = async |server: &Server| Peer::fixed(Arc::clone(self.shared()), id, server).say(&word(), WHO).await;
-        let (old, new) = tokio::join!(ask(before), ask(now));
-        let Some(new) = new.ok().filter(|answer| answer.id == id) else { return Ok(false) };
+        let message = || ControlMessage::Identify { head: self.shared().head(id) };
+        let request = async |server: &Server| {
+            Peer::fixed(Arc::clone(self.shared()), id, server).send_control(&message(), IDENTIFY_TIMEOUT).await
+        };
+        let (old, new) = tokio::join!(request(before), request(now));
+        let Some(new) = new.ok().filter(|response| response.id == id) else { return Ok(false) };
         if old.is_ok_and(|old| old.id == id && old.instance != new.instance) {
             return Err(MembershipError::Cloned { id, first: before.address.clone(), second: now.address.clone() });
         }
         Ok(true)
     }
 
-    /// Lets another voter lead: `to`, or the one that is furthest. Returns when it does.
+    /// Transfers leadership to `to`, or to the most up-to-date voter, and waits for the transfer.
     pub fn transfer(&self, to: Option<ServerId>) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             let core = self.core()?;
             let metrics = core.raft.metrics().borrow_watched().clone();
             if metrics.state != ServerState::Leader {
-                return Err(self.not_leading());
+                return Err(self.not_leader_error());
             }
             let to = match to {
                 Some(to) => to,
@@ -241,8 +247,8 @@ impl Raft {
             if to == self.id() {
                 return Ok(());
             }
-            self.shared().hand_over(&core, to).await.map_err(|_| self.gone())?;
-            let wait = core.raft.wait(Some(MOVE));
+            self.shared().hand_over_leadership(&core, to).await.map_err(|_| self.gone())?;
+            let wait = core.raft.wait(Some(TRANSFER_TIMEOUT));
             let moved = wait.metrics(
                 |metrics| metrics.current_leader == Some(to) && metrics.state != ServerState::Leader,
                 "the other server leads",
@@ -254,7 +260,7 @@ impl Raft {
         })
     }
 
-    /// How the servers fare. Only the leader knows; others answer who they are.
+    /// The health of all servers. Only the leader has contact and lag figures.
     pub fn health(&self) -> Vec<PeerHealth> {
         let configuration = self.configuration();
         let metrics = self.core().ok().map(|core| core.raft.metrics().borrow_watched().clone());
@@ -284,13 +290,13 @@ impl Raft {
         health.collect()
     }
 
-    /// Why this server must not take part (its disk was lost, it was copied, it was removed); a sentence for the operator.
+    /// Why this server is excluded from Raft (lost disk, copied directory, or removal), as a message for the operator.
     pub fn refused(&self) -> Option<Arc<str>> {
         self.shared().refusal().map(|(_, text)| text)
     }
 
-    /// Why this server takes no part at the moment, if so: its log cannot be used, or it must not. It then hears no leader, though the
-    /// others may have one.
+    /// Why this server is currently not participating: its log is unusable or it is excluded. It then knows no leader,
+    /// although the other servers may have one.
     pub fn out(&self) -> Option<Arc<str>> {
         match self.core() {
             Ok(_) => self.refused(),
@@ -299,7 +305,7 @@ impl Raft {
         }
     }
 
-    /// Waits until this server is no member any more, or must not take part for another reason.
+    /// Waits until this server has been removed or otherwise excluded.
     pub async fn until_removed(&self) {
         let mut refused = self.shared().refused.subscribe();
         // The sender lives as long as this handle.
@@ -310,32 +316,34 @@ impl Raft {
         Peer::fixed(Arc::clone(self.shared()), id, server)
     }
 
-    /// Asks a server who it is, and refuses one that must not take part.
-    async fn who(&self, id: ServerId, server: &Server) -> Result<WordAnswer, MembershipError> {
-        let word = Word::Who { head: self.shared().head(id) };
+    /// Asks a server to identify itself, and fails if it is the wrong server or is excluded.
+    async fn identify(&self, id: ServerId, server: &Server) -> Result<ControlResponse, MembershipError> {
+        let message = ControlMessage::Identify { head: self.shared().head(id) };
         let Server { name, address } = server.clone();
-        let answer = self.peer(id, server).say(&word, WHO).await.map_err(|error| MembershipError::Unreachable {
-            name: name.clone(),
-            address: address.clone(),
-            reason: nomadd_text::error_chain(&error),
+        let response = self.peer(id, server).send_control(&message, IDENTIFY_TIMEOUT).await.map_err(|error| {
+            MembershipError::Unreachable {
+                name: name.clone(),
+                address: address.clone(),
+                reason: nomadd_text::error_chain(&error),
+            }
         })?;
-        if answer.id != id {
-            return Err(MembershipError::Stranger { address, found: answer.id, id });
+        if response.id != id {
+            return Err(MembershipError::Stranger { address, found: response.id, id });
         }
-        match &answer.refused {
+        match &response.refused {
             Some(reason) => Err(MembershipError::Refused { name, reason: reason.clone() }),
-            None => Ok(answer),
+            None => Ok(response),
         }
     }
 
-    /// Makes a change, after one that is under way.
+    /// Makes a membership change, waiting for one that is in progress.
     fn change(
         &self,
         changes: ChangeMembers<ServerId, Server>,
         retain: Retain,
     ) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
-            let deadline = tokio::time::Instant::now() + TURN;
+            let deadline = tokio::time::Instant::now() + CHANGE_TIMEOUT;
             loop {
                 let core = self.core()?;
                 let changing = core.raft.change_membership(changes.clone(), retain == Retain::Learners);
@@ -346,7 +354,7 @@ impl Raft {
                     Err(RaftError::APIError(error)) => error,
                 };
                 match error {
-                    // As in `propose`: a busy host is late with its answers now and then.
+                    // As in `propose`: on a busy host the quorum lease occasionally expires.
                     ClientWriteError::ForwardToLeader(forward)
                         if forward.reason == ForwardReason::LeaseExpired && tokio::time::Instant::now() < deadline =>
                     {
@@ -377,11 +385,11 @@ impl Raft {
         })
     }
 
-    fn must_lead(&self) -> Result<(), MembershipError> {
+    fn require_leader(&self) -> Result<(), MembershipError> {
         let core = self.core()?;
-        if crate::answer::leads(&core) { Ok(()) } else { Err(self.not_leading()) }
+        if crate::rpc_handler::leads(&core) { Ok(()) } else { Err(self.not_leader_error()) }
     }
-    fn not_leading(&self) -> MembershipError {
+    fn not_leader_error(&self) -> MembershipError {
         let leader = self.leadership().borrow().leader;
         let servers = self.shared().servers.load();
         let leader = leader.filter(|id| *id != self.id());
@@ -389,7 +397,7 @@ impl Raft {
             leader.map(|id| crate::error::Leader { id, server: servers.get(&id).cloned().unwrap_or_default() });
         MembershipError::NotLeader { leader }
     }
-    fn must_leave_voters(&self, ids: &BTreeSet<ServerId>) -> Result<(), MembershipError> {
+    fn require_remaining_voter(&self, ids: &BTreeSet<ServerId>) -> Result<(), MembershipError> {
         let members = self.configuration().members;
         match ids.iter().find(|id| !members.iter().any(|member| member.id == **id)) {
             Some(id) => Err(MembershipError::Unknown { id: *id }),
@@ -397,13 +405,14 @@ impl Raft {
             None => Err(MembershipError::LastVoter { id: ids.first().copied().unwrap_or_default() }),
         }
     }
-    /// Whoever the majority needs has to stay. A new leader has not heard everybody in its first moment: that is waited for.
-    async fn must_leave_majority(&self, going: &Member) -> Result<(), MembershipError> {
-        let deadline = tokio::time::Instant::now() + RECENT;
+    /// Fails unless the reachable voters have a quorum without `going`. Waits briefly, because a new leader has not yet
+    /// heard from everyone.
+    async fn require_remaining_quorum(&self, going: &Member) -> Result<(), MembershipError> {
+        let deadline = tokio::time::Instant::now() + MAX_CONTACT_AGE;
         loop {
-            self.must_lead()?;
+            self.require_leader()?;
             let others = self.health().into_iter().filter(|peer| peer.voter && peer.id != going.id);
-            let is_heard = |peer: &PeerHealth| peer.last_contact.is_some_and(|since| since <= RECENT);
+            let is_heard = |peer: &PeerHealth| peer.last_contact.is_some_and(|since| since <= MAX_CONTACT_AGE);
             let (heard, silent): (Vec<_>, Vec<_>) = others.partition(is_heard);
             if heard.len() > silent.len() {
                 return Ok(());
@@ -421,11 +430,11 @@ impl Raft {
     }
 }
 
-/// What becomes of voters that are removed.
+/// What happens to removed voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Retain {
     /// They stay as learners.
     Learners,
-    /// They go.
+    /// They are removed from the cluster.
     Nothing,
 }

@@ -1,4 +1,4 @@
-//! Who the servers of the cluster are, as other rooms see it and as log and snapshots keep it.
+//! The membership types: the public form, and the form stored in the log and snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::Membership;
 
-/// A server's identity, made once with its data folder and never used again for an empty one.
+/// A server's id. It is generated with the data directory and never reused for an empty one.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ServerId(pub nomadd_model::NodeId);
@@ -23,12 +23,12 @@ impl fmt::Debug for ServerId {
     }
 }
 
-/// What is known of a server besides its id.
+/// A server's name and address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Server {
     /// Its name: NAME.REGION.
     pub name: String,
-    /// Where it takes RPC: HOST:PORT.
+    /// Its RPC address: HOST:PORT.
     pub address: String,
 }
 
@@ -45,18 +45,18 @@ pub struct Member {
     pub leader: bool,
 }
 
-/// The servers of the cluster, and the index of the entry that made them so.
+/// The Raft configuration: the cluster's servers and the index of the entry that set them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Configuration {
     /// Index of the log entry.
     pub index: u64,
     /// Every server, by id.
     pub members: Vec<Member>,
-    /// Whether a change of the voters is half-way: the voters before it and those after it both need a majority.
+    /// Whether the cluster is in joint consensus, in which the old and the new voters each need a quorum.
     pub changing: bool,
 }
 
-/// The stored form of a membership: more than one set of voters only while they change.
+/// The stored form of a membership. It has more than one voter set only during joint consensus.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredServers {
     #[serde(default)]
@@ -75,7 +75,7 @@ impl From<&Membership> for StoredServers {
 }
 
 impl StoredServers {
-    /// The membership again; the reason when the voters are not among the servers.
+    /// Converts to openraft's membership. Fails if a voter is not among the servers.
     pub(crate) fn membership(self) -> Result<Membership, String> {
         if self.voters.is_empty() && self.servers.is_empty() {
             return Ok(Membership::default());
@@ -84,7 +84,7 @@ impl StoredServers {
     }
 }
 
-/// Whether `id` is the only voter: then what is in its log is committed.
+/// Whether `id` is the only voter, in which case everything in its log is committed.
 pub(crate) fn only_voter(membership: &Membership, id: ServerId) -> bool {
     let mut voters = membership.voter_ids();
     voters.next() == Some(id) && voters.next().is_none()

@@ -1,7 +1,7 @@
-//! The way to the other servers, as openraft asks for it. Appends are pipelined: several are under way, in order; the receiver
-//! puts them in order again (`answer/order.rs`), since calls may overtake each other.
+//! Implements openraft's network traits over `nomadd_rpc`.
 //!
-//! Nothing here decides: what comes back is translated, and a refusal is kept for the operator (`refusal.rs`).
+//! Appends are pipelined. Calls can overtake each other, so the receiver reorders them (`rpc_handler/order.rs`). If a
+//! peer reports that this server is excluded, the reason is recorded for the operator.
 
 mod snapshot;
 
@@ -24,69 +24,73 @@ use openraft::{EntryPayload, OptionalSend};
 use serde::de::DeserializeOwned;
 
 use crate::membership::{Server, ServerId};
-use crate::shared::Shared;
+use crate::shared::NodeShared;
 use crate::snapshots::SnapshotFile;
 use crate::types::{LogId, Types, Vote};
-use crate::wire::{self, AppendAnswer, AppendHead, Refusal, Reply, VoteAnswer, VoteAsk, Why, Word, WordAnswer};
+use crate::wire::{
+    self, AppendHead, AppendResponse, ControlMessage, ControlResponse, Refusal, RejectReason, Reply, WireVoteRequest,
+    WireVoteResponse,
+};
 
-/// So many appends to one server are under way at a time. More means smaller batches, not more throughput.
+/// The number of appends in flight to one server. More would give smaller batches, not more throughput.
 const WINDOW: usize = 4;
-/// An append that is not answered by then is lost; heartbeats have openraft's own, shorter limit.
-const APPEND: Duration = Duration::from_secs(3);
-/// It may take so much longer for each MiB that it has: a large entry is sent whole, and on a slow way would never arrive.
-const APPEND_MORE: Duration = Duration::from_secs(1);
+/// The timeout of an append. Heartbeats have openraft's own, shorter timeout.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
+/// Extra time per MiB of an append. A large entry is sent in one message, and would otherwise never arrive over a slow
+/// link.
+const APPEND_TIMEOUT_PER_MIB: Duration = Duration::from_secs(1);
 
 /// Connects to the other servers of the cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Network(pub(crate) Arc<Shared>);
+pub(crate) struct Network(pub(crate) Arc<NodeShared>);
 
-/// The way to one server.
+/// The client for one other server.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     id: ServerId,
-    /// As openraft knew it when it asked; its newest address is looked up each time unless `fixed`.
+    /// The address when openraft created this client. Unless `fixed`, the latest address is looked up for each request.
     server: Server,
     fixed: bool,
 }
 
-/// Why a server could not be asked.
+/// A failed request to another server.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NoAnswer {
-    /// There is no network.
+pub(crate) enum PeerError {
+    /// This server has no networking.
     #[error("server {id} at {address} cannot be reached: this server has no connections with others")]
-    NoWay {
-        /// Whom.
+    NoNetwork {
+        /// The peer's id.
         id: ServerId,
-        /// Where.
+        /// The peer's address.
         address: String,
     },
     /// The call failed.
     #[error("cannot reach server {name} ({id})")]
     Rpc {
-        /// Whom.
+        /// The peer's id.
         id: ServerId,
         /// Its name.
         name: String,
-        /// Why.
+        /// The RPC error.
         source: RpcError,
     },
-    /// No answer in time.
+    /// The request timed out.
     #[error("server {name} ({id}) did not respond in time")]
-    Late {
-        /// Whom.
+    TimedOut {
+        /// The peer's id.
         id: ServerId,
         /// Its name.
         name: String,
     },
-    /// It said no.
+    /// The peer rejected the request.
     #[error("server {name} ({id}) refuses: {text}")]
     Refused {
-        /// Whom.
+        /// The peer's id.
         id: ServerId,
         /// Its name.
         name: String,
-        /// Its words.
+        /// The peer's reason.
         text: String,
     },
     /// Its log lost what it had acknowledged.
@@ -96,29 +100,29 @@ pub(crate) enum NoAnswer {
          away there, and start it with the address of another server in server_join: it joins as a new server"
     )]
     Reverted {
-        /// Whom.
+        /// The peer's id.
         id: ServerId,
         /// Its name.
         name: String,
     },
 }
 
-impl NoAnswer {
+impl PeerError {
     fn rpc(&self) -> RPCError<Types> {
         match self {
             Self::Rpc { source, .. } if source.may_have_happened() => RPCError::Network(NetworkError::new(self)),
-            Self::Late { .. } => RPCError::Network(NetworkError::new(self)),
+            Self::TimedOut { .. } => RPCError::Network(NetworkError::new(self)),
             _ => RPCError::Unreachable(Unreachable::new(self)),
         }
     }
 }
 
 impl Peer {
-    pub(crate) fn new(shared: Arc<Shared>, id: ServerId, server: Server) -> Self {
+    pub(crate) fn new(shared: Arc<NodeShared>, id: ServerId, server: Server) -> Self {
         Self { shared, id, server, fixed: false }
     }
     /// The server at exactly this address, whatever the membership says.
-    pub(crate) fn fixed(shared: Arc<Shared>, id: ServerId, server: &Server) -> Self {
+    pub(crate) fn fixed(shared: Arc<NodeShared>, id: ServerId, server: &Server) -> Self {
         Self { shared, id, server: server.clone(), fixed: true }
     }
 
@@ -129,33 +133,38 @@ impl Peer {
         self.shared.server(self.id).unwrap_or_else(|| self.server.clone())
     }
 
-    fn connection(&self, bulk: bool) -> Result<Arc<dyn Connection>, NoAnswer> {
+    fn connection(&self, bulk: bool) -> Result<Arc<dyn Connection>, PeerError> {
         let server = self.server();
         match &self.shared.peers {
             Some(peers) => Ok(peers.to(&server, bulk)),
-            None => Err(NoAnswer::NoWay { id: self.id, address: server.address }),
+            None => Err(PeerError::NoNetwork { id: self.id, address: server.address }),
         }
     }
 
-    /// Asks, and takes a refusal to heart.
-    async fn ask<A: DeserializeOwned>(&self, method: Method, request: Vec<u8>, limit: Duration) -> Result<A, NoAnswer> {
+    /// Sends a request. If the reply excludes this server, records that.
+    async fn request<A: DeserializeOwned>(
+        &self,
+        method: Method,
+        request: Vec<u8>,
+        limit: Duration,
+    ) -> Result<A, PeerError> {
         let (id, name) = (self.id, || self.server().name);
         let connection = self.connection(method == Method::RaftSnapshot)?;
         let answer = tokio::time::timeout(limit, connection.call(method, request)).await;
-        let failed = |source| NoAnswer::Rpc { id, name: name(), source };
-        let answer = answer.map_err(|_| NoAnswer::Late { id, name: name() })?.map_err(failed)?;
+        let failed = |source| PeerError::Rpc { id, name: name(), source };
+        let answer = answer.map_err(|_| PeerError::TimedOut { id, name: name() })?.map_err(failed)?;
         match nomadd_rpc::decode::<Reply<A>>(&answer).map_err(|error| failed(error.into()))? {
             Reply::Yes(answer) => Ok(answer),
             Reply::No(Refusal { why, text }) => {
-                if matches!(why, Why::Removed | Why::Lost | Why::Cloned) {
-                    self.shared.refuse(why, &text);
+                if matches!(why, RejectReason::Removed | RejectReason::Lost | RejectReason::Cloned) {
+                    self.shared.exclude(why, &text);
                 }
-                Err(NoAnswer::Refused { id, name: name(), text })
+                Err(PeerError::Refused { id, name: name(), text })
             }
         }
     }
 
-    /// One append; entries beyond what may be in one message are left for the next.
+    /// Sends one append request.
     async fn append(
         &self,
         (stream, place): (u64, u64),
@@ -175,72 +184,76 @@ impl Peer {
         };
         let request = wire::write_append(&head, &entries);
         drop(entries);
-        let failed = |source| NoAnswer::Rpc { id: self.id, name: self.server().name, source }.rpc();
+        let failed = |source| PeerError::Rpc { id: self.id, name: self.server().name, source }.rpc();
         let request = request.map_err(failed)?;
-        let limit = APPEND + APPEND_MORE * (request.len() >> 20) as u32;
-        let answer = self.ask(Method::RaftAppend, request, limit).await;
+        let limit = APPEND_TIMEOUT + APPEND_TIMEOUT_PER_MIB * (request.len() >> 20) as u32;
+        let answer = self.request(Method::RaftAppend, request, limit).await;
         match answer.map_err(|error| error.rpc())? {
-            AppendAnswer::Done => {
+            AppendResponse::Done => {
                 self.shared.acknowledge(self.id, term, last);
                 Ok(Ok(last))
             }
-            AppendAnswer::Conflict => {
+            AppendResponse::Conflict => {
                 let Some(previous) = prev_log_id else {
                     // Nothing comes before the first entry, so nothing can conflict with it.
                     return Err(failed(RpcError::Refused("it reported a conflict before the first entry".into())));
                 };
                 if Some(previous) <= had {
-                    let error = NoAnswer::Reverted { id: self.id, name: self.server().name };
+                    let error = PeerError::Reverted { id: self.id, name: self.server().name };
                     tracing::error!(%error, "excluding a server from Raft");
                     let text = "this server's log has lost entries that it had acknowledged: its disk was lost, or its \
                          data directory was replaced by an old copy; remove it from the cluster (operator raft \
                          remove-peer), stop its agent, move DATA_DIR/server/raft away, and start it with the address \
                          of another server in server_join: it joins as a new server";
-                    self.tell(Refusal { why: Why::Lost, text: text.to_owned() }).await;
+                    self.notify_excluded(Refusal { why: RejectReason::Lost, text: text.to_owned() }).await;
                     return Err(error.rpc());
                 }
                 if place > 0 || Some(previous) <= self.shared.acknowledged(self.id, term) {
-                    // It overtook the entries that it follows. A conflict would have large ones sent again that are on their way; a
-                    // true one shows with the first append of the next stream.
-                    let late = NoAnswer::Late { id: self.id, name: self.server().name };
+                    // This append overtook its predecessors. Reporting a conflict would resend large entries that are
+                    // still in flight. A real conflict shows up in the first append of the next stream.
+                    let late = PeerError::TimedOut { id: self.id, name: self.server().name };
                     return Err(late.rpc());
                 }
                 Ok(Err(StreamAppendError::Conflict(previous)))
             }
-            AppendAnswer::Newer(vote) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
+            AppendResponse::Newer(vote) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
         }
     }
 
-    async fn ask_for_vote(
+    async fn request_vote(
         &self,
         method: Method,
         request: VoteRequest<Types>,
         limit: Duration,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let ask = VoteAsk {
+        let ask = WireVoteRequest {
             head: self.shared.head(self.id),
             vote: (&request.vote).into(),
             last: wire::wire_id(request.last_log_id),
             transfer: request.leadership_transfer,
         };
-        let failed = |source| NoAnswer::Rpc { id: self.id, name: self.server().name, source }.rpc();
+        let failed = |source| PeerError::Rpc { id: self.id, name: self.server().name, source }.rpc();
         let request = encode(&ask).map_err(|error| failed(error.into()))?;
-        let answer: VoteAnswer = self.ask(method, request, limit).await.map_err(|error| error.rpc())?;
+        let answer: WireVoteResponse = self.request(method, request, limit).await.map_err(|error| error.rpc())?;
         let vote: Vote = answer.vote.into();
         Ok(VoteResponse::new(vote, wire::plain_id(answer.last), answer.granted))
     }
 
-    /// Says something that is not about the log, and hears the answer.
-    pub(crate) async fn say(&self, word: &Word, limit: Duration) -> Result<WordAnswer, NoAnswer> {
-        let failed = |source| NoAnswer::Rpc { id: self.id, name: self.server().name, source };
-        let request = encode(word).map_err(|error| failed(error.into()))?;
-        self.ask(Method::RaftTransfer, request, limit).await
+    /// Sends a control message and returns the response.
+    pub(crate) async fn send_control(
+        &self,
+        message: &ControlMessage,
+        limit: Duration,
+    ) -> Result<ControlResponse, PeerError> {
+        let failed = |source| PeerError::Rpc { id: self.id, name: self.server().name, source };
+        let request = encode(message).map_err(|error| failed(error.into()))?;
+        self.request(Method::RaftTransfer, request, limit).await
     }
 
-    /// Tells a server that it must not take part, as far as it hears it.
-    pub(crate) async fn tell(&self, refusal: Refusal) {
-        let word = Word::Out { head: self.shared.head(self.id), refusal };
-        if let Err(error) = self.say(&word, Duration::from_secs(2)).await {
+    /// Notifies a server that it is excluded, on a best-effort basis.
+    pub(crate) async fn notify_excluded(&self, refusal: Refusal) {
+        let message = ControlMessage::Exclude { head: self.shared.head(self.id), refusal };
+        if let Err(error) = self.send_control(&message, Duration::from_secs(2)).await {
             tracing::debug!(error = &error as &dyn std::error::Error, "cannot notify a server that it is excluded");
         }
     }
@@ -274,12 +287,12 @@ impl RaftNetworkV2<Types> for Peer {
     {
         let stream = self.shared.streams.fetch_add(1, Ordering::Relaxed) + 1;
         let peer = &*self;
-        let answers = input
+        let responses = input
             .enumerate()
             .map(move |(place, request)| peer.append((stream, place as u64), request))
             .buffered(WINDOW);
-        let answers: BoxStream<'s, _> = Box::pin(answers);
-        Box::pin(std::future::ready(Ok(answers)))
+        let responses: BoxStream<'s, _> = Box::pin(responses);
+        Box::pin(std::future::ready(Ok(responses)))
     }
 
     async fn vote(
@@ -287,14 +300,14 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_for_vote(Method::RaftVote, request, option.hard_ttl()).await
+        self.request_vote(Method::RaftVote, request, option.hard_ttl()).await
     }
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_for_vote(Method::RaftPreVote, request, option.hard_ttl()).await
+        self.request_vote(Method::RaftPreVote, request, option.hard_ttl()).await
     }
 
     async fn full_snapshot(
@@ -315,13 +328,13 @@ impl RaftNetworkV2<Types> for Peer {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        let word = Word::Lead {
+        let message = ControlMessage::TransferLeader {
             head: self.shared.head(self.id),
             vote: request.from_leader().into(),
             to: *request.to_node_id(),
             last: wire::wire_id(request.last_log_id().copied()),
         };
-        let answer = self.say(&word, option.hard_ttl()).await.map_err(|error| error.rpc())?;
+        let answer = self.send_control(&message, option.hard_ttl()).await.map_err(|error| error.rpc())?;
         Ok(match answer.reason {
             None => Ok(()),
             Some(reason) => {
@@ -337,7 +350,7 @@ impl RaftNetworkV2<Types> for Peer {
     }
 }
 
-/// What entries weigh on the way, in bytes.
+/// The approximate size of an entry on the wire, in bytes.
 pub(crate) fn weight(payload: &EntryPayload<crate::types::Proposal, ServerId, Server>) -> u64 {
     match payload {
         EntryPayload::Normal(proposal) => proposal.stored.len() as u64 + 32,

@@ -1,4 +1,4 @@
-//! How this server reaches the others: what the agent's wiring hands in. The room itself knows no sockets.
+//! The trait through which the agent gives Raft its connections. This crate opens no sockets.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -7,9 +7,9 @@ use nomadd_rpc::Connection;
 
 use crate::membership::Server;
 
-/// Finds connections with other servers. Asking is cheap: it dials nothing by itself.
+/// Provides connections to other servers. A lookup is cheap and does not dial.
 pub trait Peers: Send + Sync + Debug {
-    /// The connection with a server; `bulk` chooses the one for snapshots, which must not share its socket with the other.
-    /// Both are driven by the room's own thread.
+    /// The connection to a server. `bulk` selects the one for snapshots, which must use a separate socket. The Raft
+    /// thread drives both.
     fn to(&self, server: &Server, bulk: bool) -> Arc<dyn Connection>;
 }

@@ -1,9 +1,11 @@
-//! Recovery from a lost quorum: `peers.json`, which the operator puts into the raft folder of every server that is left, names
-//! the servers that are from now on (Nomad's form: `[{"id": …, "address": "HOST:PORT", "non_voter": false}]`).
+//! Recovery from quorum loss with `peers.json`.
 //!
-//! It is applied once, when the folder is opened: every membership that stands in log and snapshot so far counts as the list
-//! from then on (`recovered.json` keeps that). No entry is added or changed, so the ordinary election decides whose log counts,
-//! and the logs of servers that got the same list agree as before. The operator's file is renamed away after.
+//! The operator writes the new membership into the Raft directory of every surviving server, in Nomad's format:
+//! `[{"id": …, "address": "HOST:PORT", "non_voter": false}]`.
+//!
+//! The file is applied once at startup and then renamed. From then on it overrides every membership that was in the log
+//! and snapshot, which `recovered.json` records. No entry is added or changed, so a normal election decides whose log
+//! wins, and servers that got the same list still have matching logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,17 +14,17 @@ use std::path::Path;
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{Disk, Open, read_all, write_whole};
+use crate::data_dir::DataDir;
+use crate::disk::{Disk, Open, read_all, write_atomic};
 use crate::error::OpenError;
-use crate::folder::Folder;
 use crate::membership::{Server, ServerId, StoredServers};
 use crate::types::{Entry, LogId, Membership, StoredMembership, log_id};
 
 const FILE: &str = "peers.json";
 const APPLIED: &str = "peers.applied.json";
-const KEPT: &str = "recovered.json";
-/// No list is longer than this, in bytes.
-const MOST: usize = 1 << 20;
+const RECOVERED_FILE: &str = "recovered.json";
+/// The size limit of `peers.json`, in bytes.
+const MAX_FILE_SIZE: usize = 1 << 20;
 #[derive(Deserialize)]
 struct Listed {
     id: String,
@@ -31,9 +33,9 @@ struct Listed {
     non_voter: bool,
 }
 
-/// Reads the operator's list; the reason when it cannot be used.
+/// Parses and validates `peers.json`.
 fn read(bytes: &[u8], me: ServerId) -> Result<BTreeMap<ServerId, (String, bool)>, String> {
-    if bytes.len() > MOST {
+    if bytes.len() > MAX_FILE_SIZE {
         return Err("it is larger than the limit of 1 MiB".to_owned());
     }
     let text = nomadd_text::decode(bytes).map_err(|error| error.to_string())?;
@@ -62,7 +64,7 @@ fn read(bytes: &[u8], me: ServerId) -> Result<BTreeMap<ServerId, (String, bool)>
     Ok(servers)
 }
 
-/// The servers that count for every membership in the log up to an entry.
+/// A membership that overrides all those in the log up to an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Override {
     pub(crate) through: LogId,
@@ -70,19 +72,19 @@ pub(crate) struct Override {
 }
 
 impl Override {
-    /// Whether an entry was there when the list came. Where another server's log counted, later ones have taken the places of some:
-    /// their terms are newer, and they say themselves who the servers are.
+    /// Whether an entry predates the recovery. If another server's log won the election, some indexes now hold entries
+    /// of newer terms, whose memberships are not overridden.
     fn covers(&self, id: LogId) -> bool {
         id.index <= self.through.index && id.leader_id.term <= self.through.leader_id.term
     }
-    /// The entry as it counts.
+    /// Applies the override to an entry.
     pub(crate) fn entry(&self, mut entry: Entry) -> Entry {
         if self.covers(entry.log_id) && matches!(entry.payload, EntryPayload::Membership(_)) {
             entry.payload = EntryPayload::Membership(self.servers.clone());
         }
         entry
     }
-    /// The membership as it counts.
+    /// Applies the override to a stored membership.
     pub(crate) fn stored(&self, stored: StoredMembership) -> StoredMembership {
         match stored.log_id() {
             Some(id) if self.covers(*id) => StoredMembership::new(Some(*id), self.servers.clone()),
@@ -91,11 +93,11 @@ impl Override {
     }
 }
 
-/// The file that keeps it.
+/// The content of `recovered.json`.
 #[derive(Serialize, Deserialize)]
-struct Kept {
+struct RecoveredFile {
     through: u64,
-    /// Of that entry; not in files that earlier builds wrote.
+    /// The term of that entry. Early builds did not write it.
     #[serde(default)]
     term: Option<u64>,
     servers: StoredServers,
@@ -110,30 +112,31 @@ fn content(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, OpenError> {
     read_all(&*file).map_err(failed("read", path))
 }
 
-/// What an earlier recovery said, or the operator's list, if there is one: whether it is new, and what it says. `last` is the
-/// last entry of log and snapshot, `known` the newest membership.
+/// Loads the override from `peers.json` or from an earlier recovery, if there is one. `last` is the last entry of the
+/// log and snapshot, and `known` is the latest membership.
 pub(crate) fn recover(
     disk: &dyn Disk,
-    folder: &Folder,
+    directory: &DataDir,
     last: Option<LogId>,
     known: &Membership,
-) -> Result<Option<(Override, News)>, OpenError> {
-    let names = disk.list(folder.path()).map_err(failed("read data directory", folder.path()))?;
+) -> Result<Option<(Override, Origin)>, OpenError> {
+    let names = disk.list(directory.path()).map_err(failed("read data directory", directory.path()))?;
     let is_there = |name: &str| names.iter().any(|found| found == name);
-    let kept = folder.path().join(KEPT);
+    let kept = directory.path().join(RECOVERED_FILE);
     if !is_there(FILE) {
-        if !is_there(KEPT) {
+        if !is_there(RECOVERED_FILE) {
             return Ok(None);
         }
         let unusable = |reason| OpenError::Peers { path: kept.clone(), reason };
-        let read: Kept = serde_json::from_slice(&content(disk, &kept)?).map_err(|error| unusable(error.to_string()))?;
+        let read: RecoveredFile =
+            serde_json::from_slice(&content(disk, &kept)?).map_err(|error| unusable(error.to_string()))?;
         let servers = read.servers.membership().map_err(unusable)?;
         let through = log_id(read.term.unwrap_or(u64::MAX), read.through);
-        return Ok(Some((Override { through, servers }, News::Old)));
+        return Ok(Some((Override { through, servers }, Origin::Old)));
     }
-    let path = folder.path().join(FILE);
+    let path = directory.path().join(FILE);
     let unusable = |reason| OpenError::Peers { path: path.clone(), reason };
-    let listed = read(&content(disk, &path)?, folder.server).map_err(unusable)?;
+    let listed = read(&content(disk, &path)?, directory.server).map_err(unusable)?;
     let Some(through) = last else {
         return Err(unusable(
             "the log of this server is empty: there is nothing to recover; remove the file".to_owned(),
@@ -146,23 +149,23 @@ pub(crate) fn recover(
     let nodes: BTreeMap<ServerId, Server> = nodes.collect();
     let servers = Membership::new(vec![voters], nodes).map_err(|error| unusable(error.to_string()))?;
     let (index, term) = (through.index, Some(through.leader_id.term));
-    let bytes = serde_json::to_vec(&Kept { through: index, term, servers: StoredServers::from(&servers) });
-    write_whole(disk, &kept, &bytes.map_err(|error| unusable(error.to_string()))?).map_err(failed("write", &kept))?;
-    Ok(Some((Override { through, servers }, News::New)))
+    let bytes = serde_json::to_vec(&RecoveredFile { through: index, term, servers: StoredServers::from(&servers) });
+    write_atomic(disk, &kept, &bytes.map_err(|error| unusable(error.to_string()))?).map_err(failed("write", &kept))?;
+    Ok(Some((Override { through, servers }, Origin::New)))
 }
 
-/// Whether the operator's list was just read.
+/// Whether the override comes from a new `peers.json` or from an earlier recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum News {
+pub(crate) enum Origin {
     New,
     Old,
 }
 
-/// The operator's list counts from now on: it is renamed away.
-pub(crate) fn done(disk: &dyn Disk, folder: &Folder) -> Result<(), OpenError> {
-    let path = folder.path().join(FILE);
-    disk.rename(&path, &folder.path().join(APPLIED)).map_err(failed("rename", &path))?;
-    disk.sync_folder(folder.path()).map_err(failed("write", folder.path()))
+/// Completes a recovery by renaming `peers.json`.
+pub(crate) fn done(disk: &dyn Disk, directory: &DataDir) -> Result<(), OpenError> {
+    let path = directory.path().join(FILE);
+    disk.rename(&path, &directory.path().join(APPLIED)).map_err(failed("rename", &path))?;
+    disk.sync_folder(directory.path()).map_err(failed("write", directory.path()))
 }
 
 #[cfg(test)]
@@ -170,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_that_cannot_be_meant_is_refused_with_its_reason() {
+    fn invalid_peers_file_is_rejected_with_a_reason() {
         let id = ServerId(nomadd_model::NodeId([7; 16]));
         let check = |text: &str, expected: &str| {
             let error = read(text.as_bytes(), id).unwrap_err();
@@ -186,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_took_the_place_of_an_old_one_says_itself_who_the_servers_are() {
+    fn newer_entry_at_an_old_index_is_not_overridden() {
         let recovered = Override { through: log_id(3, 9), servers: Membership::default() };
         for (term, index, covered) in [(2, 4, true), (3, 9, true), (4, 9, false), (4, 10, false)] {
             assert_eq!(recovered.covers(log_id(term, index)), covered, "entry {index} of term {term}");

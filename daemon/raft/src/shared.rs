@@ -1,5 +1,5 @@
-//! What the handle, the room, the network and the answers share: who this server is, the running consensus, what is known of
-//! the others, and why this server must not take part, if so.
+//! The state shared by the handle, the node, the network and the RPC handlers: this server's identity, the running
+//! openraft instance, what is known about peers, and whether this server is excluded.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -13,35 +13,35 @@ use openraft::errors::Fatal;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::answer::{Heard, Incoming, Order};
 use crate::config::{Config, Limits};
 use crate::disk::Disk;
 use crate::error::ProposeError;
+use crate::fsm::{Fsm, Published};
 use crate::handle::Leadership;
 use crate::log::Log;
-use crate::machine::{Machine, Published};
 use crate::membership::{Server, ServerId};
 use crate::peers::Peers;
+use crate::rpc_handler::{AppendOrder, Incoming, SenderTracker};
 use crate::snapshots::Snapshots;
 use crate::types::{LogId, Types};
-use crate::wire::{Head, Why};
+use crate::wire::{Head, RejectReason};
 
-pub(crate) type Consensus = openraft::Raft<Types, Machine>;
+pub(crate) type Consensus = openraft::Raft<Types, Fsm>;
 
-/// The running consensus.
+/// The running openraft instance and its log.
 #[derive(Debug)]
 pub(crate) struct Core {
     pub(crate) raft: Consensus,
     pub(crate) log: Log,
 }
 
-/// What they share.
+/// The state shared by all parts of a Raft node.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct NodeShared {
     pub(crate) id: ServerId,
     /// Name and address of this server, as it was configured.
     pub(crate) me: Server,
-    /// Made when the folder was opened.
+    /// A random number that identifies this run of the server.
     pub(crate) instance: u64,
     pub(crate) peers: Option<Arc<dyn Peers>>,
     pub(crate) disk: Arc<dyn Disk>,
@@ -49,49 +49,49 @@ pub(crate) struct Shared {
     pub(crate) limits: Limits,
     pub(crate) published: Arc<Published>,
     pub(crate) snapshots: Arc<Snapshots>,
-    /// None while it is not running; then `trouble` says why.
+    /// `None` while Raft is not running; `unavailable_reason` then says why.
     pub(crate) core: ArcSwapOption<Core>,
-    pub(crate) trouble: ArcSwap<ProposeError>,
+    pub(crate) unavailable_reason: ArcSwap<ProposeError>,
     pub(crate) leadership: watch::Sender<Leadership>,
-    /// The term in which this server lets another one lead, and since when.
+    /// The term and start time of a leadership transfer from this server.
     handing_over: Mutex<Option<(u64, Instant)>>,
-    /// When the leader was heard last; for one that led: when it last had a majority.
+    /// The last contact with the leader. For a former leader, its last contact with a quorum.
     contact: Mutex<Option<Instant>>,
     /// Wakes the compaction.
     pub(crate) grown: Arc<Notify>,
-    /// How often the consensus was started again after a failure.
+    /// How often Raft was restarted after a failure.
     pub(crate) restarts: AtomicU64,
-    /// Why this server must not take part.
-    pub(crate) refused: watch::Sender<Option<(Why, Arc<str>)>>,
+    /// Why this server is excluded, if it is.
+    pub(crate) refused: watch::Sender<Option<(RejectReason, Arc<str>)>>,
     /// The servers of the newest membership, and the index of its entry.
     pub(crate) servers: ArcSwap<BTreeMap<ServerId, Server>>,
     pub(crate) membership: AtomicU64,
-    /// Members that were found elsewhere while nobody led: what the membership said of each, and where it is.
+    /// The addresses discovered while there was no leader: each member's recorded and actual address.
     pub(crate) moved: ArcSwap<BTreeMap<ServerId, (Server, Server)>>,
     /// The newest entry that a server acknowledged to this one, and in which term.
     acknowledged: Mutex<HashMap<ServerId, (u64, Option<LogId>)>>,
     /// Numbers the streams of appends.
     pub(crate) streams: AtomicU64,
-    /// The order of appends that come in.
-    pub(crate) order: Order,
-    /// The snapshot that comes in.
+    /// Reorders incoming appends.
+    pub(crate) order: AppendOrder,
+    /// The snapshot being received.
     pub(crate) incoming: Incoming,
-    /// Who was heard under which id.
-    pub(crate) heard: Heard,
+    /// Which process uses each server id.
+    pub(crate) senders: SenderTracker,
 }
 
-/// How often a change that nobody has answered yet is looked after.
-const UNANSWERED: Duration = Duration::from_secs(5);
-/// Writes that have come in are in the log after so long: a leader that hands over takes them still.
-const LAST_WRITES: Duration = Duration::from_millis(20);
-/// After so long another server leads, or none wants to.
-const HANDED_OVER: Duration = Duration::from_secs(3);
+/// How often a pending write checks that this server is still the leader.
+const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay before a leadership transfer, which lets already accepted writes reach the log.
+const WRITE_DRAIN_DELAY: Duration = Duration::from_millis(20);
+/// After this long a leadership transfer has either succeeded or failed.
+const TRANSFER_EXPIRY: Duration = Duration::from_secs(3);
 
-/// What `Raft::last_contact` says before the first word of a leader: as many nanoseconds as clients' numbers hold, as Nomad
-/// does.
+/// The value of `Raft::last_contact` before the first contact with a leader. As in Nomad, it is the largest duration
+/// that API clients can represent.
 pub const NEVER: Duration = Duration::from_nanos(i64::MAX as u64);
 
-impl Shared {
+impl NodeShared {
     pub(crate) fn new(config: &Config, id: ServerId, published: Arc<Published>, snapshots: Arc<Snapshots>) -> Self {
         let starting = ProposeError::Storage { reason: "it is being opened".into() };
         Self {
@@ -105,7 +105,7 @@ impl Shared {
             published,
             snapshots,
             core: ArcSwapOption::empty(),
-            trouble: ArcSwap::from_pointee(starting),
+            unavailable_reason: ArcSwap::from_pointee(starting),
             leadership: watch::Sender::default(),
             handing_over: Mutex::default(),
             contact: Mutex::default(),
@@ -117,13 +117,13 @@ impl Shared {
             moved: ArcSwap::default(),
             acknowledged: Mutex::default(),
             streams: AtomicU64::new(0),
-            order: Order::default(),
+            order: AppendOrder::default(),
             incoming: Incoming::default(),
-            heard: Heard::default(),
+            senders: SenderTracker::default(),
         }
     }
 
-    /// Who asks whom.
+    /// The header of a request to server `to`.
     pub(crate) fn head(&self, to: ServerId) -> Head {
         Head {
             from: self.id,
@@ -135,7 +135,7 @@ impl Shared {
         }
     }
 
-    /// A member where the newest membership says that it is, or where it was found since.
+    /// A member's address from the latest membership, or the one discovered since.
     pub(crate) fn server(&self, id: ServerId) -> Option<Server> {
         let known = self.servers.load().get(&id).cloned()?;
         match self.moved.load().get(&id) {
@@ -144,27 +144,29 @@ impl Shared {
         }
     }
 
-    /// From now on this server takes no part; the first reason stands, except that a removal is the weakest.
-    pub(crate) fn refuse(&self, why: Why, text: &str) {
+    /// Excludes this server from Raft. The first reason is kept, except that any other reason replaces a removal.
+    pub(crate) fn exclude(&self, why: RejectReason, text: &str) {
         let news = self.refused.send_if_modified(|refused| {
-            let weaker = refused.as_ref().is_none_or(|(before, _)| *before == Why::Removed && why != Why::Removed);
+            let weaker = refused
+                .as_ref()
+                .is_none_or(|(before, _)| *before == RejectReason::Removed && why != RejectReason::Removed);
             if weaker {
                 *refused = Some((why, text.into()));
             }
             weaker
         });
-        if news && why == Why::Removed {
-            // Whoever leaves in order is removed, too.
+        if news && why == RejectReason::Removed {
+            // Not an error: a server that leaves gracefully is removed too.
             tracing::info!(reason = text, "this server is excluded from Raft");
         } else if news {
             tracing::error!(reason = text, "this server is excluded from Raft");
         }
-        self.elect_only_if_wanted();
+        self.update_election_flag();
     }
-    /// A server that was no member is one now.
-    pub(crate) fn wanted_again(&self) {
+    /// Clears a removal, because this server is a member again.
+    pub(crate) fn clear_removal(&self) {
         let news = self.refused.send_if_modified(|refused| {
-            let removed = refused.as_ref().is_some_and(|(why, _)| *why == Why::Removed);
+            let removed = refused.as_ref().is_some_and(|(why, _)| *why == RejectReason::Removed);
             if removed {
                 *refused = None;
             }
@@ -172,26 +174,26 @@ impl Shared {
         });
         if news {
             tracing::info!("this server is now a member of the Raft cluster");
-            self.elect_only_if_wanted();
+            self.update_election_flag();
         }
     }
-    /// Why this server takes no part.
-    pub(crate) fn refusal(&self) -> Option<(Why, Arc<str>)> {
+    /// Why this server is excluded, if it is.
+    pub(crate) fn refusal(&self) -> Option<(RejectReason, Arc<str>)> {
         self.refused.borrow().clone()
     }
-    /// One that must not take part must not become leader.
-    pub(crate) fn elect_only_if_wanted(&self) {
+    /// Disables elections while this server is excluded, so that it cannot become the leader.
+    pub(crate) fn update_election_flag(&self) {
         if let Some(core) = self.core.load_full() {
             core.raft.runtime_config().elect(self.refused.borrow().is_none());
         }
     }
 
-    /// The leader was heard.
+    /// Records a contact with the leader.
     pub(crate) fn note_contact(&self, at: Instant) {
         let mut contact = self.contact.lock().unwrap_or_else(PoisonError::into_inner);
         *contact = contact.max(Some(at));
     }
-    /// How long ago the leader was heard; nothing while this server leads, `NEVER` before the first word.
+    /// The time since the last contact with the leader: zero on the leader, and `NEVER` before the first contact.
     pub(crate) fn last_contact(&self) -> Duration {
         if self.leadership.borrow().leading {
             return Duration::ZERO;
@@ -200,27 +202,28 @@ impl Shared {
         contact.map_or(NEVER, |at| at.elapsed())
     }
 
-    /// Lets another server lead. openraft takes no writes from then on, long before that one is elected: who asks whether this server
-    /// leads hears no a moment earlier.
-    pub(crate) async fn hand_over(&self, core: &Core, to: ServerId) -> Result<(), Fatal<Types>> {
+    /// Starts a leadership transfer. openraft rejects writes from then on, well before the election, so [`Self::leads`]
+    /// turns false slightly earlier.
+    pub(crate) async fn hand_over_leadership(&self, core: &Core, to: ServerId) -> Result<(), Fatal<Types>> {
         let term = self.leadership.borrow().term;
         *self.handing_over.lock().unwrap_or_else(PoisonError::into_inner) = Some((term, Instant::now()));
-        tokio::time::sleep(LAST_WRITES).await;
+        tokio::time::sleep(WRITE_DRAIN_DELAY).await;
         core.raft.trigger().transfer_leader(to).await
     }
-    /// Whether this server leads, has applied everything of earlier terms, and does not hand over.
+    /// Whether this server is the leader, has applied all entries of earlier terms, and is not transferring leadership.
     pub(crate) fn leads(&self) -> bool {
         let leadership = self.leadership.borrow();
         let handing_over = *self.handing_over.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_past = |(term, since): (u64, Instant)| term != leadership.term || since.elapsed() >= HANDED_OVER;
+        let is_past = |(term, since): (u64, Instant)| term != leadership.term || since.elapsed() >= TRANSFER_EXPIRY;
         leadership.leading && handing_over.is_none_or(is_past)
     }
 
-    /// Waits for what a majority has to take. As long as there is none that never comes: nothing, once this server no longer leads.
+    /// Awaits work that needs a quorum. Without one it would never finish, so this returns `None` once this server is
+    /// no longer the leader.
     pub(crate) async fn while_leading<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = std::pin::pin!(work);
         loop {
-            match tokio::time::timeout(UNANSWERED, work.as_mut()).await {
+            match tokio::time::timeout(LEADERSHIP_CHECK_INTERVAL, work.as_mut()).await {
                 Ok(done) => return Some(done),
                 Err(_) if !self.leadership.borrow().leading => return None,
                 Err(_) => {}
@@ -238,18 +241,18 @@ impl Shared {
         let known = all.entry(server).or_default();
         *known = if known.0 == term { (term, known.1.max(last)) } else { (term, last) };
     }
-    /// A server that left and comes back begins anew.
+    /// Forgets what a server acknowledged, so that it can rejoin with a shorter log.
     pub(crate) fn forget(&self, server: ServerId) {
         self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).remove(&server);
     }
 
-    /// Blocking work, beside the reactor; inline in a simulation.
+    /// Runs blocking work off the reactor, or inline in a simulation.
     pub(crate) async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
         blocking(self.runtime.pool.is_inline(), work).await
     }
 }
 
-/// Blocking work on a thread of its own, or here.
+/// Runs blocking work on a separate thread, or inline.
 pub(crate) async fn blocking<T: Send + 'static>(
     inline: bool,
     work: impl FnOnce() -> T + Send + 'static,

@@ -1,4 +1,5 @@
-//! The snapshots in the data folder: written beside, synced, renamed; the newest two are kept, leftovers of crashes removed.
+//! The snapshot directory. Snapshots are written atomically, the newest two are retained, and temporary files are
+//! removed at startup.
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -8,16 +9,16 @@ use nomadd_model::Time;
 use nomadd_state::{CommandSet, State};
 
 use crate::archive::{self, SnapshotHeader};
+use crate::data_dir::recovery_advice;
 use crate::disk::{Disk, DiskFile, Open};
 use crate::error::{OpenError, SnapshotError};
-use crate::folder::begin_anew;
-use crate::machine::Applied;
+use crate::fsm::Applied;
 use crate::types::{LogId, SnapshotMeta, StoredMembership, log_id};
 
-/// So many are kept: the one before the newest serves when the newest is found damaged.
-const KEPT: usize = 2;
+/// The previous snapshot is retained as a fallback in case the newest is corrupt.
+const MAX_RETAINED: usize = 2;
 
-/// A snapshot in the data folder.
+/// A snapshot in the data directory.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotFile {
     pub(crate) meta: SnapshotMeta,
@@ -31,14 +32,14 @@ impl SnapshotFile {
     }
 }
 
-/// The folder of snapshots.
+/// The snapshot directory.
 #[derive(Debug)]
 pub(crate) struct Snapshots {
     disk: Arc<dyn Disk>,
-    folder: PathBuf,
+    directory: PathBuf,
     commands: CommandSet,
-    /// The kept ones, oldest first.
-    kept: Mutex<Vec<SnapshotFile>>,
+    /// The retained snapshots, oldest first.
+    retained: Mutex<Vec<SnapshotFile>>,
 }
 
 /// The header of a snapshot of what is applied.
@@ -54,7 +55,7 @@ pub(crate) fn header(applied: &Applied, created: Time) -> SnapshotHeader {
     }
 }
 
-/// What openraft knows of a snapshot.
+/// Converts a header into openraft's metadata.
 fn meta(header: &SnapshotHeader) -> Result<SnapshotMeta, SnapshotError> {
     let membership = header.servers.clone().membership().map_err(SnapshotError::Damaged)?;
     let at: Option<LogId> = header.membership_at.map(|(index, term)| log_id(term, index));
@@ -69,32 +70,32 @@ fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenErro
 }
 
 impl Snapshots {
-    /// Opens the folder and reads the newest snapshot, if there is one.
+    /// Opens the directory and reads the newest snapshot, if there is one.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
-        folder: &Path,
+        directory: &Path,
         commands: CommandSet,
     ) -> Result<(Self, Option<Applied>), OpenError> {
-        disk.create_folder(folder).map_err(failed("create", folder))?;
+        disk.create_folder(directory).map_err(failed("create", directory))?;
         let mut names = Vec::new();
-        for name in disk.list(folder).map_err(failed("read", folder))? {
-            let path = folder.join(&name);
+        for name in disk.list(directory).map_err(failed("read", directory))? {
+            let path = directory.join(&name);
             if name.ends_with(".tmp") {
                 disk.remove(&path).map_err(failed("remove", &path))?;
             } else if name.ends_with(".snapshot") {
                 names.push(name);
             }
         }
-        // Names begin with the index at full width, so their order is the order of the snapshots.
-        let mut kept = Vec::new();
-        let (mut sound, mut newest) = (None, None);
+        // Names start with the zero-padded index, so they sort in snapshot order.
+        let mut retained = Vec::new();
+        let (mut intact, mut newest) = (None, None);
         let count = names.len();
         for (place, name) in names.iter().enumerate() {
-            let path = folder.join(name);
+            let path = directory.join(name);
             let unusable = |source| {
-                let next = match sound {
+                let next = match intact {
                     Some(before) => format!("remove it, and the server starts from {before}"),
-                    None => format!("replace it with an intact copy; or, {}", begin_anew(folder)),
+                    None => format!("replace it with an intact copy; or, {}", recovery_advice(directory)),
                 };
                 OpenError::Snapshot { path: path.clone(), next, source }
             };
@@ -110,11 +111,11 @@ impl Snapshots {
                     membership: meta.last_membership.clone(),
                     restoring: false,
                 });
-                kept.push(SnapshotFile { meta, path: path.clone(), size });
+                retained.push(SnapshotFile { meta, path: path.clone(), size });
             } else {
                 let meta = match archive::header(&mut reader).and_then(|header| meta(&header)) {
                     Ok(meta) => {
-                        sound = Some(name);
+                        intact = Some(name);
                         meta
                     }
                     Err(error) => {
@@ -123,38 +124,38 @@ impl Snapshots {
                             path = %path.display(),
                             "an older snapshot is damaged: the next snapshot will replace it"
                         );
-                        // Until then it counts as the oldest, and the log is kept.
+                        // Until then it counts as index 0, so the log is not compacted.
                         SnapshotMeta { last_log_id: None, last_membership: StoredMembership::default() }
                     }
                 };
-                kept.push(SnapshotFile { meta, path: path.clone(), size });
+                retained.push(SnapshotFile { meta, path: path.clone(), size });
             }
         }
-        Ok((Self { disk, folder: folder.to_owned(), commands, kept: Mutex::new(kept) }, newest))
+        Ok((Self { disk, directory: directory.to_owned(), commands, retained: Mutex::new(retained) }, newest))
     }
 
     pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
-    pub(crate) fn folder(&self) -> &Path {
-        &self.folder
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
     }
     /// The commands that this server can apply.
     pub(crate) const fn commands(&self) -> CommandSet {
         self.commands
     }
-    fn kept(&self) -> MutexGuard<'_, Vec<SnapshotFile>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn retained(&self) -> MutexGuard<'_, Vec<SnapshotFile>> {
+        self.retained.lock().unwrap_or_else(PoisonError::into_inner)
     }
     pub(crate) fn newest(&self) -> Option<SnapshotFile> {
-        self.kept().last().cloned()
+        self.retained().last().cloned()
     }
-    /// Entries of the log above this index are needed by the oldest kept snapshot.
+    /// The oldest retained snapshot needs the log entries above this index.
     pub(crate) fn oldest_index(&self) -> u64 {
-        self.kept().first().map_or(0, SnapshotFile::index)
+        self.retained().first().map_or(0, SnapshotFile::index)
     }
 
-    /// Writes what is applied as the newest snapshot; one that is as new already is answered instead.
+    /// Writes a snapshot of the applied state, or returns the newest one if it is already up to date.
     pub(crate) fn write(&self, applied: &Applied, created: Time) -> Result<SnapshotFile, SnapshotError> {
         if let Some(newest) = self.newest().filter(|newest| newest.meta.last_log_id >= applied.last) {
             return Ok(newest);
@@ -162,7 +163,7 @@ impl Snapshots {
         self.put(applied, created)
     }
 
-    /// Writes what is applied in the place of a snapshot that is as new; there are no others after.
+    /// Writes a snapshot even if an equally new one exists, and deletes all others.
     pub(crate) fn rewrite(&self, applied: &Applied, created: Time) -> Result<SnapshotFile, SnapshotError> {
         let file = self.put(applied, created)?;
         self.keep_only_newest();
@@ -174,32 +175,32 @@ impl Snapshots {
             return Err(SnapshotError::Restoring);
         }
         let header = header(applied, created);
-        let path = self.folder.join(format!("{:020}-{}.snapshot", header.index, header.term));
-        let beside = path.with_extension("tmp");
-        let size = match self.write_beside(&beside, &applied.state, &header) {
+        let path = self.directory.join(format!("{:020}-{}.snapshot", header.index, header.term));
+        let temporary = path.with_extension("tmp");
+        let size = match self.write_temporary(&temporary, &applied.state, &header) {
             Ok(size) => size,
             Err(error) => {
-                // What was written of it only takes room.
-                let _leftover = self.disk.remove(&beside);
+                // Remove the partial file to free its space.
+                let _leftover = self.disk.remove(&temporary);
                 return Err(error);
             }
         };
-        let placed = self.disk.rename(&beside, &path).and_then(|()| self.disk.sync_folder(&self.folder));
+        let placed = self.disk.rename(&temporary, &path).and_then(|()| self.disk.sync_folder(&self.directory));
         if let Err(source) = placed {
-            // Whoever asked is told that there is none, and the next start must not begin from it: it may be a restored state.
-            if !self.kept().iter().any(|known| known.path == path) {
-                let _leftover = self.disk.remove(&path).and_then(|()| self.disk.sync_folder(&self.folder));
+            // The caller gets an error, so the next start must not use this file: it may hold a restored state.
+            if !self.retained().iter().any(|known| known.path == path) {
+                let _leftover = self.disk.remove(&path).and_then(|()| self.disk.sync_folder(&self.directory));
             }
             return Err(SnapshotError::Io { what: "put the snapshot in its place", source });
         }
         let file = SnapshotFile { meta: meta(&header)?, path, size };
-        let mut kept = self.kept();
-        kept.retain(|known| known.path != file.path);
-        kept.push(file.clone());
-        // One that was begun before another may be done after it.
-        kept.sort_by_key(|known| known.meta.last_log_id);
-        while kept.len() > KEPT {
-            let old = kept.remove(0);
+        let mut retained = self.retained();
+        retained.retain(|known| known.path != file.path);
+        retained.push(file.clone());
+        // Concurrent snapshots can finish out of order.
+        retained.sort_by_key(|known| known.meta.last_log_id);
+        while retained.len() > MAX_RETAINED {
+            let old = retained.remove(0);
             if let Err(error) = self.disk.remove(&old.path) {
                 tracing::warn!(%error, path = %old.path.display(), "cannot remove an old snapshot");
             }
@@ -214,38 +215,38 @@ impl Snapshots {
         archive::read(&mut reader, u64::MAX, self.commands).map(|(_, state)| state)
     }
 
-    /// Puts a snapshot that another server sent in its place, at once; the older ones go, since the log no longer reaches
-    /// back to them. One that is in its place already is answered as it is.
+    /// Renames a received snapshot into place and deletes the older ones, to which the log no longer connects. A
+    /// snapshot that is already in place is returned as is.
     pub(crate) fn adopt(&self, file: &SnapshotFile) -> Result<SnapshotFile, SnapshotError> {
         if file.path.extension().is_none_or(|extension| extension != "tmp") {
             return Ok(file.clone());
         }
         let term = file.meta.last_log_id.map_or(0, |id| id.leader_id.term);
-        let path = self.folder.join(format!("{:020}-{term}.snapshot", file.index()));
+        let path = self.directory.join(format!("{:020}-{term}.snapshot", file.index()));
         let failed = |source| SnapshotError::Io { what: "put the leader's snapshot in its place", source };
         self.disk.rename(&file.path, &path).map_err(failed)?;
-        self.disk.sync_folder(&self.folder).map_err(failed)?;
+        self.disk.sync_folder(&self.directory).map_err(failed)?;
         let adopted = SnapshotFile { path, ..file.clone() };
-        let mut kept = self.kept();
-        kept.retain(|known| known.path != adopted.path);
-        kept.push(adopted.clone());
-        drop(kept);
+        let mut retained = self.retained();
+        retained.retain(|known| known.path != adopted.path);
+        retained.push(adopted.clone());
+        drop(retained);
         self.keep_only_newest();
         Ok(adopted)
     }
 
-    /// Removes all but the newest: the log no longer reaches back to them.
+    /// Deletes all snapshots but the newest, because the log no longer connects to them.
     pub(crate) fn keep_only_newest(&self) {
-        let mut kept = self.kept();
-        let spare = kept.len().saturating_sub(1);
-        for old in kept.drain(..spare) {
+        let mut retained = self.retained();
+        let spare = retained.len().saturating_sub(1);
+        for old in retained.drain(..spare) {
             if let Err(error) = self.disk.remove(&old.path) {
                 tracing::warn!(%error, path = %old.path.display(), "cannot remove an old snapshot");
             }
         }
     }
 
-    fn write_beside(&self, path: &Path, state: &State, header: &SnapshotHeader) -> Result<u64, SnapshotError> {
+    fn write_temporary(&self, path: &Path, state: &State, header: &SnapshotHeader) -> Result<u64, SnapshotError> {
         let failed = |source| SnapshotError::Io { what: "write the snapshot", source };
         let file = self.disk.open(path, Open::Create).map_err(failed)?;
         let mut writer = io::BufWriter::with_capacity(1 << 20, FileWriter { file: Arc::clone(&file), at: 0 });
@@ -256,7 +257,7 @@ impl Snapshots {
     }
 }
 
-/// Reads a snapshot to its end and answers what openraft must know of it.
+/// Verifies a snapshot and returns its openraft metadata.
 pub(crate) fn check(file: Arc<dyn DiskFile>) -> Result<SnapshotMeta, SnapshotError> {
     meta(&archive::inspect(FileReader::new(file))?.header)
 }
@@ -276,7 +277,7 @@ impl Write for FileWriter {
     }
 }
 
-/// Reads a file in large steps.
+/// A buffered reader over a [`DiskFile`].
 pub(crate) struct FileReader {
     file: Arc<dyn DiskFile>,
     at: u64,

@@ -1,4 +1,4 @@
-//! The gate before the disk: writes are refused while there is too little room for a log that must never stop half-way.
+//! Rejects writes while free disk space is low, so that the log never fails in the middle of a write.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -11,12 +11,13 @@ use nomadd_state::Command;
 use crate::disk::Disk;
 use crate::error::ProposeError;
 
-/// An answer of the file system is good for so long, in ns.
-const FRESH: i64 = 50_000_000;
-/// An eighth of the usual room is enough for upkeep: else no task begins after a boot with a nearly full disk.
-const PART_OF_UPKEEP: u64 = 8;
+/// How long the free space is cached, in nanoseconds.
+const CACHE_NANOS: i64 = 50_000_000;
+/// Upkeep writes need only an eighth of the usual free space. Otherwise no task would start after a reboot with a
+/// nearly full disk.
+const UPKEEP_DIVISOR: u64 = 8;
 
-/// A number of bytes for people.
+/// A byte count that displays in binary units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Size(pub u64);
 
@@ -34,14 +35,14 @@ impl fmt::Display for Size {
 /// What a write is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// It keeps the jobs running that there are.
+    /// It keeps existing jobs running.
     Upkeep,
-    /// All else.
+    /// Any other write.
     Other,
 }
 
 impl Purpose {
-    /// Upkeep is what nodes tell, and what schedulers make of it.
+    /// Node updates and the resulting evaluations and plans count as upkeep.
     pub(crate) const fn of(command: &Command) -> Self {
         match command {
             Command::NodeRegister(_)
@@ -55,7 +56,7 @@ impl Purpose {
     }
 }
 
-/// Watches the free space of the data folder.
+/// Monitors the free space of the data directory.
 #[derive(Debug)]
 pub(crate) struct Space {
     disk: Arc<dyn Disk>,
@@ -74,10 +75,10 @@ impl Space {
         Self { disk, path, needed, free: AtomicU64::new(0), asked: AtomicI64::new(0), refuses }
     }
 
-    /// Refuses a write while too little room is free for it.
-    pub(crate) fn must_have_room(&self, purpose: Purpose, now: Time) -> Result<(), ProposeError> {
+    /// Fails if there is too little free space for a write with this purpose.
+    pub(crate) fn require_space(&self, purpose: Purpose, now: Time) -> Result<(), ProposeError> {
         let needed = match purpose {
-            Purpose::Upkeep => self.needed / PART_OF_UPKEEP,
+            Purpose::Upkeep => self.needed / UPKEEP_DIVISOR,
             Purpose::Other => self.needed,
         };
         let free = self.free(now);
@@ -87,26 +88,27 @@ impl Space {
         }
         let error = ProposeError::DiskFull { path: self.path.clone(), free: Size(free), needed: Size(needed) };
         if is_news {
-            // Nodes try again for ever and hear only that the server is not ready.
+            // Log it here, because nodes retry forever and see only that the server is not ready.
             tracing::error!(%error, "writes are refused");
         }
         Err(error)
     }
 
-    /// Notes whether a write is refused, and says whether the one before it for the same purpose was not.
+    /// Records whether a write is rejected. Returns true for the first rejection after an accepted write with that
+    /// purpose.
     fn begins_to_refuse(&self, purpose: Purpose, refuses: bool) -> bool {
         !self.refuses[purpose as usize].swap(refuses, Ordering::Relaxed) && refuses
     }
 
-    /// The free bytes. Asks the file system at most every 50 ms, and each time while not every write has room.
+    /// The free bytes. Cached for 50 ms, except while space is low.
     fn free(&self, now: Time) -> u64 {
         let mut free = self.free.load(Ordering::Relaxed);
         let age = now.0.saturating_sub(self.asked.load(Ordering::Relaxed));
-        if free < self.needed || !(0..FRESH).contains(&age) {
+        if free < self.needed || !(0..CACHE_NANOS).contains(&age) {
             match self.disk.free(&self.path) {
                 Ok(found) => free = found,
                 Err(error) => {
-                    // A file system that cannot answer is found out by the write itself.
+                    // If the file system is broken, the write itself will fail.
                     tracing::warn!(%error, path = %self.path.display(), "cannot determine the free disk space");
                     free = u64::MAX;
                 }
@@ -125,7 +127,7 @@ mod tests {
     use super::*;
     use crate::disk::{Faults, FaultyDisk, RealDisk};
 
-    /// The gate of a disk that has as much room as the test says.
+    /// A space check on a disk whose free space the test controls.
     fn space(needed: u64) -> (Space, Arc<Faults>) {
         let faults = Arc::new(Faults::default());
         let disk = Arc::new(FaultyDisk::new(Arc::new(RealDisk::default()), Arc::clone(&faults)));
@@ -135,19 +137,19 @@ mod tests {
     #[test]
     fn writes_are_refused_below_the_limit_and_taken_again_above_it() {
         let (space, faults) = space(1000);
-        let write = |now| space.must_have_room(Purpose::Other, Time(now)).map_err(|error| error.to_string());
+        let write = |now| space.require_space(Purpose::Other, Time(now)).map_err(|error| error.to_string());
         faults.free.store(1000, Ordering::SeqCst);
         assert_eq!(write(1), Ok(()));
         faults.free.store(999, Ordering::SeqCst);
         assert_eq!(write(2), Ok(()), "the answer is still fresh");
-        let refused = write(FRESH + 1).unwrap_err();
+        let refused = write(CACHE_NANOS + 1).unwrap_err();
         assert!(refused.contains("999 bytes free, 1000 bytes needed"), "{refused}");
         faults.free.store(2000, Ordering::SeqCst);
-        assert_eq!(write(FRESH + 2), Ok(()), "asked again at once while short");
+        assert_eq!(write(CACHE_NANOS + 2), Ok(()), "asked again at once while short");
     }
 
     #[test]
-    fn a_refusal_is_news_once_until_something_had_room() {
+    fn rejection_is_logged_once_until_a_write_succeeds() {
         let (space, _) = space(1000);
         let is_news = |refuses| space.begins_to_refuse(Purpose::Other, refuses);
         assert_eq!([false, true, true, false, true].map(is_news), [false, true, false, false, true]);
@@ -155,12 +157,12 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_room_that_this_write_needs() {
+    fn rejection_names_the_space_that_the_write_needs() {
         let (space, faults) = space(256 << 20);
         faults.free.store(31 << 20, Ordering::SeqCst);
         let upkeep = Command::NodeStatus(NodeStatusSet::default());
         for (command, needed) in [(upkeep, "32.0 MiB"), (Command::Noop, "256.0 MiB")] {
-            let refused = space.must_have_room(Purpose::of(&command), Time(1)).unwrap_err().to_string();
+            let refused = space.require_space(Purpose::of(&command), Time(1)).unwrap_err().to_string();
             assert!(refused.contains(&format!("31.0 MiB free, {needed} needed")), "{refused}");
         }
     }

@@ -1,9 +1,9 @@
-//! What the tests of this room share.
+//! Support for this crate's unit tests.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A folder of its own that goes with the test.
+/// A temporary directory that is removed on drop.
 #[derive(Debug)]
 pub(crate) struct Scratch(pub(crate) PathBuf);
 

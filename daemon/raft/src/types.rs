@@ -1,4 +1,4 @@
-//! The types openraft is driven with. They end here: what other rooms see is `handle.rs` and `membership.rs`.
+//! The type configuration for openraft. These types are private; `handle.rs` and `membership.rs` have the public ones.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,7 +12,7 @@ use openraft::{OptionalSend, RaftTypeConfig};
 
 use crate::membership::{Server, ServerId};
 
-/// The types of this cluster.
+/// openraft's type configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Types;
 
@@ -26,7 +26,7 @@ impl RaftTypeConfig for Types {
     type Vote = openraft::Vote<Self::LeaderId>;
     type Payload = openraft::EntryPayload<Proposal, ServerId, Server>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = crate::prompt::Prompt;
+    type AsyncRuntime = crate::async_runtime::RaftRuntime;
     type Responder<T>
         = OneshotResponder<Self, T>
     where
@@ -49,8 +49,8 @@ pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Type
 /// A command that waits for the apply thread.
 type Fresh = Mutex<Option<(Time, Command)>>;
 
-/// A command on its way through the log: its stored form, made once by who proposed it, and the command itself for the
-/// apply thread of this process. Entries read back from the disk have only the stored form.
+/// A command in the log. The proposer encodes it once and also keeps the decoded value for its own apply thread.
+/// Entries read from disk have only the encoding.
 #[derive(Clone)]
 pub(crate) struct Proposal {
     /// `{now, command}` in the stored encoding.
@@ -65,7 +65,7 @@ impl Proposal {
     pub(crate) const fn stored(stored: Bytes) -> Self {
         Self { stored, fresh: None }
     }
-    /// The command as it was proposed; only once, and only in the process that proposed it.
+    /// Takes the decoded command. It is available only once, and only in the proposing process.
     pub(crate) fn take(&self) -> Option<(Time, Command)> {
         self.fresh.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner).take()
     }

@@ -1,5 +1,6 @@
-//! Who waits for what: watchers of keys, spread over shards by the key's hash, so that a change wakes exactly those who
-//! asked for it and costs nothing for the rest. The apply thread wakes; blocking queries and leader duties watch.
+//! Watches on state keys, for blocking queries and the leader's loops.
+//!
+//! Watchers are sharded by key hash, so that the apply thread wakes exactly the watchers of a changed key.
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::DefaultHasher;
@@ -23,7 +24,8 @@ struct Waiting {
 pub(crate) struct Watchers {
     shards: Box<[Mutex<BTreeMap<u64, Waiting>>]>,
     next: AtomicU64,
-    /// How many watchers of single objects there are; the leader always watches some tables. Behind a lock: one that comes after a look at it sees the state that was published before that.
+    /// The number of watchers of single objects; the leader always watches some tables. The lock guarantees that a
+    /// watcher added after a read of this count sees the state published before that read.
     count: Mutex<usize>,
 }
 
@@ -66,7 +68,8 @@ impl Watchers {
         Watcher { watchers: Arc::clone(self), places, wake, is_counted }
     }
 
-    /// Wakes the watchers of what changed. Mostly nobody watches single objects, and then nobody has to look at thousands of keys.
+    /// Wakes the watchers of the changed keys. Usually no single object is watched, and thousands of keys can be
+    /// skipped.
     pub(crate) fn wake(&self, mut keys: Vec<WatchKey>) {
         if *self.count() == 0 {
             keys.retain(is_table);
@@ -80,7 +83,7 @@ impl Watchers {
         }
     }
 
-    /// Wakes everybody: the whole state was replaced, or the room is going down.
+    /// Wakes all watchers, after the state was replaced or on shutdown.
     pub(crate) fn wake_all(&self) {
         for index in 0..SHARDS {
             self.shard(index).values().for_each(|waiting| waiting.wake.notify_one());
@@ -88,8 +91,8 @@ impl Watchers {
     }
 }
 
-/// Waits for changes of some keys, from the moment it was made. Make it first, then look at the state, then wait: no change
-/// is missed. Dropping it ends the watch.
+/// Watches keys from the time of its creation until it is dropped. To miss no change, create it first, then read the
+/// state, then wait.
 #[derive(Debug)]
 pub struct Watcher {
     watchers: Arc<Watchers>,
@@ -99,8 +102,8 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// Resolves when one of the keys has changed since the watcher was made, or since this last resolved. It may resolve once
-    /// without a change; look at the state again.
+    /// Resolves when a key has changed since the watcher was created or last resolved. Spurious wake-ups are possible,
+    /// so read the state again.
     pub async fn changed(&self) {
         self.wake.notified().await;
     }

@@ -1,8 +1,8 @@
-//! What servers say to each other about the log: MessagePack with names behind a format byte (`nomadd_rpc::encode`), so that the
-//! previous and the next release understand it. Entries travel in the form in which they stand in the log.
+//! The Raft RPC messages: MessagePack with field names after a format byte (`nomadd_rpc::encode`), so that consecutive
+//! releases interoperate. Entries are sent in their on-disk encoding.
 //!
-//! Every request says who asks and who is meant; every answer may be a refusal with its reason. `network.rs` asks, `answer.rs`
-//! answers.
+//! Every request names its sender and recipient, and every reply may be a rejection. `network.rs` sends requests and
+//! `rpc_handler.rs` handles them.
 
 use bytes::Bytes;
 use nomadd_rpc::{CodecError, RpcError, decode, encode};
@@ -13,25 +13,25 @@ use crate::log::record;
 use crate::membership::ServerId;
 use crate::types::{Entry, LogId, Vote, log_id};
 
-/// The most bytes of entries in one append, unless one entry alone has more.
+/// The maximum bytes of entries in one append, unless a single entry is larger.
 pub(crate) const BATCH: u64 = 1 << 20;
-/// The most bytes of a snapshot in one message.
+/// The maximum bytes of a snapshot in one message.
 pub(crate) const CHUNK: usize = 1 << 20;
 
-/// Who asks whom.
+/// The header of every request: sender and recipient.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) from: ServerId,
     pub(crate) to: ServerId,
-    /// The sender's name and address as it knows them itself.
+    /// The sender's name and address, from its own configuration.
     #[serde(default)]
     pub(crate) name: String,
     #[serde(default)]
     pub(crate) address: String,
-    /// Made when the sender's process opened its folder: tells two processes with one id apart.
+    /// A random number per run of the sender, which distinguishes two processes with the same id.
     #[serde(default)]
     pub(crate) instance: u64,
-    /// The index of the membership that the sender goes by.
+    /// The index of the sender's latest membership.
     #[serde(default)]
     pub(crate) membership: Option<u64>,
 }
@@ -77,11 +77,11 @@ pub(crate) fn plain_id(id: Option<WireId>) -> Option<LogId> {
     id.map(LogId::from)
 }
 
-/// Before the entries of an append.
+/// The header that precedes the entries of an append.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct AppendHead {
     pub(crate) head: Head,
-    /// The stream of appends that this belongs to, and its place there; stream 0 has no order.
+    /// The pipeline of this append; `place` is its sequence number there. Stream 0 is unordered.
     #[serde(default)]
     pub(crate) stream: u64,
     #[serde(default)]
@@ -93,19 +93,19 @@ pub(crate) struct AppendHead {
     pub(crate) committed: Option<WireId>,
 }
 
-/// What became of an append.
+/// The result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum AppendAnswer {
-    /// All of it is on the disk.
+pub(crate) enum AppendResponse {
+    /// All entries are durable.
     Done,
-    /// The entry before the first is not there.
+    /// The preceding entry is missing or differs.
     Conflict,
     /// There is a newer leader.
     Newer(WireVote),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct VoteAsk {
+pub(crate) struct WireVoteRequest {
     pub(crate) head: Head,
     pub(crate) vote: WireVote,
     #[serde(default)]
@@ -114,23 +114,23 @@ pub(crate) struct VoteAsk {
     pub(crate) transfer: bool,
 }
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct VoteAnswer {
+pub(crate) struct WireVoteResponse {
     pub(crate) vote: WireVote,
     pub(crate) granted: bool,
     #[serde(default)]
     pub(crate) last: Option<WireId>,
 }
 
-/// A piece of a snapshot; an empty one asks how far the snapshot is.
+/// A chunk of a snapshot. An empty chunk polls for progress.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct SnapshotAsk {
+pub(crate) struct SnapshotChunk {
     pub(crate) head: Head,
     pub(crate) vote: WireVote,
     #[serde(default)]
     pub(crate) last: Option<WireId>,
-    /// Bytes of the whole.
+    /// The snapshot's total size in bytes.
     pub(crate) size: u64,
-    /// CRC-32C of the whole.
+    /// The CRC-32C of the whole snapshot.
     pub(crate) checksum: u32,
     pub(crate) offset: u64,
     #[serde(default)]
@@ -140,30 +140,33 @@ pub(crate) struct SnapshotAsk {
     pub(crate) crc: u32,
 }
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct SnapshotAnswer {
+pub(crate) struct SnapshotChunkResponse {
     pub(crate) vote: WireVote,
-    /// From where on it wants the snapshot.
+    /// The offset that the receiver needs next.
     pub(crate) want: u64,
     /// Whether it is installed.
     #[serde(default)]
     pub(crate) installed: bool,
-    /// Why it was not.
+    /// Why the transfer or installation failed.
     #[serde(default)]
     pub(crate) failed: Option<String>,
 }
 
-/// What travels as `RaftTransfer`.
+/// The control messages, sent as `RaftTransfer`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Word {
-    /// The leader hands over to a server.
-    Lead { head: Head, vote: WireVote, to: ServerId, last: Option<WireId> },
-    /// Who are you? `to` of the head is not looked at.
-    Who { head: Head },
-    /// You must not take part, and why.
-    Out { head: Head, refusal: Refusal },
+pub(crate) enum ControlMessage {
+    /// The leader transfers leadership to a server.
+    #[serde(rename = "Lead")]
+    TransferLeader { head: Head, vote: WireVote, to: ServerId, last: Option<WireId> },
+    /// Asks a server to identify itself. The header's `to` is ignored.
+    #[serde(rename = "Who")]
+    Identify { head: Head },
+    /// Tells a server that it is excluded, and why.
+    #[serde(rename = "Out")]
+    Exclude { head: Head, refusal: Refusal },
 }
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct WordAnswer {
+pub(crate) struct ControlResponse {
     pub(crate) id: ServerId,
     #[serde(default)]
     pub(crate) name: String,
@@ -172,43 +175,45 @@ pub(crate) struct WordAnswer {
     /// Its last entry.
     #[serde(default)]
     pub(crate) last: Option<WireId>,
-    /// Why it takes no part, if so.
+    /// Why it is excluded, if it is.
     #[serde(default)]
     pub(crate) refused: Option<String>,
-    /// Why it cannot lead, if that was asked.
+    /// Why a requested leadership transfer failed.
     #[serde(default)]
     pub(crate) reason: Option<String>,
 }
 
-/// Why a server must not take part, or is not the one that was meant.
+/// Why a request is rejected or a server is excluded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Why {
-    /// It is no member: it was removed, or has the name or address of another one. It may be taken in later as it is.
+pub(crate) enum RejectReason {
+    /// It is not a member: it was removed, or has another member's name or address. It may join later with its data.
     Removed,
-    /// Its log is not what it was: the disk was lost.
+    /// It has lost acknowledged entries.
     Lost,
     /// Another process has the same id.
     Cloned,
-    /// Somebody else was meant.
-    Stranger,
-    /// It cannot answer at the moment.
-    Away,
+    /// The request was meant for another server.
+    #[serde(rename = "Stranger")]
+    WrongServer,
+    /// It is temporarily unavailable.
+    #[serde(rename = "Away")]
+    Unavailable,
 }
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Refusal {
-    pub(crate) why: Why,
-    /// For the operator.
+    pub(crate) why: RejectReason,
+    /// The message for the operator.
     pub(crate) text: String,
 }
 
-/// An answer, or why there is none.
+/// A response or a rejection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Reply<T> {
     Yes(T),
     No(Refusal),
 }
 
-/// Writes an append: length of the head, head, then the entries, each with its length before it.
+/// Encodes an append: the length-prefixed header, then each entry with a length prefix.
 pub(crate) fn write_append(head: &AppendHead, entries: &[Entry]) -> Result<Vec<u8>, RpcError> {
     let failed = |error| RpcError::Codec(CodecError::Encode(error));
     let head = encode(head)?;
@@ -230,7 +235,7 @@ pub(crate) fn write_append(head: &AppendHead, entries: &[Entry]) -> Result<Vec<u
     Ok(bytes)
 }
 
-/// Reads an append; the reason when it is none.
+/// Decodes an append.
 pub(crate) fn read_append(request: &[u8]) -> Result<(AppendHead, Vec<Entry>), String> {
     let cut = || "the append request is truncated".to_owned();
     let (length, rest) = request.split_first_chunk::<4>().ok_or_else(cut)?;
@@ -269,7 +274,7 @@ mod tests {
     use crate::types::Proposal;
 
     #[test]
-    fn an_append_is_read_as_it_was_written_and_nothing_malformed_is_believed() {
+    fn append_round_trips_and_malformed_input_is_rejected() {
         let entry = |index| Entry {
             log_id: log_id(3, index),
             payload: EntryPayload::Normal(Proposal::stored(Bytes::from(vec![7; index as usize]))),
@@ -284,7 +289,7 @@ mod tests {
             (10..20).map(|i| log_id(3, i)).collect::<Vec<_>>()
         );
         for cut in 0..bytes.len() {
-            // Cut between two entries it is a shorter append, and nowhere else.
+            // Only a cut exactly between two entries yields a valid, shorter append.
             if let Ok((_, fewer)) = read_append(&bytes[..cut]) {
                 assert!(fewer.len() < entries.len());
             }
@@ -296,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_a_newer_release_added_are_passed_over() {
+    fn unknown_fields_are_ignored() {
         #[derive(Serialize)]
         struct Newer {
             head: Head,
@@ -304,7 +309,7 @@ mod tests {
             colour: &'static str,
         }
         let newer = Newer { head: Head::default(), vote: WireVote { term: 5, ..WireVote::default() }, colour: "red" };
-        let read: VoteAsk = read(&encode(&newer).unwrap()).unwrap();
+        let read: WireVoteRequest = read(&encode(&newer).unwrap()).unwrap();
         assert_eq!((read.vote.term, read.last, read.transfer), (5, None, false));
     }
 }

@@ -1,13 +1,13 @@
-//! The histograms that openraft fills, keeping nothing.
+//! A no-op replacement for the `base2histogram` crate.
 //!
-//! openraft records batch sizes into `base2histogram`, whose tables for every possible resolution are built at the first use and
-//! hold 26 MB for ever: more than everything else of an idle agent. nomadd never reads those figures (it counts in its own
-//! metrics), so this crate of the same name and surface stands in for it. Used by openraft only.
+//! openraft records batch sizes in `base2histogram`, which builds 26 MB of lookup tables on first use: more than the
+//! rest of an idle agent. nomadd has its own metrics and never reads those histograms, so this crate provides the same
+//! API without storing anything. Only openraft uses it.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// A histogram that forgets what it is told.
+/// A histogram that discards all values.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Histogram<T = ()>(PhantomData<T>);
 
@@ -16,15 +16,15 @@ impl<T> Histogram<T> {
     pub fn new() -> Self {
         Self(PhantomData)
     }
-    /// Takes a value.
+    /// Discards a value.
     pub fn record(&mut self, _: u64) {}
-    /// Takes a value several times.
+    /// Discards a repeated value.
     pub fn record_n(&mut self, _: u64, _: u64) {}
-    /// How many values it has.
+    /// The number of values: always zero.
     pub fn total(&self) -> u64 {
         0
     }
-    /// The percentiles of nothing.
+    /// All-zero percentiles.
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats::default()
     }
@@ -69,16 +69,16 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// A drawing of histograms: an empty page.
+/// A chart that renders as an empty string.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AsciiChart;
 
 impl AsciiChart {
-    /// An empty page.
+    /// An empty chart.
     pub fn new() -> Self {
         Self
     }
-    /// Leaves out a histogram.
+    /// Ignores a histogram.
     #[must_use]
     pub fn add<T>(self, _: &str, _: Histogram<T>) -> Self {
         self

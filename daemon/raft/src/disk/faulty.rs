@@ -1,4 +1,4 @@
-//! A disk that fails when a test says so; otherwise it is the one inside.
+//! A [`Disk`] wrapper that injects faults for tests.
 
 use std::io;
 use std::path::Path;
@@ -7,20 +7,20 @@ use std::sync::{Arc, RwLock};
 
 use super::{Disk, DiskFile, Open};
 
-/// The switches of a `FaultyDisk`; shared with whoever flips them.
+/// The fault switches of a `FaultyDisk`, shared with the test.
 #[derive(Debug)]
 pub struct Faults {
-    /// Syncs fail with an input/output error, of files and of folders.
+    /// Syncs of files and directories fail with an I/O error.
     pub fail_sync: AtomicBool,
-    /// Only syncs of folders fail.
+    /// Only syncs of directories fail.
     pub fail_folders: AtomicBool,
     /// Writes fail with "no space left".
     pub fail_write: AtomicBool,
-    /// Bytes that are said to be free; `u64::MAX` asks the disk inside.
+    /// The free bytes to report. `u64::MAX` passes the query through.
     pub free: AtomicU64,
     /// Syncs that succeeded.
     pub syncs: AtomicU64,
-    /// Held for writing, it holds up every sync.
+    /// A write lock on it blocks every sync.
     pub gate: RwLock<()>,
 }
 
@@ -54,7 +54,7 @@ impl Faults {
     }
 }
 
-/// Another disk with faults.
+/// A disk with injectable faults.
 #[derive(Debug)]
 pub struct FaultyDisk {
     inside: Arc<dyn Disk>,
@@ -62,7 +62,7 @@ pub struct FaultyDisk {
 }
 
 impl FaultyDisk {
-    /// Wraps a disk; the switches are `faults`.
+    /// Wraps a disk; `faults` controls the failures.
     pub fn new(inside: Arc<dyn Disk>, faults: Arc<Faults>) -> Self {
         Self { inside, faults }
     }
@@ -72,8 +72,8 @@ impl Disk for FaultyDisk {
     fn create_folder(&self, path: &Path) -> io::Result<()> {
         self.inside.create_folder(path)
     }
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
-        self.inside.list(folder)
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
+        self.inside.list(directory)
     }
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
         if how == Open::Create {
@@ -87,17 +87,17 @@ impl Disk for FaultyDisk {
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.inside.remove(path)
     }
-    fn sync_folder(&self, folder: &Path) -> io::Result<()> {
+    fn sync_folder(&self, directory: &Path) -> io::Result<()> {
         if self.faults.fail_folders.load(Ordering::SeqCst) {
             return Err(io::Error::other("the directory cannot be synced"));
         }
         self.faults.sync()?;
-        self.inside.sync_folder(folder)
+        self.inside.sync_folder(directory)
     }
     fn free(&self, path: &Path) -> io::Result<u64> {
         match self.faults.free.load(Ordering::SeqCst) {
             u64::MAX => self.inside.free(path),
-            said => Ok(said),
+            output => Ok(output),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The disk of the operating system.
+//! The [`Disk`] implementation that uses the operating system.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -10,11 +10,10 @@ use rustix::fs::FallocateFlags;
 
 use super::{Disk, DiskFile, Durability, Open};
 
-/// What the kernel calls ext2, ext3 and ext4 (`EXT4_SUPER_MAGIC`). What is free there and not available to all, root may fill;
-/// elsewhere that is no room.
+/// The file system type of ext2, ext3 and ext4 (`EXT4_SUPER_MAGIC`). Only on these can root use the reserved blocks.
 const EXT: u64 = 0xef53;
-/// Up to so many blocks of it ext4 keeps from root, too.
-const KEPT: u64 = 4096;
+/// ext4 withholds up to this many blocks even from root.
+const EXT4_RESERVED_BLOCKS: u64 = 4096;
 
 /// Files of the operating system; with `NoSync` syncing does nothing.
 #[derive(Clone, Copy, Debug, Default)]
@@ -27,9 +26,9 @@ impl Disk for RealDisk {
     fn create_folder(&self, path: &Path) -> io::Result<()> {
         fs::create_dir_all(path)
     }
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(folder)? {
+        for entry in fs::read_dir(directory)? {
             // Names that are not UTF-8 are not ours.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
@@ -54,9 +53,9 @@ impl Disk for RealDisk {
     fn remove(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
     }
-    fn sync_folder(&self, folder: &Path) -> io::Result<()> {
+    fn sync_folder(&self, directory: &Path) -> io::Result<()> {
         match self.durability {
-            Durability::Sync => File::open(folder)?.sync_all(),
+            Durability::Sync => File::open(directory)?.sync_all(),
             Durability::NoSync => Ok(()),
         }
     }
@@ -68,12 +67,12 @@ impl Disk for RealDisk {
     }
 }
 
-/// How many blocks this process can fill, of those that are `available` to all and those that are `unused`.
+/// How many blocks this process can write, given those `available` to all users and all `unused` ones.
 fn usable(available: u64, unused: u64, has_reserve: bool) -> u64 {
-    if has_reserve { available.max(unused.saturating_sub(KEPT)) } else { available }
+    if has_reserve { available.max(unused.saturating_sub(EXT4_RESERVED_BLOCKS)) } else { available }
 }
 
-/// Whether this process is root for the disk. Root of a container with users of its own is somebody else there.
+/// Whether this process is root on the host. Root in a user namespace cannot use the reserved blocks.
 fn is_root() -> bool {
     let is_hosts = |users: String| users.split_whitespace().eq(["0", "0", "4294967295"]);
     rustix::process::geteuid().is_root() && fs::read_to_string("/proc/self/uid_map").is_ok_and(is_hosts)
@@ -85,13 +84,13 @@ struct RealFile {
     durability: Durability,
 }
 
-/// Zeros are written in pieces of this size.
+/// The buffer for writing zeros.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 impl RealFile {
-    /// Writes zeros. Blocks that are only reserved are marked as written after each first write by a thread of the kernel's,
-    /// which every sync waits for: on a busy machine for tens of milliseconds (measured: 264 us a sync on the average, 142 ms
-    /// at most; into blocks that were written before 70 to 155 us and 2 ms).
+    /// Writes zeros. With blocks that are only preallocated, every sync waits for a kernel thread to mark them as
+    /// written, which takes tens of milliseconds on a busy machine. Measured per sync: 264 µs on average and 142 ms at
+    /// most, against 70 to 155 µs and 2 ms with prewritten blocks.
     fn fill(&self, from: u64, to: u64) -> io::Result<()> {
         let mut at = from;
         while at < to {
@@ -128,7 +127,7 @@ impl DiskFile for RealFile {
             return Ok(());
         }
         match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), now, length - now) {
-            // A file system that cannot reserve gets a file with a hole: slower, not wrong.
+            // Without `fallocate`, use a sparse file, which is slower but correct.
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => return self.file.set_len(length),
             other => other?,
         }
@@ -150,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_only_root_may_fill_counts_for_root() {
+    fn reserved_blocks_count_only_for_root() {
         assert_eq!(usable(0, 262_144, true), 258_048, "tasks have filled the disk");
         assert_eq!(usable(0, 262_144, false), 0);
         assert_eq!(usable(0, 4000, true), 0, "the kernel keeps these");

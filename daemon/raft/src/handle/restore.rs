@@ -1,4 +1,4 @@
-//! The restore of a snapshot, on one server or through the log on all (`restore.rs` at the other end).
+//! Restores a snapshot: directly on a single server, or through the log in a cluster. `restore.rs` applies the chunks.
 
 use std::io::Read;
 use std::sync::atomic::Ordering;
@@ -9,24 +9,25 @@ use nomadd_runtime::TaskKind;
 use nomadd_state::State;
 use tokio::sync::oneshot;
 
-use super::{Raft, TRIES};
+use super::{MAX_ATTEMPTS, Raft};
 use crate::archive;
 use crate::error::{ProposeError, SnapshotError};
-use crate::restore::{self, Piece};
-use crate::room::Order;
+use crate::node::NodeRequest;
+use crate::restore::{self, RestoreChunk};
 use crate::space::Purpose;
 use crate::types::Proposal;
 
-/// So many pieces are under way at once.
-const AT_ONCE: usize = 8;
+/// How many chunks are in flight at once.
+const MAX_IN_FLIGHT: usize = 8;
 
-/// Keeps what is read. A snapshot takes a fifteenth of the memory that its state does, and what is none is not read far.
-struct Keeping<R> {
+/// A reader that keeps a copy of what it reads. A snapshot needs a fifteenth of the memory of its state, and invalid
+/// input is rejected early.
+struct TeeReader<R> {
     from: R,
     kept: Vec<u8>,
 }
 
-impl<R: Read> Read for Keeping<R> {
+impl<R: Read> Read for TeeReader<R> {
     fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
         let count = self.from.read(into)?;
         self.kept.extend_from_slice(&into[..count]);
@@ -35,8 +36,8 @@ impl<R: Read> Read for Keeping<R> {
 }
 
 impl Raft {
-    /// Reads a snapshot, checks all of it, and only then puts its state in the place of this cluster's. Returns the index at
-    /// which it counts. Writes under way meanwhile are refused.
+    /// Verifies a whole snapshot and then replaces the cluster's state with it. Returns the index of the restored
+    /// state. Concurrent writes are rejected.
     pub async fn snapshot_restore(&self, from: impl Read + Send + 'static) -> Result<u64, SnapshotError> {
         self.snapshot_restore_checked(from, |_| Ok(())).await
     }
@@ -51,11 +52,11 @@ impl Raft {
             self.core()?;
             return Err(ProposeError::NotLeader { leader: None }.into());
         }
-        // What not every server can apply must not come in by this way either.
-        let (most, known) = (self.0.limits.restore, self.state().command_set());
-        let mut from = Keeping { from: std::io::BufReader::new(from), kept: Vec::new() };
+        // A restore must not introduce a command set that some server cannot apply.
+        let (max, known) = (self.0.limits.restore, self.state().command_set());
+        let mut from = TeeReader { from: std::io::BufReader::new(from), kept: Vec::new() };
         let read = self.0.runtime.pool.run(move || {
-            let (_, state) = archive::read(&mut from, most, known)?;
+            let (_, state) = archive::read(&mut from, max, known)?;
             match from.read(&mut [0]) {
                 Ok(0) => Ok((from.kept, state)),
                 Ok(_) => Err(SnapshotError::Damaged("it has trailing data".to_owned())),
@@ -66,24 +67,24 @@ impl Raft {
         let (saved, state) = read.map_err(|error| SnapshotError::Start(error.to_string()))??;
         check(&state).map_err(SnapshotError::Rejected)?;
         if self.configuration().members.len() > 1 {
-            // Half a restore helps nobody: it goes on when whoever asked for it has gone away.
-            let (raft, (done, told)) = (self.clone(), oneshot::channel());
+            // Run in a task, so that the restore completes even if the caller disconnects.
+            let (raft, (done, result)) = (self.clone(), oneshot::channel());
             self.0.runtime.tasks.spawn(TaskKind::Background, async move {
                 let _gone = done.send(raft.restore_through_log(&saved, state).await);
             });
-            return told.await.map_err(|_| ProposeError::Stopped)?;
+            return result.await.map_err(|_| ProposeError::Stopped)?;
         }
         drop(saved);
         let state = Box::new(state);
-        self.order(|done| Order::Restore { state, done }).await?
+        self.request(|done| NodeRequest::Restore { state, done }).await?
     }
 
-    /// Restores on every server of the cluster: the snapshot goes through the log. `state` is what it holds.
+    /// Restores on all servers by replicating the snapshot through the log. `state` is its decoded content.
     async fn restore_through_log(&self, saved: &[u8], state: State) -> Result<u64, SnapshotError> {
         let _alone = self.0.restoring.lock().await;
-        for _ in 0..TRIES {
-            match self.send_out(saved, state.clone()).await {
-                // As with any write. The pieces after a refused one count for nothing, so all of them go out again.
+        for _ in 0..MAX_ATTEMPTS {
+            match self.propose_chunks(saved, state.clone()).await {
+                // Retry as for any write. The chunks after a rejected one are ignored, so resend them all.
                 Err(SnapshotError::Refused(ProposeError::NoMajority)) if self.leads() => {
                     self.read_barrier().await?;
                 }
@@ -93,27 +94,27 @@ impl Raft {
         Err(ProposeError::NoMajority.into())
     }
 
-    /// Sends out the pieces of a restore.
-    async fn send_out(&self, saved: &[u8], state: State) -> Result<u64, SnapshotError> {
+    /// Proposes the chunks of a restore.
+    async fn propose_chunks(&self, saved: &[u8], state: State) -> Result<u64, SnapshotError> {
         let restore = self.0.runtime.seeds.seed();
         self.0.shared.published.prepare(Some((restore, state)));
         let write = async {
-            // Few at a time, so that other writes come between; several, so that they share what a write to the disk costs.
-            let mut under_way = FuturesOrdered::new();
+            // Few enough that other writes can interleave, but several so that they share a disk sync.
+            let mut in_flight = FuturesOrdered::new();
             let mut index = Err(SnapshotError::from(ProposeError::Uncertain));
-            for piece in restore::pieces(restore, saved) {
+            for chunk in restore::split_into_chunks(restore, saved) {
                 let now = self.0.runtime.clock.now();
-                self.0.space.must_have_room(Purpose::Other, now)?;
-                let stored = piece.stored(now);
+                self.0.space.require_space(Purpose::Other, now)?;
+                let stored = chunk.stored(now);
                 let stored = stored.map_err(|error| ProposeError::Encode { reason: error.to_string().into() })?;
-                under_way.push_back(self.hand_in(Proposal::stored(stored.into())).await?);
-                if under_way.len() == AT_ONCE
-                    && let Some(committed) = under_way.next().await
+                in_flight.push_back(self.submit(Proposal::stored(stored.into())).await?);
+                if in_flight.len() == MAX_IN_FLIGHT
+                    && let Some(committed) = in_flight.next().await
                 {
                     index = Ok(committed?.index);
                 }
             }
-            while let Some(committed) = under_way.next().await {
+            while let Some(committed) = in_flight.next().await {
                 index = Ok(committed?.index);
             }
             index
@@ -121,14 +122,14 @@ impl Raft {
         let index = write.await;
         self.0.shared.published.prepare(None);
         if index.is_err() {
-            self.give_up(restore).await;
+            self.abort_restore(restore).await;
         }
         let index = index?;
-        // A new leader in between has ended it.
+        // A leader change aborted the restore.
         if self.0.shared.published.restored.load(Ordering::SeqCst) != restore {
             return Err(ProposeError::Uncertain.into());
         }
-        // The log has it all; a snapshot only makes the log short again.
+        // The restore is already durable in the log. This snapshot only compacts it.
         let raft = self.clone();
         self.0.runtime.tasks.spawn(TaskKind::Background, async move {
             if let Err(error) = raft.snapshot_now().await {
@@ -138,14 +139,14 @@ impl Raft {
         Ok(index)
     }
 
-    /// Tells all servers that no more pieces of a restore will come, so that they make snapshots again. Without a word to them
-    /// the next leader's first entry says so.
-    async fn give_up(&self, restore: u64) {
-        let stored = Piece::last_word(restore).stored(self.0.runtime.clock.now());
+    /// Tells all servers that a restore is aborted, so that they resume taking snapshots. If this fails, the next
+    /// leader's first entry has the same effect.
+    async fn abort_restore(&self, restore: u64) {
+        let stored = RestoreChunk::abort_marker(restore).stored(self.0.runtime.clock.now());
         if let Ok(stored) = stored
-            && let Ok(answer) = self.hand_in(Proposal::stored(stored.into())).await
+            && let Ok(response) = self.submit(Proposal::stored(stored.into())).await
         {
-            let _no_leader = answer.await;
+            let _no_leader = response.await;
         }
     }
 }

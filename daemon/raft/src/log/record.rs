@@ -1,4 +1,4 @@
-//! What the records of the log mean, and their bodies. Kinds are append-only.
+//! The record kinds of the log and their encodings. Kinds are append-only.
 
 use nomadd_model::NodeId;
 use openraft::EntryPayload;
@@ -19,7 +19,7 @@ const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
 pub(crate) const MEMBERSHIP: u8 = 2;
 
-/// An entry in the form in which it goes to the disk.
+/// An entry in its on-disk encoding.
 #[derive(Debug)]
 pub(crate) struct StoredEntry {
     pub(crate) id: LogId,
@@ -27,7 +27,7 @@ pub(crate) struct StoredEntry {
     pub(crate) payload: bytes::Bytes,
 }
 
-/// Brings an entry into its stored form.
+/// Encodes an entry.
 pub(crate) fn entry(entry: &Entry) -> Result<StoredEntry, rmp_serde::encode::Error> {
     let (kind, payload) = match &entry.payload {
         EntryPayload::Blank => (BLANK, bytes::Bytes::new()),
@@ -48,12 +48,12 @@ pub(crate) fn entry_head(body: &[u8]) -> Option<(u64, u64, u8)> {
     Some((u64_at(body, 0)?, u64_at(body, 8)?, *body.get(16)?))
 }
 
-/// An entry from its stored form; why not, in words.
+/// Decodes an entry.
 pub(crate) fn read_entry(body: &[u8]) -> Result<Entry, String> {
     read_with(body, bytes::Bytes::copy_from_slice)
 }
 
-/// The same, sharing the bytes with where they came from.
+/// Like [`read_entry`], without copying the payload.
 pub(crate) fn read_shared(body: &bytes::Bytes) -> Result<Entry, String> {
     read_with(body, |rest| body.slice_ref(rest))
 }
@@ -96,14 +96,14 @@ pub(crate) fn read_id(body: &[u8]) -> Option<LogId> {
     Some(log_id(u64_at(body, 8)?, u64_at(body, 0)?))
 }
 
-/// The body of a truncation: how many entries stay, counted from index 0, and the term of the last of them.
+/// The body of a truncation record: how many entries remain, counted from index 0, and the term of the last one.
 pub(crate) fn truncate(stay: u64, last: Option<LogId>) -> [u8; 16] {
     let mut body = [0; 16];
     body[..8].copy_from_slice(&stay.to_le_bytes());
     body[8..].copy_from_slice(&last.map_or(0, |id| id.leader_id.term).to_le_bytes());
     body
 }
-/// How many entries stay, and the last of them where that is known: early builds did not write it.
+/// Decodes how many entries remain, and the last one's id if present. Early builds did not write it.
 pub(crate) fn read_truncate(body: &[u8]) -> Option<(u64, Option<LogId>)> {
     let stay = u64_at(body, 0)?;
     let last = stay.checked_sub(1).and_then(|index| Some(log_id(u64_at(body, 8)?, index)));

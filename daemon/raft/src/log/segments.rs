@@ -1,12 +1,13 @@
-//! The files of the log: plain append-only segments, reserved ahead, one write and one sync per batch.
+//! The log's files: preallocated append-only segments, with one write and one sync per batch.
 //!
-//! Why not a key-value store: measured on the machine this was built on (ext4, one writer), a write and fdatasync of one 300-byte
-//! entry takes 23 µs into a reserved segment and 35 µs into a growing file (40,000 and 27,000 entries/s; 16 entries of 1 KiB:
-//! 350,000/s), where fjall 3 gave 4,000 to 6,000/s at batch 1 and 44,000 to 58,000/s at 16. A log only appends, is read in order
-//! and dropped from the front, so the store's tables and their compaction are work without use; and a failed sync poisons a
-//! whole store, but here only the last segment, which is never trusted again: `open` copies what is sound in it into a new file.
+//! A key-value store is slower. On ext4 with one writer, writing and syncing a 300-byte entry takes 23 µs in a
+//! preallocated segment and 35 µs in a growing file (40,000 and 27,000 entries/s; 350,000/s in batches of 16 entries of
+//! 1 KiB). fjall 3 reached 4,000 to 6,000/s at batch size 1 and 44,000 to 58,000/s at 16. A log is only appended to,
+//! read in order and trimmed at the front, so tables and compaction are wasted work. A failed sync also poisons a whole
+//! store, but here only the last segment, whose valid prefix `open` copies into a new file.
 //!
-//! Segments are numbered; each starts with the vote, so older ones can go. Called by the writer thread (`log.rs`) only.
+//! Segments are numbered. Each starts with the current vote, so older ones can be deleted. Only the writer thread
+//! (`log.rs`) calls this module.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -14,15 +15,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::record;
+use crate::data_dir::recovery_advice;
 use crate::disk::{Disk, DiskFile, Open, read_all};
-use crate::folder::begin_anew;
 use crate::frame::{self, Batch, HEADER, Header};
 use crate::types::{LogId, StoredMembership, Vote, log_id};
 
-/// Room is reserved in such steps.
+/// Segments are preallocated in steps of this size.
 const RESERVE: u64 = 2 << 20;
 
-/// Where an entry stands.
+/// The location of an entry on disk.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Position {
     pub(crate) segment: u64,
@@ -37,37 +38,37 @@ pub enum LogError {
     /// The file system failed.
     #[error("cannot {what} {path}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
         /// Why it failed.
         source: io::Error,
     },
-    /// A file of the log is damaged where it had been written for good.
+    /// A segment is corrupt in a part that had been synced.
     #[error(
         "the log is damaged in {path} at byte {offset}: {reason}; entries from there on cannot be trusted; {}",
-        begin_anew(path)
+        recovery_advice(path)
     )]
     Damaged {
         /// The segment.
         path: PathBuf,
-        /// Where in it.
+        /// The byte offset.
         offset: u64,
         /// What is wrong.
         reason: String,
     },
-    /// A segment in between is gone.
-    #[error("the log lacks segment {number} in {folder}: put the file back; or, {}", begin_anew(folder))]
+    /// A segment in the middle of the log is missing.
+    #[error("the log lacks segment {number} in {directory}: put the file back; or, {}", recovery_advice(directory))]
     Missing {
-        /// The log's folder.
-        folder: PathBuf,
+        /// The log directory.
+        directory: PathBuf,
         /// The number of the segment.
         number: u64,
     },
 }
 
-/// What a segment's file holds.
+/// An open segment file.
 #[derive(Debug)]
 struct Segment {
     number: u64,
@@ -96,7 +97,7 @@ pub(crate) struct Found {
     pub(crate) positions: VecDeque<Position>,
     /// The last two memberships of the log.
     pub(crate) memberships: Vec<StoredMembership>,
-    /// Bytes of an unfinished write that were cut off.
+    /// Bytes of a torn write that were truncated.
     pub(crate) torn: u64,
 }
 
@@ -119,9 +120,9 @@ impl Found {
 #[derive(Debug)]
 pub(crate) struct Segments {
     disk: Arc<dyn Disk>,
-    folder: PathBuf,
-    /// A segment is closed when it is longer.
-    most: u64,
+    directory: PathBuf,
+    /// The size at which a segment is closed.
+    max: u64,
     segments: VecDeque<Segment>,
     salt: u32,
     /// Where the next batch goes.
@@ -139,13 +140,13 @@ fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> LogError
 }
 
 impl Segments {
-    /// Opens the log in a folder, or begins one. The last segment is copied into a new file: whether the bytes of the old one
-    /// ever reached the disk is not known after a crash or a failed sync. `salt` is any number that differs from run to run.
-    pub(crate) fn open(disk: Arc<dyn Disk>, folder: &Path, salt: u32, most: u64) -> Result<(Self, Found), LogError> {
-        disk.create_folder(folder).map_err(failed("create", folder))?;
+    /// Opens or creates the log in a directory. The last segment is copied into a new file, because after a crash or a
+    /// failed sync its cached pages may never have reached the disk. `salt` is any number that differs between runs.
+    pub(crate) fn open(disk: Arc<dyn Disk>, directory: &Path, salt: u32, max: u64) -> Result<(Self, Found), LogError> {
+        disk.create_folder(directory).map_err(failed("create", directory))?;
         let mut numbers = Vec::new();
-        for name in disk.list(folder).map_err(failed("read", folder))? {
-            let path = folder.join(&name);
+        for name in disk.list(directory).map_err(failed("read", directory))? {
+            let path = directory.join(&name);
             if name.ends_with(".tmp") {
                 disk.remove(&path).map_err(failed("remove", &path))?;
             } else if let Some(number) = name.strip_suffix(".log").and_then(|name| name.parse::<u64>().ok()) {
@@ -155,8 +156,8 @@ impl Segments {
         numbers.sort_unstable();
         let mut log = Self {
             disk,
-            folder: folder.to_owned(),
-            most: most.min(1 << 30),
+            directory: directory.to_owned(),
+            max: max.min(1 << 30),
             segments: VecDeque::new(),
             salt,
             end: 0,
@@ -172,7 +173,7 @@ impl Segments {
             if let Some(before) = log.segments.back()
                 && before.number + 1 != *number
             {
-                return Err(LogError::Missing { folder: folder.to_owned(), number: before.number + 1 });
+                return Err(LogError::Missing { directory: directory.to_owned(), number: before.number + 1 });
             }
             log.load(*number, place + 1 == numbers.len(), &mut found)?;
         }
@@ -180,13 +181,13 @@ impl Segments {
         log.committed = found.committed;
         log.last = found.last();
         if log.segments.is_empty() {
-            log.begin(1, None).map_err(failed("create the first segment of", folder))?;
+            log.begin(1, None).map_err(failed("create the first segment of", directory))?;
         }
         Ok((log, found))
     }
 
     fn path(&self, number: u64) -> PathBuf {
-        self.folder.join(format!("{number:010}.log"))
+        self.directory.join(format!("{number:010}.log"))
     }
 
     /// Reads one segment into `found`.
@@ -199,8 +200,8 @@ impl Segments {
             offset: offset as u64,
             reason: reason.to_owned(),
         };
-        let place = Place { number, first: self.segments.is_empty(), newest, next_batch: self.next_batch };
-        let Taken { header, end: at, next_batch, last } =
+        let place = SegmentPosition { number, first: self.segments.is_empty(), newest, next_batch: self.next_batch };
+        let LoadedSegment { header, end: at, next_batch, last } =
             take(&bytes, &place, found).map_err(|(offset, reason)| damaged(offset, &reason))?;
         self.next_batch = next_batch;
         let mut segment = Segment { number, path: path.clone(), file, salt: header.salt, last };
@@ -217,28 +218,27 @@ impl Segments {
         Ok(())
     }
 
-    /// Puts a new file with these bytes in the place of a segment.
-    fn renew(&mut self, path: &Path, sound: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
-        let beside = path.with_extension("tmp");
-        let file = self.disk.open(&beside, Open::Create)?;
-        file.write_at(sound, 0)?;
+    /// Atomically replaces a segment with a new file that has these bytes.
+    fn renew(&mut self, path: &Path, intact: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
+        let temporary = path.with_extension("tmp");
+        let file = self.disk.open(&temporary, Open::Create)?;
+        file.write_at(intact, 0)?;
         file.sync()?;
-        self.disk.rename(&beside, path)?;
-        self.disk.sync_folder(&self.folder)?;
-        self.reserved = sound.len() as u64;
+        self.disk.rename(&temporary, path)?;
+        self.disk.sync_folder(&self.directory)?;
+        self.reserved = intact.len() as u64;
         Ok(file)
     }
 
-    /// Where the disk has no room for a new file: writes what is there once more into the blocks that the segment has, and zeros over
-    /// what is not sound.
-    fn rewrite(&mut self, path: &Path, bytes: &[u8], sound: usize) -> io::Result<Arc<dyn DiskFile>> {
+    /// The fallback for a full disk: rewrites the valid prefix in place and zeroes the rest.
+    fn rewrite(&mut self, path: &Path, bytes: &[u8], intact: usize) -> io::Result<Arc<dyn DiskFile>> {
         match self.disk.remove(&path.with_extension("tmp")) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
         let file = self.disk.open(path, Open::Write)?;
-        file.write_at(&bytes[..sound], 0)?;
-        file.write_at(&vec![0; bytes.len() - sound], sound as u64)?;
+        file.write_at(&bytes[..intact], 0)?;
+        file.write_at(&vec![0; bytes.len() - intact], intact as u64)?;
         file.sync()?;
         self.reserved = bytes.len() as u64;
         Ok(file)
@@ -246,7 +246,7 @@ impl Segments {
 
     /// Starts a segment; entries after `previous` follow.
     fn begin(&mut self, number: u64, previous: Option<LogId>) -> io::Result<()> {
-        // Another salt than before, so that what an old file left on the disk is not taken for this one's.
+        // Use a new salt, so that leftover blocks of an old file cannot pass as this segment's.
         self.salt = self.salt.wrapping_mul(0x9e37_79b1).wrapping_add(number as u32 | 1);
         let header = Header {
             number,
@@ -273,9 +273,9 @@ impl Segments {
         }
     }
 
-    /// Writes changes in their order, makes them durable, and returns where the entries stand.
+    /// Writes and syncs changes in order, and returns the positions of the entries.
     pub(crate) fn write(&mut self, changes: &[Change]) -> io::Result<Vec<Position>> {
-        if self.end > self.most {
+        if self.end > self.max {
             let number = self.newest() + 1;
             self.begin(number, self.last)?;
         }
@@ -283,7 +283,7 @@ impl Segments {
         self.start_batch();
         let mut wrote = false;
         for change in changes {
-            if self.batch.is_full() || self.batch.bytes.len() as u64 > self.most {
+            if self.batch.is_full() || self.batch.bytes.len() as u64 > self.max {
                 self.flush()?;
                 wrote = true;
                 self.start_batch();
@@ -345,7 +345,7 @@ impl Segments {
             && let Some(oldest) = self.segments.front()
             && oldest.last.is_none_or(|last| last <= upto)
         {
-            // Those after one that stays have to stay, too: a log with a gap cannot be opened again.
+            // If a removal fails, keep the later segments too: a log with a gap cannot be opened.
             if let Err(error) = self.disk.remove(&oldest.path)
                 && error.kind() != io::ErrorKind::NotFound
             {
@@ -356,7 +356,7 @@ impl Segments {
         Ok(self.segments.front().map_or(0, |segment| segment.number))
     }
 
-    /// Starts anew after `previous`, which a snapshot holds: everything before goes.
+    /// Restarts the log after `previous`, which a snapshot covers, and deletes all older segments.
     pub(crate) fn reset(&mut self, previous: LogId) -> io::Result<()> {
         let number = self.newest() + 1;
         self.last = Some(previous);
@@ -396,39 +396,39 @@ pub(crate) enum Change {
     Entry(record::StoredEntry),
     Vote(Vote),
     Committed(LogId),
-    /// Entries from index `stay` on go; `last` is then the last one.
+    /// Removes the entries from index `stay` on. `last` becomes the last entry.
     Truncate {
         stay: u64,
         last: Option<LogId>,
     },
 }
 
-/// Where a segment stands among the others.
+/// A segment's position in the log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
-    /// The number that its file's name has.
+pub(crate) struct SegmentPosition {
+    /// The number in its file name.
     pub(crate) number: u64,
-    /// Whether none comes before it.
+    /// Whether it is the oldest segment.
     pub(crate) first: bool,
-    /// Whether none comes after it: then its end may be torn.
+    /// Whether it is the newest segment, the only one whose end may be torn.
     pub(crate) newest: bool,
     /// The batch that comes next, unless it is the first segment.
     pub(crate) next_batch: u64,
 }
 
-/// What the bytes of a segment turned out to be.
+/// The result of parsing a segment.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Taken {
+pub(crate) struct LoadedSegment {
     pub(crate) header: Header,
     /// Where the last whole batch ends.
     pub(crate) end: usize,
     pub(crate) next_batch: u64,
-    /// The greatest index in it, entries that were truncated later among them.
+    /// The highest index in it, including entries that were later truncated.
     pub(crate) last: Option<u64>,
 }
 
-/// Takes the bytes of one segment over into `found`; where and why not, in words. Touches no file.
-pub(crate) fn take(bytes: &[u8], place: &Place, found: &mut Found) -> Result<Taken, (usize, String)> {
+/// Parses one segment into `found` without I/O. The error is the offset and description of the corruption.
+pub(crate) fn take(bytes: &[u8], place: &SegmentPosition, found: &mut Found) -> Result<LoadedSegment, (usize, String)> {
     let damaged = |offset: usize, reason: &str| Err((offset, reason.to_owned()));
     let Some(header) = Header::decode(bytes) else {
         return damaged(0, "its header is not that of a log segment");
@@ -447,7 +447,7 @@ pub(crate) fn take(bytes: &[u8], place: &Place, found: &mut Found) -> Result<Tak
         if previous <= found.last() {
             return damaged(0, "it does not follow the segment before it");
         }
-        // A snapshot took the place of all that was before.
+        // A snapshot replaced all earlier entries.
         found.previous = previous;
         found.positions.clear();
         found.memberships.clear();
@@ -478,10 +478,10 @@ pub(crate) fn take(bytes: &[u8], place: &Place, found: &mut Found) -> Result<Tak
         }
         found.torn = torn as u64;
     }
-    Ok(Taken { header, end: at, next_batch, last: greatest })
+    Ok(LoadedSegment { header, end: at, next_batch, last: greatest })
 }
 
-/// Takes one record of the file over into `found`; why not, in words.
+/// Applies one record to `found`.
 fn replay(kind: u8, body: &[u8], at: (u64, usize), length: usize, found: &mut Found) -> Result<(), String> {
     match kind {
         record::ENTRY => {
@@ -506,7 +506,7 @@ fn replay(kind: u8, body: &[u8], at: (u64, usize), length: usize, found: &mut Fo
             let (stay, last) = record::read_truncate(body).ok_or("a truncation is too short")?;
             match stay.checked_sub(found.first_index()) {
                 Some(keep) => found.positions.truncate(usize::try_from(keep).unwrap_or(usize::MAX)),
-                // What it cut off stood in segments that were dropped since, behind a snapshot.
+                // The truncated entries were in segments that have since been deleted after a snapshot.
                 None if stay == 0 || last.is_some() => {
                     found.previous = last;
                     found.positions.clear();

@@ -1,4 +1,4 @@
-//! The log as openraft asks for it.
+//! Implements openraft's log storage traits.
 
 use std::fmt::Debug;
 use std::io;
@@ -13,8 +13,8 @@ use crate::network;
 use crate::types::{Entry, LogId, Types, Vote};
 use crate::wire;
 
-/// So many entries are read at a time for another server.
-const STEP: u64 = 256;
+/// How many entries are read at a time for replication.
+const READ_BATCH: u64 = 256;
 
 impl RaftLogReader<Types> for Log {
     async fn try_get_log_entries<B: RangeBounds<u64> + Clone + Debug + OptionalSend>(
@@ -34,14 +34,14 @@ impl RaftLogReader<Types> for Log {
         let first = locked(&self.0.view).purged.map_or(0, |id| id.index + 1);
         self.read(start.max(first)..end)
     }
-    /// At most as much as one message carries, but always one entry.
+    /// Returns at most one message's worth of entries, but at least one entry.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let mut entries: Vec<Entry> = Vec::new();
         let mut weight = 0;
-        // Held entries are shared, not copied; those on the disk are read in small steps.
+        // Entries in memory are shared, not copied. Those on disk are read in small batches.
         while start + (entries.len() as u64) < end {
             let from = start + entries.len() as u64;
-            let more = self.read(from..end.min(from + STEP))?;
+            let more = self.read(from..end.min(from + READ_BATCH))?;
             if more.is_empty() {
                 break;
             }
@@ -72,12 +72,12 @@ impl RaftLogStorage<Types> for Log {
     }
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let vote = *vote;
-        self.ask_and_wait(|done| Request::Vote { vote, done }).await?;
+        self.enqueue_and_wait(|done| Request::Vote { vote, done }).await?;
         locked(&self.0.view).vote = Some(vote);
         Ok(())
     }
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        // It goes to the disk with the next entries: losing it costs a repetition, not an entry.
+        // It is written with the next entries. Losing it only causes entries to be applied again.
         locked(&self.0.view).committed = committed;
         locked(&self.0.queue).committed = committed;
         Ok(())
@@ -109,7 +109,7 @@ impl RaftLogStorage<Types> for Log {
         if before / step != (before + bytes) / step {
             grown.notify_one();
         }
-        self.ask(Request::Append { entries: stored, done });
+        self.enqueue(Request::Append { entries: stored, done });
         Ok(())
     }
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
@@ -124,7 +124,7 @@ impl RaftLogStorage<Types> for Log {
             view.held_from = view.held_from.min(stay);
             view.last = last;
         }
-        self.ask_and_wait(|done| Request::Truncate { stay, last, done }).await
+        self.enqueue_and_wait(|done| Request::Truncate { stay, last, done }).await
     }
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let last = {
@@ -135,9 +135,9 @@ impl RaftLogStorage<Types> for Log {
         if last.is_none_or(|last| last < upto || last.index < upto.index) {
             // A snapshot reaches beyond the log, so the log restarts after it. The index counts too: a stale last entry
             // of a higher term would otherwise leave a gap.
-            return self.ask_and_wait(|done| Request::Reset { previous: upto, done }).await;
+            return self.enqueue_and_wait(|done| Request::Reset { previous: upto, done }).await;
         }
-        self.ask(Request::Purge { upto: upto.index.min(self.0.removable.load(Ordering::Relaxed)) });
+        self.enqueue(Request::Purge { upto: upto.index.min(self.0.removable.load(Ordering::Relaxed)) });
         Ok(())
     }
 }

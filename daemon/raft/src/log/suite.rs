@@ -14,7 +14,7 @@ use openraft::{OptionalSend, RaftLogReader as _, StorageError};
 
 use super::{Log, Synced, Writer, locked};
 use crate::disk::{Disk, RealDisk};
-use crate::machine::{Applied, Machine, Published};
+use crate::fsm::{Applied, Fsm, Published};
 use crate::membership::ServerId;
 use crate::snapshots::{SnapshotFile, Snapshots};
 use crate::testing::Scratch;
@@ -70,14 +70,14 @@ impl RaftLogStorage<Types> for AnyStart {
 
 /// The state machine, with the step that the network takes before a snapshot is installed: it copies the file into this
 /// server's directory.
-struct Receiving(Machine);
+struct Receiving(Fsm);
 
 impl RaftStateMachine<Types> for Receiving {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = <Machine as RaftStateMachine<Types>>::SnapshotBuilder;
+    type SnapshotBuilder = <Fsm as RaftStateMachine<Types>>::SnapshotBuilder;
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, sent: SnapshotFile) -> io::Result<()> {
-        let path = self.0.snapshots.folder().join("received.tmp");
+        let path = self.0.snapshots.directory().join("received.tmp");
         std::fs::copy(&sent.path, &path)?;
         self.0.install_snapshot(meta, SnapshotFile { path, ..sent }).await
     }
@@ -101,14 +101,14 @@ impl RaftStateMachine<Types> for Receiving {
     }
 }
 
-fn open(scratch: &Scratch) -> (Writer, Log, Machine) {
+fn open(scratch: &Scratch) -> (Writer, Log, Fsm) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
     let published = Arc::new(Published::new(Applied::default()));
     let (snapshots, _) = Snapshots::open(Arc::clone(&disk), &scratch.0.join("snapshots"), CommandSet::CURRENT).unwrap();
     let (directory, grown) = (scratch.0.join("log"), (Arc::default(), u64::MAX));
     let opened = Log::open(disk, &directory, (1, 1 << 20), Arc::clone(&published), grown, false, Synced::default());
     let (log, writer, _) = opened.unwrap();
-    (writer, log, Machine::start(published, Arc::new(snapshots), Runtime::real(1).clock, false).unwrap())
+    (writer, log, Fsm::start(published, Arc::new(snapshots), Runtime::real(1).clock, false).unwrap())
 }
 
 struct OnDisk;
@@ -116,8 +116,8 @@ struct OnDisk;
 impl StoreBuilder<Types, AnyStart, Receiving, (Writer, Scratch)> for OnDisk {
     async fn build(&self) -> Result<((Writer, Scratch), AnyStart, Receiving), StorageError<Types>> {
         let scratch = Scratch::new("suite");
-        let (writer, log, machine) = open(&scratch);
-        Ok(((writer, scratch), AnyStart(log), Receiving(machine)))
+        let (writer, log, fsm) = open(&scratch);
+        Ok(((writer, scratch), AnyStart(log), Receiving(fsm)))
     }
 }
 

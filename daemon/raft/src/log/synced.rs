@@ -1,11 +1,13 @@
-//! Up to which entry the log is durable for certain: what this server may have acknowledged. Outlives the log, which is opened anew
-//! after a failure of the disk; the room then looks whether all of it is still there.
+//! Tracks the last synced entry, which is the most that this server can have acknowledged.
+//!
+//! It outlives a reopening of the log after a disk failure, so that the node can verify that nothing acknowledged was
+//! lost.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::types::LogId;
 
-/// The last entry that was synced; a clone is the same one.
+/// The id of the last synced entry. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Synced(Arc<Mutex<Option<LogId>>>);
 
@@ -16,11 +18,11 @@ impl Synced {
     pub(crate) fn get(&self) -> Option<LogId> {
         *self.lock()
     }
-    /// The log ends here, and all of it is on the disk.
+    /// Records that the log ends at `last` and is fully durable.
     pub(crate) fn set(&self, last: Option<LogId>) {
         *self.lock() = last;
     }
-    /// What follows this entry is about to go: whether it is still there is not known until the disk has answered.
+    /// Call before a truncation: the entries after `last` may or may not survive until it is synced.
     pub(crate) fn lower(&self, last: Option<LogId>) {
         let mut synced = self.lock();
         *synced = (*synced).min(last);
@@ -33,7 +35,7 @@ mod tests {
     use crate::types::log_id;
 
     #[test]
-    fn what_is_about_to_be_truncated_is_not_missed() {
+    fn entries_being_truncated_do_not_count_as_lost() {
         let synced = Synced::default();
         synced.set(Some(log_id(2, 9)));
         synced.lower(Some(log_id(1, 5)));

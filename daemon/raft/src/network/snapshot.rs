@@ -1,5 +1,7 @@
-//! Sends a snapshot in pieces over the connection for bulk, while this server serves. The receiver says from where on it wants
-//! it, so a broken connection costs one piece; at the end it is asked until it has checked and installed the whole.
+//! Sends a snapshot in chunks over the bulk connection.
+//!
+//! The receiver names the offset that it needs, so a broken connection costs one chunk. After the last chunk the sender
+//! polls until the receiver has verified and installed the snapshot.
 
 use std::io;
 use std::sync::Arc;
@@ -9,16 +11,16 @@ use nomadd_rpc::{Method, RpcError, encode};
 use openraft::errors::{NetworkError, StreamingError};
 use openraft::raft::SnapshotResponse;
 
-use super::{NoAnswer, Peer};
+use super::{Peer, PeerError};
 use crate::disk::{Disk, DiskFile, Open};
 use crate::snapshots::SnapshotFile;
 use crate::types::{Types, Vote};
-use crate::wire::{self, CHUNK, SnapshotAnswer, SnapshotAsk};
+use crate::wire::{self, CHUNK, SnapshotChunk, SnapshotChunkResponse};
 
-/// The longest wait for the answer to one piece.
-const PIECE: Duration = Duration::from_secs(10);
-/// The longest wait until the receiver has installed the whole.
-const INSTALL: Duration = Duration::from_secs(600);
+/// The timeout of one chunk.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for the receiver to install the snapshot.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 type Failed = StreamingError<Types>;
 
@@ -27,15 +29,15 @@ fn disk_failed(error: &io::Error) -> Failed {
     StreamingError::Network(NetworkError::new(error))
 }
 
-/// Sends it and waits until it is installed.
+/// Sends a snapshot and waits until it is installed.
 pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: SnapshotFile) -> Result<SnapshotResponse<Types>, Failed> {
     let (disk, path) = (Arc::clone(&peer.shared.disk), snapshot.path.clone());
-    // The open file stays readable when a newer snapshot takes its place.
+    // The open file stays readable even if a newer snapshot replaces it.
     let opened = peer.shared.blocking(move || open(&*disk, &path)).await.map_err(|error| disk_failed(&error))?;
     let (file, size, checksum) = opened.map_err(|error| disk_failed(&error))?;
     let name = peer.server().name;
     tracing::info!(server = %name, index = snapshot.index(), bytes = size, "sending a snapshot");
-    let ask = |offset, data: Vec<u8>| SnapshotAsk {
+    let chunk = |offset, data: Vec<u8>| SnapshotChunk {
         head: peer.shared.head(peer.id),
         vote: (&vote).into(),
         last: wire::wire_id(snapshot.meta.last_log_id),
@@ -51,38 +53,39 @@ pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: SnapshotFile) -> Res
     let mut backoff = nomadd_runtime::Backoff::new(Duration::from_millis(5), Duration::from_millis(250));
     loop {
         let length = data.len() as u64;
-        let request = encode(&ask(offset, std::mem::take(&mut data)));
-        let failed = |source: RpcError| NoAnswer::Rpc { id: peer.id, name: name.clone(), source };
+        let request = encode(&chunk(offset, std::mem::take(&mut data)));
+        let failed = |source: RpcError| PeerError::Rpc { id: peer.id, name: name.clone(), source };
         let request = request.map_err(|error| Failed::from(failed(error.into()).rpc()))?;
-        let answer: Result<SnapshotAnswer, NoAnswer> = peer.ask(Method::RaftSnapshot, request, PIECE).await;
-        let answer = answer.map_err(|error| {
+        let response: Result<SnapshotChunkResponse, PeerError> =
+            peer.request(Method::RaftSnapshot, request, CHUNK_TIMEOUT).await;
+        let response = response.map_err(|error| {
             tracing::warn!(error = &error as &dyn std::error::Error, offset, "sending a snapshot was interrupted");
             to_streaming(&error)
         })?;
-        let theirs: Vote = answer.vote.into();
+        let theirs: Vote = response.vote.into();
         if theirs > vote {
             return Ok(SnapshotResponse::new(theirs));
         }
-        if answer.installed {
+        if response.installed {
             tracing::info!(server = %name, index = snapshot.index(), "the snapshot is installed");
             return Ok(SnapshotResponse::new(vote));
         }
-        if let Some(reason) = answer.failed {
-            let error = NoAnswer::Refused { id: peer.id, name: name.clone(), text: reason };
+        if let Some(reason) = response.failed {
+            let error = PeerError::Refused { id: peer.id, name: name.clone(), text: reason };
             tracing::error!(%error, "a server rejected a snapshot");
-            // Not at once again: the reason is a full disk or damage.
+            // Wait before openraft retries: the cause is a full disk or corruption.
             tokio::time::sleep(Duration::from_secs(1)).await;
             return Err(to_streaming(&error));
         }
-        offset = answer.want.min(size);
+        offset = response.want.min(size);
         if offset < size {
             let length = CHUNK.min(usize::try_from(size - offset).unwrap_or(CHUNK));
             let from = Arc::clone(&file);
             let read = peer.shared.blocking(move || read(&*from, offset, length)).await;
             data = read.map_err(|error| disk_failed(&error))?.map_err(|error| disk_failed(&error))?;
             waited = Duration::ZERO;
-        } else if waited > INSTALL {
-            return Err(to_streaming(&NoAnswer::Late { id: peer.id, name }));
+        } else if waited > INSTALL_TIMEOUT {
+            return Err(to_streaming(&PeerError::TimedOut { id: peer.id, name }));
         } else if length == 0 {
             let delay = backoff.next_delay();
             tokio::time::sleep(delay).await;
@@ -91,11 +94,11 @@ pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: SnapshotFile) -> Res
     }
 }
 
-fn to_streaming(error: &NoAnswer) -> Failed {
+fn to_streaming(error: &PeerError) -> Failed {
     error.rpc().into()
 }
 
-/// The file, its length, and the checksum in its trailer, which tells it from any other.
+/// Opens the file and returns it with its length and the trailer's checksum, which identifies it.
 fn open(disk: &dyn Disk, path: &std::path::Path) -> io::Result<(Arc<dyn DiskFile>, u64, u32)> {
     let file = disk.open(path, Open::Read)?;
     let size = file.length()?;

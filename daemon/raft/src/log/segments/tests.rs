@@ -1,4 +1,4 @@
-//! Files as crashes, bad disks and careless hands leave them.
+//! Segment files after crashes, disk corruption and operator mistakes.
 
 use super::*;
 use crate::disk::{Durability, RealDisk};
@@ -31,7 +31,7 @@ fn three_batches(scratch: &Scratch) -> (PathBuf, Vec<u64>) {
     (log.path(1), ends)
 }
 
-/// What was written of a file, without the reserved room.
+/// The written part of a file, without the preallocated space.
 fn written(path: &Path, ends: &[u64]) -> Vec<u8> {
     let mut bytes = std::fs::read(path).unwrap();
     bytes.truncate(ends[3] as usize);
@@ -51,7 +51,7 @@ fn a_write_torn_at_any_byte_is_cut_off_and_the_log_goes_on() {
         for zeros in [false, true] {
             let mut torn = whole[..cut as usize].to_vec();
             if zeros {
-                // The rest of the reserved room, as it was before the write.
+                // The rest of the preallocated space is still zero.
                 torn.resize(whole.len() + 99, 0);
             }
             std::fs::write(&path, &torn).unwrap();
@@ -67,7 +67,7 @@ fn a_write_torn_at_any_byte_is_cut_off_and_the_log_goes_on() {
 }
 
 #[test]
-fn every_flipped_bit_before_the_last_write_stops_the_server_and_none_is_believed() {
+fn bit_flip_before_the_last_batch_stops_the_server() {
     let scratch = Scratch::new("flipped");
     let (path, ends) = three_batches(&scratch);
     let whole = written(&path, &ends);
@@ -81,7 +81,7 @@ fn every_flipped_bit_before_the_last_write_stops_the_server_and_none_is_believed
                 assert_eq!(named, path);
             }
             Err(other) => panic!("bit {bit}: {other}"),
-            // Damage of the last write looks like a torn one: all of it goes, nothing before it.
+            // A corrupt last batch looks like a torn write: it is dropped, and nothing before it is.
             Ok((_, found)) => {
                 assert!(bit / 8 >= ends[2], "bit {bit} was believed");
                 assert_eq!(last_index(&found), Some(3), "bit {bit}");
@@ -113,7 +113,7 @@ fn segments_follow_each_other_and_a_missing_or_shortened_one_is_named() {
     assert!(matches!(open(&scratch), Err(LogError::Missing { number: 2, .. })));
     std::fs::write(&second, &kept[..kept.len() / 2]).unwrap();
     assert!(matches!(open(&scratch), Err(LogError::Damaged { .. })));
-    // Cut exactly between two writes: the next segment knows that some are missing.
+    // Truncated exactly between two batches: the next segment's header reveals the gap.
     let salt = Header::decode(&kept).unwrap().salt;
     let first = frame::batch(&kept, HEADER, salt).unwrap().end;
     std::fs::write(&second, &kept[..first]).unwrap();
@@ -136,7 +136,7 @@ fn a_segment_that_could_not_be_removed_goes_before_those_after_it() {
     for index in 0..60 {
         log.write(&[entry(index, 500)]).unwrap();
     }
-    // Where a folder stands no file can be removed.
+    // A directory in the file's place makes the removal fail.
     let (oldest, aside) = (log.path(1), scratch.0.join("aside"));
     std::fs::rename(&oldest, &aside).unwrap();
     std::fs::create_dir(&oldest).unwrap();
@@ -169,12 +169,12 @@ fn a_truncation_is_understood_when_what_it_cut_off_was_dropped_with_its_segments
         log.write(&[entry(index, 500)]).unwrap();
     }
     let newest = log.newest();
-    // Entries of segments before the newest go, too, and the next ones follow in the newest.
+    // The truncation reaches into older segments, and new entries follow in the newest.
     log.write(&[Change::Truncate { stay: 9, last: Some(log_id(1, 8)) }]).unwrap();
     for index in 9..40 {
         log.write(&[entry(index, 500)]).unwrap();
     }
-    // A snapshot covers all that was ever in the older segments: the newest of then is the first now.
+    // A snapshot covers everything in the older segments, so the formerly newest one is now the first.
     assert_eq!(log.drop_through(18).unwrap(), newest);
     drop(log);
     let (_, found) = open(&scratch).unwrap();
@@ -182,7 +182,7 @@ fn a_truncation_is_understood_when_what_it_cut_off_was_dropped_with_its_segments
 }
 
 #[test]
-fn a_log_that_starts_anew_behind_a_snapshot_forgets_what_was_before() {
+fn reset_after_a_snapshot_drops_earlier_entries() {
     let scratch = Scratch::new("reset");
     let (mut log, _) = open(&scratch).unwrap();
     for index in 0..20 {

@@ -1,4 +1,4 @@
-//! The room on one thread and in virtual time: the same seed gives the same history, elections and all.
+//! Deterministic tests on one thread in virtual time: the same seed gives the same history, including elections.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,12 +10,12 @@ use nomadd_runtime::Runtime;
 use crate::cluster::Cluster;
 use crate::support::{described, has, upsert, wait_until};
 
-/// One thread on which time passes only when nothing else is to be done.
+/// A single-threaded runtime whose time advances only when all tasks are idle.
 fn virtual_time() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap()
 }
 
-/// Three servers that are a cluster.
+/// A bootstrapped cluster of three servers.
 async fn three(seed: u64) -> Cluster {
     let mut cluster = Cluster::waiting(0, |_| {}).await;
     cluster.simulated = Some(seed);
@@ -26,10 +26,10 @@ async fn three(seed: u64) -> Cluster {
     cluster
 }
 
-/// Runs three servers with a lossy network and gives what happened, in order.
+/// Runs three servers on a lossy network and returns the history.
 fn history(seed: u64) -> Vec<String> {
     virtual_time().block_on(async {
-        let begun = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let mut happened = Vec::new();
         let cluster = three(seed).await;
         for round in 0..6 {
@@ -37,7 +37,7 @@ fn history(seed: u64) -> Vec<String> {
             let raft = cluster.nodes[leader].raft();
             let committed = raft.propose(upsert(&format!("n{round}"))).await.unwrap();
             let term = raft.leadership().borrow().term;
-            let at = begun.elapsed().as_millis();
+            let at = started.elapsed().as_millis();
             happened.push(format!("{at} ms: s{leader} leads term {term}, wrote index {}", committed.index));
             cluster.partition(&[leader]);
             tokio::time::sleep(Duration::from_secs(2)).await;
@@ -62,7 +62,7 @@ fn the_same_seed_gives_the_same_history_and_another_seed_another() {
 }
 
 #[test]
-fn a_server_that_was_cut_off_disturbs_nobody_when_it_returns() {
+fn partitioned_server_does_not_disrupt_the_cluster_on_return() {
     virtual_time().block_on(async {
         let cluster = three(1).await;
         let leader = cluster.settle().await;
@@ -91,7 +91,7 @@ fn a_server_that_is_back_at_once_at_another_address_is_not_taken_for_its_own_cop
         cluster.stop(moved).await;
         cluster.nodes[moved].server.address = "s9:4647".into();
         cluster.start(moved).await;
-        // The leader still looks for it where it was, so it asks for votes again and again.
+        // The leader still uses its old address, so it keeps requesting votes.
         tokio::time::sleep(Duration::from_secs(10)).await;
         assert_eq!(cluster.nodes[moved].raft().refused(), None);
         let (id, server) = cluster.list()[moved].clone();
@@ -102,7 +102,7 @@ fn a_server_that_is_back_at_once_at_another_address_is_not_taken_for_its_own_cop
     });
 }
 
-/// Looks at every change of a server's leadership, for as long as it runs.
+/// Checks every leadership change of a server while it runs.
 async fn leads_with_all_that_was_before(raft: &Raft) {
     let mut leadership = raft.leadership();
     while leadership.changed().await.is_ok() {
@@ -113,7 +113,7 @@ async fn leads_with_all_that_was_before(raft: &Raft) {
 }
 
 #[test]
-fn whoever_says_that_it_leads_has_applied_an_entry_of_its_own_term() {
+fn reported_leader_has_applied_an_entry_of_its_term() {
     virtual_time().block_on(async {
         let cluster = three(2).await;
         let elections = async {
@@ -133,11 +133,11 @@ fn whoever_says_that_it_leads_has_applied_an_entry_of_its_own_term() {
 
 #[test]
 fn a_single_server_runs_inline_and_keeps_everything() {
-    let folder = crate::support::Folder::new();
+    let directory = crate::support::Folder::new();
     virtual_time().block_on(async {
         let config = || {
             let server = nomadd_raft::Server { name: "one.global".into(), address: "one:4647".into() };
-            let mut config = Config::new(folder.0.clone(), server, Durability::Sync, Runtime::simulated(3));
+            let mut config = Config::new(directory.0.clone(), server, Durability::Sync, Runtime::simulated(3));
             config.limits.free = 0;
             config
         };
@@ -146,7 +146,7 @@ fn a_single_server_runs_inline_and_keeps_everything() {
             raft.propose(upsert(&format!("n{number}"))).await.unwrap();
         }
         raft.snapshot_now().await.unwrap();
-        let saved = Arc::new(folder.0.join("saved"));
+        let saved = Arc::new(directory.0.join("saved"));
         raft.snapshot_save(std::fs::File::create(&*saved).unwrap()).await.unwrap();
         raft.snapshot_restore(std::fs::File::open(&*saved).unwrap()).await.unwrap();
         raft.propose(upsert("after")).await.unwrap();
@@ -156,8 +156,8 @@ fn a_single_server_runs_inline_and_keeps_everything() {
     });
 }
 
-/// Three servers, and a follower that missed entries and gets them while its disk takes none: it applies them nevertheless, since
-/// the others have them.
+/// Three servers, with a follower that catches up while its disk fails. It still applies the entries, because a quorum
+/// has them.
 async fn applied_and_not_written(seed: u64) -> (Cluster, usize) {
     let cluster = three(seed).await;
     let away = (cluster.settle().await + 1) % 3;
@@ -183,9 +183,10 @@ fn a_follower_that_applied_more_than_its_failed_disk_took_goes_on_in_the_running
     for seed in 1..6 {
         virtual_time().block_on(async {
             let (mut cluster, away) = applied_and_not_written(seed).await;
-            let (faults, folder) = (Arc::clone(&cluster.nodes[away].faults), Arc::clone(&cluster.nodes[away].folder));
+            let (faults, directory) =
+                (Arc::clone(&cluster.nodes[away].faults), Arc::clone(&cluster.nodes[away].directory));
             // The log can be opened again, but a snapshot cannot be written yet.
-            let (snapshots, aside) = (folder.0.join("snapshots"), folder.0.join("aside"));
+            let (snapshots, aside) = (directory.0.join("snapshots"), directory.0.join("aside"));
             std::fs::rename(&snapshots, &aside).unwrap();
             faults.fail_write.store(false, Ordering::SeqCst);
             tokio::time::sleep(Duration::from_secs(10)).await;
@@ -198,8 +199,8 @@ fn a_follower_that_applied_more_than_its_failed_disk_took_goes_on_in_the_running
             let stats = cluster.nodes[away].raft().stats();
             assert!(stats.restarts == 1 && stats.last_snapshot_index > 20, "{stats:?}");
             assert_eq!(cluster.nodes[away].raft().refused(), None);
-            assert_eq!(folder.count("snapshots"), 1, "the log does not reach back to older ones");
-            // All of it is on the disk, and the others can do without one that has it all.
+            assert_eq!(directory.count("snapshots"), 1, "the log does not reach back to older ones");
+            // Everything is on its disk, so the cluster can lose another server.
             let other = (away + 1) % 3;
             cluster.kill(other);
             cluster.kill(away);
@@ -213,13 +214,13 @@ fn a_follower_that_applied_more_than_its_failed_disk_took_goes_on_in_the_running
 }
 
 #[test]
-fn a_process_that_ends_before_its_disk_is_well_starts_from_what_the_disk_has() {
+fn restart_during_a_disk_failure_recovers_from_disk() {
     virtual_time().block_on(async {
         let (mut cluster, away) = applied_and_not_written(7).await;
         cluster.kill(away);
         cluster.nodes[away].faults.fail_write.store(false, Ordering::SeqCst);
         cluster.revive(away).await;
-        // Nothing that it had synced is missing, so it is one of the servers as before.
+        // It lost nothing that it had synced, so it remains a member.
         assert_eq!(cluster.nodes[away].raft().refused(), None);
         cluster.write("after").await;
         cluster.everywhere("after").await;
@@ -229,13 +230,13 @@ fn a_process_that_ends_before_its_disk_is_well_starts_from_what_the_disk_has() {
 }
 
 #[test]
-fn a_follower_whose_disk_lost_what_it_had_synced_stays_out_with_a_sentence() {
+fn follower_that_lost_synced_entries_stays_out_with_an_error() {
     virtual_time().block_on(async {
         let cluster = three(8).await;
         let follower = (cluster.settle().await + 1) % 3;
         cluster.write("first").await;
         cluster.everywhere("first").await;
-        let log = cluster.nodes[follower].folder.newest("log");
+        let log = cluster.nodes[follower].directory.newest("log");
         let earlier = std::fs::read(&log).unwrap();
         for number in 0..20 {
             cluster.write(&format!("n{number}")).await;
@@ -257,7 +258,7 @@ fn a_follower_whose_disk_lost_what_it_had_synced_stays_out_with_a_sentence() {
 }
 
 #[test]
-fn what_came_before_a_rest_is_in_a_snapshot_long_before_the_interval() {
+fn idle_server_snapshots_before_the_interval() {
     virtual_time().block_on(async {
         let mut cluster = Cluster::waiting(0, |config| config.limits.snapshot_threshold = 20).await;
         cluster.simulated = Some(1);
@@ -275,7 +276,7 @@ fn what_came_before_a_rest_is_in_a_snapshot_long_before_the_interval() {
 }
 
 #[test]
-fn a_few_large_entries_are_in_a_snapshot_after_a_rest_too_also_when_they_are_of_the_run_before() {
+fn idle_server_snapshots_large_entries_even_from_a_previous_run() {
     virtual_time().block_on(async {
         let mut cluster = Cluster::waiting(0, |config| {
             config.limits.snapshot_threshold = u64::MAX;
@@ -288,7 +289,7 @@ fn a_few_large_entries_are_in_a_snapshot_after_a_rest_too_also_when_they_are_of_
         cluster.settle().await;
         let large: String = (0..3000_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
         cluster.nodes[0].raft().propose(described("first", &large)).await.unwrap();
-        // Growth alone makes another one when eight times as much has come.
+        // By size alone, the next snapshot comes after eight times as many bytes.
         cluster.nodes[0].raft().snapshot_now().await.unwrap();
         for name in ["second", "third"] {
             let written = cluster.nodes[0].raft().propose(described(name, &large)).await.unwrap().index;

@@ -1,5 +1,7 @@
-//! A snapshot that comes in: written beside those in the folder piece by piece, checked as a whole, and only then handed to
-//! openraft, which puts it in place at once (`Snapshots::adopt`). One at a time; another one takes its place.
+//! Receives a snapshot from the leader.
+//!
+//! Chunks are written to a temporary file, which is verified as a whole and then passed to openraft, which renames it
+//! into place (`Snapshots::adopt`). A new transfer replaces an unfinished one.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,13 +13,13 @@ use openraft::storage::Snapshot;
 use tokio::sync::Mutex;
 
 use crate::disk::{DiskFile, Open};
-use crate::shared::{Core, Shared};
+use crate::shared::{Core, NodeShared};
 use crate::snapshots::{self, SnapshotFile};
 use crate::space::Size;
 use crate::types::Vote;
-use crate::wire::{Reply, SnapshotAnswer, SnapshotAsk, WireId};
+use crate::wire::{Reply, SnapshotChunk, SnapshotChunkResponse, WireId};
 
-/// The snapshot under way.
+/// The snapshot being received.
 #[derive(Debug, Default)]
 pub(crate) struct Incoming(Mutex<Option<Part>>);
 
@@ -39,50 +41,58 @@ enum End {
     Failed(String),
 }
 
-/// Takes a piece, and says which is wanted next.
-pub(super) async fn piece(shared: &Arc<Shared>, core: &Arc<Core>, ask: SnapshotAsk) -> Reply<SnapshotAnswer> {
+/// Stores a chunk and returns the offset that is needed next.
+pub(super) async fn receive_chunk(
+    shared: &Arc<NodeShared>,
+    core: &Arc<Core>,
+    wire_request: SnapshotChunk,
+) -> Reply<SnapshotChunkResponse> {
     let ours = core.raft.metrics().borrow_watched().vote;
-    let theirs: Vote = ask.vote.into();
-    let answer = |want| SnapshotAnswer { vote: (&ours).into(), want, ..SnapshotAnswer::default() };
-    let failed = |reason: String| Reply::Yes(SnapshotAnswer { failed: Some(reason), ..answer(0) });
+    let theirs: Vote = wire_request.vote.into();
+    let answer = |want| SnapshotChunkResponse { vote: (&ours).into(), want, ..SnapshotChunkResponse::default() };
+    let failed = |reason: String| Reply::Yes(SnapshotChunkResponse { failed: Some(reason), ..answer(0) });
     if theirs < ours {
         return Reply::Yes(answer(0));
     }
     shared.note_contact(tokio::time::Instant::now());
-    let answer = |want| SnapshotAnswer { vote: (&theirs).into(), want, ..SnapshotAnswer::default() };
-    if crc32c::crc32c(&ask.data.0) != ask.crc {
+    let answer = |want| SnapshotChunkResponse { vote: (&theirs).into(), want, ..SnapshotChunkResponse::default() };
+    if crc32c::crc32c(&wire_request.data.0) != wire_request.crc {
         return failed("checksum mismatch in a snapshot chunk: is the network corrupting data?".to_owned());
     }
-    if ask.size > shared.limits.restore {
-        let (size, most) = (Size(ask.size), Size(shared.limits.restore));
-        return failed(format!("the snapshot is {size}, but this server accepts at most {most}"));
+    if wire_request.size > shared.limits.restore {
+        let (size, max) = (Size(wire_request.size), Size(shared.limits.restore));
+        return failed(format!("the snapshot is {size}, but this server accepts at most {max}"));
     }
     let mut incoming = shared.incoming.0.lock().await;
-    let key = (ask.last, ask.size, ask.checksum);
+    let key = (wire_request.last, wire_request.size, wire_request.checksum);
     let known = match incoming.as_ref().filter(|part| part.key == key) {
         None => false,
-        // One that failed is begun anew when the leader begins anew.
-        Some(part) => !(matches!(*part.end.lock().await, End::Failed(_)) && ask.offset == 0 && ask.data.0.is_empty()),
+        // A failed transfer restarts when the leader restarts it.
+        Some(part) => {
+            !(matches!(*part.end.lock().await, End::Failed(_))
+                && wire_request.offset == 0
+                && wire_request.data.0.is_empty())
+        }
     };
     if !known {
-        // They share a file.
+        // All transfers use the same temporary file.
         if let Some(part) = incoming.as_ref()
             && matches!(*part.end.lock().await, End::Installing)
         {
             return failed("another snapshot is being installed there; this one will be sent again".to_owned());
         }
         *incoming = None;
-        let free = shared.disk.free(shared.snapshots.folder()).unwrap_or(u64::MAX);
-        let needed = ask.size.saturating_add(shared.limits.free);
+        let free = shared.disk.free(shared.snapshots.directory()).unwrap_or(u64::MAX);
+        let needed = wire_request.size.saturating_add(shared.limits.free);
         if free < needed {
             return failed(format!(
                 "no space for the snapshot in {}: {} free, {} needed; free some space on that file system, then it is sent again",
-                shared.snapshots.folder().display(),
+                shared.snapshots.directory().display(),
                 Size(free),
                 Size(needed)
             ));
         }
-        let path = shared.snapshots.folder().join("incoming.tmp");
+        let path = shared.snapshots.directory().join("incoming.tmp");
         let (disk, at) = (Arc::clone(&shared.disk), path.clone());
         match shared.blocking(move || disk.open(&at, Open::Create)).await.and_then(|opened| opened) {
             Ok(file) => *incoming = Some(Part { key, path, file, have: 0, end: Arc::default() }),
@@ -90,8 +100,8 @@ pub(super) async fn piece(shared: &Arc<Shared>, core: &Arc<Core>, ask: SnapshotA
         }
     }
     let Some(part) = incoming.as_mut() else { return Reply::Yes(answer(0)) };
-    let data = ask.data.0;
-    if !data.is_empty() && ask.offset == part.have && part.have + data.len() as u64 <= ask.size {
+    let data = wire_request.data.0;
+    if !data.is_empty() && wire_request.offset == part.have && part.have + data.len() as u64 <= wire_request.size {
         let (file, offset, length) = (Arc::clone(&part.file), part.have, data.len() as u64);
         if let Err(error) = shared.blocking(move || file.write_at(&data, offset)).await.and_then(|written| written) {
             let path = part.path.display().to_string();
@@ -101,7 +111,7 @@ pub(super) async fn piece(shared: &Arc<Shared>, core: &Arc<Core>, ask: SnapshotA
         part.have += length;
     }
     let mut end = part.end.lock().await;
-    if part.have == ask.size && matches!(*end, End::Receiving) {
+    if part.have == wire_request.size && matches!(*end, End::Receiving) {
         *end = End::Installing;
         let (shared, core, told) = (Arc::clone(shared), Arc::clone(core), Arc::clone(&part.end));
         let (file, path, size) = (Arc::clone(&part.file), part.path.clone(), part.have);
@@ -125,7 +135,7 @@ pub(super) async fn piece(shared: &Arc<Shared>, core: &Arc<Core>, ask: SnapshotA
 }
 
 async fn install(
-    shared: &Shared,
+    shared: &NodeShared,
     core: &Core,
     vote: Vote,
     file: Arc<dyn DiskFile>,
@@ -140,7 +150,7 @@ async fn install(
     tracing::info!(index = meta.last_log_id.map_or(0, |id| id.index), bytes = size, "installing the leader's snapshot");
     let snapshot = Snapshot { meta: meta.clone(), snapshot: SnapshotFile { meta, path: path.clone(), size } };
     core.raft.install_full_snapshot(vote, snapshot).await.map_err(|error| error.to_string())?;
-    // openraft passes over one that is older than what is there.
+    // openraft ignores a snapshot that is older than its state, which leaves the file behind.
     let disk = Arc::clone(&shared.disk);
     let _adopted_or_removed = shared.blocking(move || disk.remove(&path)).await;
     Ok(())

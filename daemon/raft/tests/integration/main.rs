@@ -1,4 +1,4 @@
-//! The room from outside, on a real disk: what was acknowledged is there again, whatever happened in between.
+//! Tests of the public API on a real disk: acknowledged writes survive every failure.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
@@ -22,8 +22,8 @@ use support::{Folder, config, faulty, has, open, upsert};
 
 #[tokio::test]
 async fn what_is_acknowledged_is_there_after_a_restart() {
-    let folder = Folder::new();
-    let (raft, recovered) = open(config(&folder)).await.unwrap();
+    let directory = Folder::new();
+    let (raft, recovered) = open(config(&directory)).await.unwrap();
     assert_eq!((recovered.snapshot_index, recovered.torn), (None, 0));
     let id = raft.id();
     assert!(raft.leadership().borrow().leading);
@@ -44,7 +44,7 @@ async fn what_is_acknowledged_is_there_after_a_restart() {
     raft.shutdown().await;
     assert!(matches!(raft.propose(Command::Noop).await, Err(ProposeError::Stopped)));
 
-    let (raft, recovered) = open(config(&folder)).await.unwrap();
+    let (raft, recovered) = open(config(&directory)).await.unwrap();
     assert!(recovered.index > first.index + 100 && recovered.replayed > 100, "{recovered:?}");
     assert_eq!(raft.id(), id);
     assert!((0..100).all(|n| has(&raft, &format!("many-{n}"))) && has(&raft, "first"));
@@ -52,31 +52,31 @@ async fn what_is_acknowledged_is_there_after_a_restart() {
 }
 
 #[tokio::test]
-async fn a_folder_in_use_or_of_another_version_is_refused() {
-    let folder = Folder::new();
-    let (raft, _) = open(config(&folder)).await.unwrap();
-    let error = Raft::open(config(&folder)).await.unwrap_err();
+async fn locked_or_incompatible_directory_is_rejected() {
+    let directory = Folder::new();
+    let (raft, _) = open(config(&directory)).await.unwrap();
+    let error = Raft::open(config(&directory)).await.unwrap_err();
     assert!(matches!(&error, OpenError::InUse { pid, .. } if *pid == std::process::id().to_string()), "{error}");
     raft.shutdown().await;
-    std::fs::write(folder.0.join("version.json"), r#"{"format":9}"#).unwrap();
-    let error = open(config(&folder)).await.unwrap_err();
+    std::fs::write(directory.0.join("version.json"), r#"{"format":9}"#).unwrap();
+    let error = open(config(&directory)).await.unwrap_err();
     assert!(matches!(error, OpenError::Version { found: 9, known: 1, .. }), "{error}");
 }
 
 #[tokio::test]
-async fn dropping_the_last_handle_gives_the_folder_free() {
-    let folder = Folder::new();
-    let (raft, _) = open(config(&folder)).await.unwrap();
+async fn dropping_the_last_handle_unlocks_the_directory() {
+    let directory = Folder::new();
+    let (raft, _) = open(config(&directory)).await.unwrap();
     raft.propose(upsert("kept")).await.unwrap();
     drop(raft);
-    let (raft, _) = open(config(&folder)).await.unwrap();
+    let (raft, _) = open(config(&directory)).await.unwrap();
     assert!(has(&raft, "kept"));
 }
 
 #[tokio::test]
 async fn a_change_wakes_its_watchers_and_only_after_it_can_be_read() {
-    let folder = Folder::new();
-    let (raft, _) = open(config(&folder)).await.unwrap();
+    let directory = Folder::new();
+    let (raft, _) = open(config(&directory)).await.unwrap();
     let watcher = raft.watch([WatchKey::Table(Table::Namespaces)]);
     let other = raft.watch([WatchKey::Table(Table::Nodes)]);
     let (proposed, ()) = tokio::join!(raft.propose(upsert("seen")), async {
@@ -90,21 +90,21 @@ async fn a_change_wakes_its_watchers_and_only_after_it_can_be_read() {
 
 #[tokio::test]
 async fn a_command_that_is_too_large_is_refused_and_changes_nothing() {
-    let folder = Folder::new();
-    let mut config = config(&folder);
+    let directory = Folder::new();
+    let mut config = config(&directory);
     config.limits.entry = 10_000;
     let (raft, _) = open(config).await.unwrap();
     let before = raft.applied_index();
     let error = raft.propose(upsert(&"x".repeat(20_000))).await.unwrap_err();
-    assert!(matches!(error, ProposeError::TooLarge { most: Size(10_000), .. }), "{error}");
+    assert!(matches!(error, ProposeError::TooLarge { max: Size(10_000), .. }), "{error}");
     assert_eq!(raft.applied_index(), before);
     raft.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_than_may_wait_is_refused_as_busy() {
-    let folder = Folder::new();
-    let (mut config, faults) = faulty(&folder);
+async fn writes_beyond_the_queue_limit_fail_as_busy() {
+    let directory = Folder::new();
+    let (mut config, faults) = faulty(&directory);
     config.limits.waiting = 2048;
     config.limits.patience = Duration::from_millis(20);
     let (raft, _) = open(config).await.unwrap();
@@ -135,12 +135,12 @@ async fn more_than_may_wait_is_refused_as_busy() {
 }
 
 #[tokio::test]
-async fn what_only_the_next_release_can_apply_waits_for_it_and_stops_the_one_before() {
-    let folder = Folder::new();
-    let next = || nomadd_raft::Config { commands: CommandSet::NEXT, ..config(&folder) };
+async fn newer_command_set_is_gated_and_halts_an_older_release() {
+    let directory = Folder::new();
+    let next = || nomadd_raft::Config { commands: CommandSet::NEXT, ..config(&directory) };
     let note = || Command::Rehearsal(Rehearsal { note: "n".into() });
     let raise = || Command::CommandSetRaise(CommandSetRaise { set: CommandSet::NEXT.number() });
-    let (raft, _) = open(config(&folder)).await.unwrap();
+    let (raft, _) = open(config(&directory)).await.unwrap();
     for command in [note(), raise(), Command::Batch(vec![Command::Noop, note()])] {
         let error = raft.propose(command).await.unwrap_err();
         assert!(matches!(error, ProposeError::NotYet { needed: CommandSet::NEXT, .. }), "{error}");
@@ -154,12 +154,12 @@ async fn what_only_the_next_release_can_apply_waits_for_it_and_stops_the_one_bef
     raft.propose(raise()).await.unwrap();
     raft.propose(note()).await.unwrap();
     assert_eq!((raft.state().rehearsal().as_str(), raft.state().command_set()), ("n", CommandSet::NEXT));
-    let file = folder.0.join("saved");
+    let file = directory.0.join("saved");
     raft.snapshot_save(std::fs::File::create(&file).unwrap()).await.unwrap();
     std::io::Read::read_to_end(&mut std::fs::File::open(&file).unwrap(), &mut before).unwrap();
     raft.shutdown().await;
 
-    let text = open(config(&folder)).await.unwrap_err().to_string();
+    let text = open(config(&directory)).await.unwrap_err().to_string();
     assert!(text.contains("needs command set 3 of a newer release, and this one knows sets up to 2"), "{text}");
     let (raft, _) = open(next()).await.unwrap();
     assert_eq!(raft.state().rehearsal().as_str(), "n", "nothing was skipped or lost");

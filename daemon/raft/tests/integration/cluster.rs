@@ -1,4 +1,4 @@
-//! Several rafts in one process: connections that call `answer`, links that can be cut, servers that are killed and come back.
+//! An in-process test cluster, with links that can be cut and servers that can be killed and restarted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use tokio::runtime::RuntimeFlavor;
 
 use crate::support::{DEADLINE, Folder, has, open, upsert, wait_until};
 
-/// The network: who listens where, and which ways are cut.
+/// The simulated network: the listeners by address, and the links that are cut.
 #[derive(Debug)]
 pub struct Links {
     listening: Mutex<BTreeMap<String, Raft>>,
@@ -21,7 +21,7 @@ pub struct Links {
     handle: tokio::runtime::Handle,
     pub bulk: AtomicU64,
     pub on_consensus: AtomicU64,
-    /// How many bytes pass in a second; 0: any number.
+    /// The bandwidth in bytes per second; 0 for unlimited.
     pub pace: AtomicU64,
 }
 
@@ -29,7 +29,7 @@ impl Links {
     fn is_cut(&self, from: &str, to: &str) -> bool {
         self.cut.lock().unwrap().contains(&(from.to_owned(), to.to_owned()))
     }
-    /// Packets from one to the other vanish from now on.
+    /// Drops all packets in one direction from now on.
     pub fn cut_one_way(&self, from: &str, to: &str) {
         self.cut.lock().unwrap().insert((from.to_owned(), to.to_owned()));
     }
@@ -98,7 +98,7 @@ impl Connection for Link {
 
 /// One server of the cluster.
 pub struct Node {
-    pub folder: Arc<Folder>,
+    pub directory: Arc<Folder>,
     pub server: Server,
     pub faults: Arc<Faults>,
     pub raft: Option<Raft>,
@@ -116,12 +116,12 @@ pub struct Cluster {
     pub links: Arc<Links>,
     pub nodes: Vec<Node>,
     pub change: fn(&mut Config),
-    /// The seed of a simulation, which every test on a single thread is.
+    /// The simulation seed. Every single-threaded test is a simulation.
     pub simulated: Option<u64>,
 }
 
 impl Cluster {
-    /// So many servers that wait for a cluster.
+    /// Starts servers that have not bootstrapped yet.
     pub async fn waiting(count: usize, change: fn(&mut Config)) -> Self {
         let handle = tokio::runtime::Handle::current();
         let simulated = (handle.runtime_flavor() == RuntimeFlavor::CurrentThread).then_some(0);
@@ -139,14 +139,14 @@ impl Cluster {
         }
         cluster
     }
-    /// So many servers that are a cluster.
+    /// Starts servers and bootstraps them as a cluster.
     pub async fn of(count: usize, change: fn(&mut Config)) -> Self {
         let cluster = Self::waiting(count, change).await;
         let list = cluster.list();
-        // Each server is asked who it is, and a busy host may be late with that.
-        let begun = Instant::now();
+        // Bootstrap contacts every server, which can time out on a busy host.
+        let started = Instant::now();
         while let Err(error) = cluster.nodes[0].raft().bootstrap(list.clone()).await {
-            assert!(begun.elapsed() < DEADLINE, "{error}");
+            assert!(started.elapsed() < DEADLINE, "{error}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         cluster.leader().await;
@@ -159,11 +159,11 @@ impl Cluster {
     pub fn list(&self) -> Vec<(ServerId, Server)> {
         self.nodes.iter().map(|node| (node.raft().id(), node.server.clone())).collect()
     }
-    /// One more server, which waits.
+    /// Adds a server that waits to be joined.
     pub async fn add(&mut self, name: &str) -> usize {
         let server = Server { name: format!("{name}.global"), address: format!("{name}:4647") };
-        let (folder, faults) = (Arc::new(Folder::new()), Arc::new(Faults::default()));
-        self.nodes.push(Node { folder, server, faults, raft: None, starts: 0 });
+        let (directory, faults) = (Arc::new(Folder::new()), Arc::new(Faults::default()));
+        self.nodes.push(Node { directory, server, faults, raft: None, starts: 0 });
         let at = self.nodes.len() - 1;
         self.start(at).await;
         at
@@ -174,7 +174,7 @@ impl Cluster {
             Some(seed) => (Runtime::simulated(seed * 10 + at as u64 + node.starts * 1000), Durability::NoSync),
             None => (Runtime::real(2), Durability::Sync),
         };
-        let mut config = Config::new(node.folder.0.clone(), node.server.clone(), durability, runtime);
+        let mut config = Config::new(node.directory.0.clone(), node.server.clone(), durability, runtime);
         config.limits.free = 0;
         config.bootstrap = Bootstrap::Wait;
         config.disk = Arc::new(FaultyDisk::new(Arc::new(RealDisk { durability }), Arc::clone(&node.faults)));
@@ -182,14 +182,14 @@ impl Cluster {
         (self.change)(&mut config);
         config
     }
-    /// Opens a server's folder and listens.
+    /// Opens a server's data directory and registers it in the network.
     pub async fn start(&mut self, at: usize) {
         let (raft, _) = open(self.config(at)).await.unwrap();
         self.links.listen(&self.nodes[at].server.address, &raft);
         self.nodes[at].raft = Some(raft);
         self.nodes[at].starts += 1;
     }
-    /// Ends a server without a word to the others.
+    /// Kills a server without notifying the others.
     pub fn kill(&mut self, at: usize) {
         let address = self.nodes[at].server.address.clone();
         self.links.close(&address);
@@ -201,20 +201,21 @@ impl Cluster {
     /// Starts a killed server again.
     pub async fn revive(&mut self, at: usize) {
         if self.simulated.is_some() {
-            // No lock says when the one before has let go of the folder; in virtual time nobody has anything left to do after this.
+            // There is no lock to show when the old instance has released the directory. In virtual time all its tasks
+            // are done after this sleep.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         self.start(at).await;
         let address = &self.nodes[at].server.address;
         self.links.cut.lock().unwrap().retain(|(from, _)| from != address);
     }
-    /// Ends a server in order.
+    /// Shuts a server down gracefully.
     pub async fn stop(&mut self, at: usize) {
         let raft = self.nodes[at].raft.take().unwrap();
         raft.shutdown().await;
         self.links.close(&self.nodes[at].server.address);
     }
-    /// Nothing passes between the two sides.
+    /// Partitions the two sides from each other.
     pub fn partition(&self, side: &[usize]) {
         for (at, one) in self.nodes.iter().enumerate() {
             for (other_at, other) in self.nodes.iter().enumerate() {
@@ -228,7 +229,7 @@ impl Cluster {
         let leads = |node: &Node| node.raft.as_ref().is_some_and(|raft| raft.leadership().borrow().leading);
         (0..self.nodes.len()).filter(|at| leads(&self.nodes[*at])).collect()
     }
-    /// The one that leads with the newest term, once there is one.
+    /// Waits for a leader and returns the one with the highest term.
     pub async fn leader(&self) -> usize {
         self.leader_but(None).await
     }
@@ -242,7 +243,7 @@ impl Cluster {
         .await;
         found.unwrap()
     }
-    /// The leader, in virtual time: the only one that has one of the newest term behind it.
+    /// The leader in virtual time: the only server that has applied an entry of the latest term as leader.
     pub async fn settle(&self) -> usize {
         for _ in 0..10_000 {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -256,9 +257,9 @@ impl Cluster {
         }
         panic!("nobody leads");
     }
-    /// Writes through whoever leads until it is taken; how long that took.
+    /// Retries a write through the current leader until it succeeds, and returns how long that took.
     pub async fn write(&self, name: &str) -> Duration {
-        let (begun, mut patience) = (Instant::now(), Duration::from_millis(500));
+        let (started, mut patience) = (Instant::now(), Duration::from_millis(500));
         loop {
             for node in &self.nodes {
                 let Some(raft) = &node.raft else { continue };
@@ -267,20 +268,20 @@ impl Cluster {
                 }
                 let proposed = tokio::time::timeout(patience, raft.propose(upsert(name))).await;
                 match proposed {
-                    Ok(Ok(_)) => return begun.elapsed(),
+                    Ok(Ok(_)) => return started.elapsed(),
                     Ok(Err(
                         ProposeError::NotLeader { .. } | ProposeError::Uncertain | ProposeError::Storage { .. },
                     )) => {}
-                    // A leader that is cut off does not answer, and one on a slow machine does so later.
+                    // A partitioned leader never responds, and one on a slow machine responds late.
                     Err(_) => patience = (patience * 2).min(Duration::from_secs(5)),
                     Ok(Err(other)) => panic!("{other}"),
                 }
             }
-            assert!(begun.elapsed() < DEADLINE, "nobody took {name}");
+            assert!(started.elapsed() < DEADLINE, "nobody took {name}");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
-    /// Waits until every server that runs has it.
+    /// Waits until every running server has applied it.
     pub async fn everywhere(&self, name: &str) {
         wait_until(&format!("{name} everywhere"), || {
             self.nodes.iter().filter_map(|node| node.raft.as_ref()).all(|raft| has(raft, name))

@@ -1,9 +1,10 @@
-//! openraft's runtime: tokio, except that a sleep of a microsecond is none.
+//! The async runtime for openraft: tokio, with seeded randomness and without sub-microsecond sleeps.
 //!
-//! Its random numbers come from the seeds of the room (`seeded`), so that a simulation repeats its elections.
+//! Random numbers come from the node's seeds (`seeded`), so that a simulation reproduces its elections.
 //!
-//! openraft tells of flushed entries at most once per microsecond and sleeps the rest of it; tokio's timer has a millisecond for
-//! its smallest step, so under load every batch would wait 1 to 2 ms for nothing (16 writers: 3.7 ms instead of 0.2).
+//! openraft reports flushed entries at most once per microsecond and sleeps for the remainder. tokio's timer resolution
+//! is a millisecond, so under load every batch would wait 1 to 2 ms needlessly (3.7 ms instead of 0.2 ms with 16
+//! writers).
 
 use std::future::Future;
 use std::pin::Pin;
@@ -20,33 +21,33 @@ tokio::task_local! {
     static SEEDS: Seeds;
 }
 
-/// Runs openraft, and whatever it starts, with random numbers from these seeds.
+/// Runs a future, and the openraft tasks that it spawns, with random numbers from `seeds`.
 pub(crate) fn seeded<F: Future>(seeds: Seeds, future: F) -> impl Future<Output = F::Output> {
     SEEDS.scope(seeds, future)
 }
 
-/// What is left of a sleep when it is not worth a timer.
-const NOTHING: Duration = Duration::from_micros(1);
+/// Sleeps up to this long return immediately.
+const MIN_SLEEP: Duration = Duration::from_micros(1);
 
 /// Tokio without the shortest sleeps.
 #[derive(Debug)]
-pub(crate) struct Prompt(TokioRuntime);
+pub(crate) struct RaftRuntime(TokioRuntime);
 
-/// A sleep, or nothing.
+/// A sleep that may be ready immediately.
 #[derive(Debug)]
-pub(crate) struct Nap(Option<Pin<Box<tokio::time::Sleep>>>);
+pub(crate) struct RaftSleep(Option<Pin<Box<tokio::time::Sleep>>>);
 
-impl Future for Nap {
+impl Future for RaftSleep {
     type Output = ();
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         self.0.as_mut().map_or(Poll::Ready(()), |sleep| sleep.as_mut().poll(context))
     }
 }
 
-impl AsyncRuntime for Prompt {
+impl AsyncRuntime for RaftRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
-    type Sleep = Nap;
+    type Sleep = RaftSleep;
     type Instant = TokioInstant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
@@ -61,16 +62,16 @@ impl AsyncRuntime for Prompt {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        // A task draws from the sequence of the one that started it.
+        // A task inherits the seed sequence of its parent.
         let seeds = SEEDS.try_with(Seeds::clone).unwrap_or_else(|_| Seeds::random());
         TokioRuntime::spawn(SEEDS.scope(seeds, future))
     }
     fn sleep(duration: Duration) -> Self::Sleep {
-        Nap((duration > NOTHING).then(|| Box::pin(TokioRuntime::sleep(duration))))
+        RaftSleep((duration > MIN_SLEEP).then(|| Box::pin(TokioRuntime::sleep(duration))))
     }
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        let later = deadline > TokioInstant::now() + NOTHING;
-        Nap(later.then(|| Box::pin(TokioRuntime::sleep_until(deadline))))
+        let later = deadline > TokioInstant::now() + MIN_SLEEP;
+        RaftSleep(later.then(|| Box::pin(TokioRuntime::sleep_until(deadline))))
     }
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
         TokioRuntime::timeout(duration, future)

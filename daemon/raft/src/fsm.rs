@@ -1,8 +1,8 @@
-//! The state machine: one thread that applies committed entries to the state, publishes it once per batch, answers who
-//! proposed them, and wakes who watches what changed.
+//! The state machine thread. It applies committed entries, publishes the state once per batch, responds to proposers
+//! and wakes watchers.
 //!
-//! It outlives a restart of the log: what it applied was durable before. An entry that it cannot read halts it for good; one for
-//! which the disk has no room is applied when the log is started again.
+//! It survives a restart of the log, because everything it applied was already durable. An undecodable entry halts it
+//! permanently. An entry that fails for lack of disk space is retried when the log restarts.
 
 mod store;
 
@@ -19,7 +19,7 @@ use openraft::EntryPayload;
 use openraft::storage::ApplyResponder;
 use tokio::sync::{broadcast, oneshot, watch};
 
-use crate::restore::{Fault, Piece, Spool, Taken};
+use crate::restore::{ApplyFault, ChunkOutcome, RestoreChunk, Spool};
 use crate::snapshots::Snapshots;
 use crate::types::{Entry, LogId, Proposal, StoredMembership, Types};
 use crate::watch::Watchers;
@@ -27,16 +27,16 @@ use crate::watch::Watchers;
 /// How many batches of events a slow reader may be behind.
 const EVENTS: usize = 1024;
 
-/// What happened at one index.
+/// The events of one applied entry.
 #[derive(Clone, Debug)]
 pub struct Happened {
     /// The index of the change.
     pub index: u64,
     /// The events, in order.
     pub events: Arc<[Event]>,
-    /// The allocations of which nodes have to be told, node by node.
+    /// The changed allocations that must be pushed to nodes, each with its node.
     pub assigned: Arc<[(NodeId, AllocationId)]>,
-    /// Whether the whole state was replaced by another one, of which no events tell: a snapshot came, or was restored.
+    /// Whether a snapshot replaced the whole state. There are no events for that.
     pub replaced: bool,
 }
 
@@ -46,18 +46,18 @@ impl Happened {
     }
 }
 
-/// What is applied, as readers see it.
+/// The applied state, as readers see it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Applied {
     pub(crate) state: Arc<State>,
     pub(crate) last: Option<LogId>,
     pub(crate) membership: StoredMembership,
-    /// Whether a restore has begun and not ended: what of it came is in no state, so no snapshot can be made.
+    /// Whether a restore is in progress. Its chunks are not part of any state, so no snapshot can be taken.
     pub(crate) restoring: bool,
 }
 
 impl Applied {
-    /// The index of the last entry, as everybody outside of this room knows it.
+    /// The state index of the last entry. It differs from the Raft index after a restore.
     fn index(&self) -> u64 {
         self.last.map_or(0, |id| self.state.index_of(id.index))
     }
@@ -67,15 +67,15 @@ impl Applied {
 #[derive(Debug)]
 pub(crate) struct Published {
     pub(crate) applied: ArcSwap<Applied>,
-    /// The index of the last applied entry, as the state counts.
+    /// The state index of the last applied entry.
     pub(crate) index: watch::Sender<u64>,
     pub(crate) watchers: Arc<Watchers>,
     pub(crate) events: broadcast::Sender<Happened>,
-    /// Why nothing can be applied any more.
+    /// Why the state machine has halted, if it has.
     pub(crate) halted: OnceLock<Arc<str>>,
-    /// The number of the last restore that came through the log.
+    /// The id of the last restore completed through the log.
     pub(crate) restored: AtomicU64,
-    /// The state of a restore that this server has sent out: it need not read its own pieces.
+    /// The decoded state of a restore that this server is proposing, which saves decoding its own chunks.
     pub(crate) prepared: Mutex<Option<(u64, State)>>,
 }
 
@@ -91,16 +91,16 @@ impl Published {
             prepared: Mutex::default(),
         }
     }
-    /// Keeps the state of a restore that this server sends out, or forgets it.
+    /// Stores or clears the state of a restore that this server is proposing.
     pub(crate) fn prepare(&self, prepared: Option<(u64, State)>) {
         *self.prepared.lock().unwrap_or_else(PoisonError::into_inner) = prepared;
     }
-    /// The state of a restore, if this server has it already.
+    /// Takes the decoded state of a restore, if this server has it.
     fn prepared(&self, restore: u64) -> Option<State> {
         let mut prepared = self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
         prepared.take_if(|(of, _)| *of == restore).map(|(_, state)| state)
     }
-    /// The index that everybody outside of this room knows an applied entry by.
+    /// Converts a Raft index into the state index that other crates use.
     pub(crate) fn index_of(&self, entry: u64) -> u64 {
         self.applied.load().state.index_of(entry)
     }
@@ -112,40 +112,41 @@ impl Published {
 
 type Item = (Entry, Option<ApplyResponder<Types>>);
 
-/// Who may wait for what entries change.
+/// Whether anything can be subscribed to the changes of applied entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Audience {
-    /// Nobody: the room is not open yet. Events and keys of what the log holds would be gathered for nothing.
-    Nobody,
-    /// Whoever holds the handle.
-    Anybody,
+pub(crate) enum Subscribers {
+    /// Raft is still starting, so events and watch keys need not be collected.
+    Absent,
+    /// Holders of the handle may be subscribed.
+    Present,
 }
 
 enum Work {
-    Apply { entries: Vec<Item>, audience: Audience, done: oneshot::Sender<io::Result<()>> },
+    Apply { entries: Vec<Item>, subscribers: Subscribers, done: oneshot::Sender<io::Result<()>> },
     Install { applied: Box<Applied>, done: oneshot::Sender<io::Result<()>> },
 }
 
-/// The handle of the apply thread, which ends with the last one. openraft drives it through `machine/store.rs`.
+/// A handle to the apply thread, which exits when the last handle is dropped. openraft drives it through
+/// `fsm/store.rs`.
 #[derive(Clone, Debug)]
-pub(crate) struct Machine {
+pub(crate) struct Fsm {
     pub(crate) published: Arc<Published>,
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) clock: Clock,
-    /// Whether blocking work is done where it is asked for.
+    /// Whether blocking work runs inline.
     pub(crate) inline: bool,
     work: Worker,
-    /// Whoever waits for the other end learns when nobody has the lent one any more.
+    /// The receiver of this channel learns when openraft has dropped all its handles.
     _lent: Option<tokio::sync::mpsc::Sender<()>>,
 }
 
-/// Who does the work.
+/// Where entries are applied.
 #[derive(Clone, Debug)]
 enum Worker {
-    /// A thread.
+    /// On the apply thread.
     Queue(mpsc::SyncSender<Work>),
-    /// Whoever asks (simulation).
-    Here(Arc<Mutex<Thread>>),
+    /// Inline, in the simulation.
+    Inline(Arc<Mutex<Applier>>),
 }
 
 impl std::fmt::Debug for Work {
@@ -157,22 +158,22 @@ impl std::fmt::Debug for Work {
     }
 }
 
-impl Machine {
-    /// Starts the thread with what is applied already.
+impl Fsm {
+    /// Starts the apply thread from the published state.
     pub(crate) fn start(
         published: Arc<Published>,
         snapshots: Arc<Snapshots>,
         clock: Clock,
         inline: bool,
     ) -> io::Result<Self> {
-        let thread = Thread {
+        let thread = Applier {
             state: State::clone(&published.applied.load().state),
             published: Arc::clone(&published),
             restore: Spool::new(&snapshots),
             commands: snapshots.commands(),
         };
         let work = if inline {
-            Worker::Here(Arc::new(Mutex::new(thread)))
+            Worker::Inline(Arc::new(Mutex::new(thread)))
         } else {
             let (work, queue) = mpsc::sync_channel(4);
             std::thread::Builder::new().name("raft-apply".into()).spawn(move || thread.run(&queue))?;
@@ -180,7 +181,7 @@ impl Machine {
         };
         Ok(Self { published, snapshots, clock, inline, work, _lent: None })
     }
-    /// One for openraft; it and its clones hold `lent`.
+    /// A handle for openraft. It and its clones hold `lent`.
     pub(crate) fn lend(&self, lent: tokio::sync::mpsc::Sender<()>) -> Self {
         Self { _lent: Some(lent), ..self.clone() }
     }
@@ -190,7 +191,7 @@ impl Machine {
         let gone = || io::Error::other("the apply thread has exited");
         match &self.work {
             Worker::Queue(queue) => queue.send(work(done)).map_err(|_| gone())?,
-            Worker::Here(thread) => thread.lock().unwrap_or_else(PoisonError::into_inner).one(work(done)),
+            Worker::Inline(thread) => thread.lock().unwrap_or_else(PoisonError::into_inner).one(work(done)),
         }
         told.await.map_err(|_| {
             let _first = self.published.halted.set(
@@ -201,40 +202,40 @@ impl Machine {
             gone()
         })?
     }
-    /// Applies entries whose answers nobody waits for.
-    pub(crate) async fn replay(&self, entries: Vec<Entry>, audience: Audience) -> io::Result<()> {
+    /// Applies entries that have no waiting proposer.
+    pub(crate) async fn replay(&self, entries: Vec<Entry>, subscribers: Subscribers) -> io::Result<()> {
         let entries = entries.into_iter().map(|entry| (entry, None)).collect();
-        self.ask(|done| Work::Apply { entries, audience, done }).await
+        self.ask(|done| Work::Apply { entries, subscribers, done }).await
     }
-    /// Puts another state in the place of the one that is there.
+    /// Replaces the whole state.
     pub(crate) async fn install(&self, applied: Applied) -> io::Result<()> {
         self.ask(|done| Work::Install { applied: Box::new(applied), done }).await
     }
 }
 
-/// What an entry asked for.
+/// A decoded entry.
 #[expect(clippy::large_enum_variant, reason = "moved once per entry: a box would cost an allocation each")]
-enum Done {
+enum DecodedEntry {
     Command(Time, Command),
-    Piece,
+    RestoreChunk,
     Restored,
 }
 
-impl std::fmt::Debug for Thread {
+impl std::fmt::Debug for Applier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Thread")
     }
 }
 
-struct Thread {
+struct Applier {
     state: State,
     published: Arc<Published>,
-    /// The restore that comes in with the entries.
+    /// Collects the chunks of a restore.
     restore: Spool,
     commands: CommandSet,
 }
 
-impl Thread {
+impl Applier {
     fn run(mut self, queue: &mpsc::Receiver<Work>) {
         while let Ok(work) = queue.recv() {
             self.one(work);
@@ -243,21 +244,21 @@ impl Thread {
 
     fn one(&mut self, work: Work) {
         match work {
-            Work::Apply { entries, audience, done } => {
-                let begun = Instant::now();
-                let result = self.apply(entries, audience);
-                // A start applies thousands at a time, which says nothing of how long a write takes.
-                if audience == Audience::Anybody {
-                    metrics::histogram!("nomad.raft.fsm.apply").record(begun.elapsed().as_secs_f64() * 1e3);
+            Work::Apply { entries, subscribers, done } => {
+                let started = Instant::now();
+                let result = self.apply(entries, subscribers);
+                // Startup replays thousands of entries at a time, which would distort this latency metric.
+                if subscribers == Subscribers::Present {
+                    metrics::histogram!("nomad.raft.fsm.apply").record(started.elapsed().as_secs_f64() * 1e3);
                 }
-                // Whoever asked is gone when the room restarts.
+                // The caller is gone if the node is restarting.
                 drop(done.send(result));
             }
             Work::Install { applied, done } => {
                 self.restore.clear();
                 self.state = State::clone(&applied.state);
                 let index = applied.index();
-                bury(self.published.applied.swap(Arc::from(applied)));
+                drop_in_background(self.published.applied.swap(Arc::from(applied)));
                 self.published.index.send_replace(index);
                 self.published.watchers.wake_all();
                 let _listeners = self.published.events.send(Happened::replaced(index));
@@ -266,14 +267,14 @@ impl Thread {
         }
     }
 
-    fn apply(&mut self, entries: Vec<Item>, audience: Audience) -> io::Result<()> {
+    fn apply(&mut self, entries: Vec<Item>, subscribers: Subscribers) -> io::Result<()> {
         if let Some(reason) = self.published.halted.get() {
             return Err(io::Error::other(reason.to_string()));
         }
         let before = self.published.applied.load_full();
         let (mut last, mut membership) = (before.last, before.membership.clone());
         let mut changes: Vec<WatchKey> = Vec::new();
-        let mut answers = Vec::with_capacity(entries.len());
+        let mut responses = Vec::with_capacity(entries.len());
         let mut happened = Vec::new();
         let mut result = Ok(());
         let mut everything = false;
@@ -282,7 +283,7 @@ impl Thread {
             let mut index = self.state.index_of(number);
             let response = match entry.payload {
                 EntryPayload::Blank => {
-                    // Every term begins with one: a restore that the leader before did not finish is over.
+                    // Every term starts with a blank entry, which aborts the previous leader's unfinished restore.
                     self.restore.clear();
                     Response::Ok { index }
                 }
@@ -291,16 +292,16 @@ impl Thread {
                     Response::Ok { index }
                 }
                 EntryPayload::Normal(proposal) => match self.read(number, &proposal) {
-                    Ok(Some(Done::Piece)) => Response::Ok { index },
-                    Ok(Some(Done::Restored)) => {
+                    Ok(Some(DecodedEntry::RestoreChunk)) => Response::Ok { index },
+                    Ok(Some(DecodedEntry::Restored)) => {
                         everything = true;
                         index = self.state.index();
                         happened.push(Happened::replaced(index));
                         Response::Ok { index }
                     }
-                    Ok(Some(Done::Command(now, command))) => {
+                    Ok(Some(DecodedEntry::Command(now, command))) => {
                         let applied = self.state.apply(index, now, command);
-                        if audience == Audience::Anybody {
+                        if subscribers == Subscribers::Present {
                             changes.extend(applied.changes);
                             if !applied.events.is_empty() || !applied.assigned.is_empty() {
                                 let (events, assigned) = (applied.events.into(), applied.assigned.into());
@@ -310,11 +311,11 @@ impl Thread {
                         applied.response
                     }
                     Ok(None) => Response::Ok { index },
-                    Err(Fault::Disk(reason)) => {
+                    Err(ApplyFault::Disk(reason)) => {
                         result = Err(io::Error::other(format!("log entry {number} cannot be applied yet: {reason}")));
                         break;
                     }
-                    Err(Fault::Unreadable(reason)) => {
+                    Err(ApplyFault::Unreadable(reason)) => {
                         let reason: Arc<str> = format!(
                             "log entry {number} cannot be applied: {reason}; this server stops at entry {}: run the release that wrote it",
                             number.saturating_sub(1)
@@ -327,39 +328,39 @@ impl Thread {
                 },
             };
             last = Some(entry.log_id);
-            answers.extend(responder.map(|responder| (responder, response)));
+            responses.extend(responder.map(|responder| (responder, response)));
         }
         let restoring = self.restore.has_begun();
         self.publish(Applied { state: Arc::new(self.state.clone()), last, membership, restoring });
-        for (responder, response) in answers {
+        for (responder, response) in responses {
             responder.send(response);
         }
         if everything {
             self.published.watchers.wake_all();
-            bury(before);
+            drop_in_background(before);
         }
         self.published.watchers.wake(changes);
         for one in happened {
-            // Nobody listening is fine.
+            // It is fine if there are no subscribers.
             let _listeners = self.published.events.send(one);
         }
         result
     }
 
-    /// What an entry asks for; pieces of a restore are taken at once. None: a piece of a restore that is over.
-    fn read(&mut self, number: u64, proposal: &Proposal) -> Result<Option<Done>, Fault> {
-        let Some(piece) = Piece::of(&proposal.stored).map_err(Fault::Unreadable)? else {
-            let (now, command) = read(proposal, self.commands).map_err(Fault::Unreadable)?;
-            return Ok(Some(Done::Command(now, command)));
+    /// Decodes an entry, and applies a restore chunk at once. Returns `None` for a chunk of a restore that has ended.
+    fn read(&mut self, number: u64, proposal: &Proposal) -> Result<Option<DecodedEntry>, ApplyFault> {
+        let Some(chunk) = RestoreChunk::of(&proposal.stored).map_err(ApplyFault::Unreadable)? else {
+            let (now, command) = read(proposal, self.commands).map_err(ApplyFault::Unreadable)?;
+            return Ok(Some(DecodedEntry::Command(now, command)));
         };
-        Ok(match self.restore.take(piece, |restore| self.published.prepared(restore))? {
-            Taken::Over => None,
-            Taken::More => Some(Done::Piece),
-            Taken::All { restore, mut state } => {
+        Ok(match self.restore.take(chunk, |restore| self.published.prepared(restore))? {
+            ChunkOutcome::Ended => None,
+            ChunkOutcome::More => Some(DecodedEntry::RestoreChunk),
+            ChunkOutcome::All { restore, mut state } => {
                 self.published.restored.store(restore, Ordering::SeqCst);
                 state.restore_at(number, &self.state);
                 self.state = *state;
-                Some(Done::Restored)
+                Some(DecodedEntry::Restored)
             }
         })
     }
@@ -379,7 +380,7 @@ pub(crate) fn encode(now: Time, command: &Command) -> Result<Vec<u8>, rmp_serde:
     Ok(stored)
 }
 
-/// A command from its stored form, when this server can apply it; why not, in words.
+/// Decodes a stored command. Fails if this server cannot apply it.
 pub(crate) fn read(proposal: &Proposal, known: CommandSet) -> Result<(Time, Command), String> {
     if let Some(fresh) = proposal.take() {
         return Ok(fresh);
@@ -394,20 +395,20 @@ pub(crate) fn read(proposal: &Proposal, known: CommandSet) -> Result<(Time, Comm
     }
 }
 
-/// Lets a state go that another one has replaced whole, when nobody reads it any more. Freeing a million allocations takes a
-/// second, which no reader who happens to be the last one shall spend.
-fn bury(before: Arc<Applied>) {
-    const LOOK: std::time::Duration = std::time::Duration::from_millis(100);
+/// Drops a replaced state on a background thread once it has no readers. Freeing a million allocations takes a second,
+/// which the last reader should not have to spend.
+fn drop_in_background(before: Arc<Applied>) {
+    const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
     if before.state.allocation_count() < 10_000 {
         return;
     }
     let wait = move || {
         while Arc::strong_count(&before) > 1 || Arc::strong_count(&before.state) > 1 {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     };
-    // Without a thread it goes here.
-    drop(std::thread::Builder::new().name("raft-bury".into()).spawn(wait));
+    // If the thread cannot be spawned, the state is dropped here.
+    drop(std::thread::Builder::new().name("raft-drop".into()).spawn(wait));
 }
 
 #[cfg(test)]
@@ -423,54 +424,54 @@ mod tests {
     use crate::types::log_id;
 
     #[tokio::test]
-    async fn events_are_made_only_for_who_can_hear_them() {
-        let folder = Scratch::new("heard");
+    async fn events_are_collected_only_with_subscribers() {
+        let directory = Scratch::new("heard");
         let disk = Arc::new(RealDisk::default());
-        let (snapshots, _) = Snapshots::open(disk, &folder.0, CommandSet::CURRENT).unwrap();
+        let (snapshots, _) = Snapshots::open(disk, &directory.0, CommandSet::CURRENT).unwrap();
         let published = Arc::new(Published::new(Applied::default()));
         let mut events = published.events.subscribe();
-        let machine = Machine::start(Arc::clone(&published), Arc::new(snapshots), Clock::manual(), true).unwrap();
-        for (index, audience) in [(1, Audience::Nobody), (2, Audience::Anybody)] {
+        let fsm = Fsm::start(Arc::clone(&published), Arc::new(snapshots), Clock::manual(), true).unwrap();
+        for (index, subscribers) in [(1, Subscribers::Absent), (2, Subscribers::Present)] {
             let node = Arc::new(Node { id: NodeId([index; 16]), ..Node::default() });
             let command = Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() });
             let stored = encode(Time(1), &command).unwrap();
             let payload = EntryPayload::Normal(Proposal::stored(stored.into()));
             let entry = Entry { log_id: log_id(1, index.into()), payload };
-            machine.replay(vec![entry], audience).await.unwrap();
+            fsm.replay(vec![entry], subscribers).await.unwrap();
         }
         assert_eq!(published.applied.load().state.node_count(), 2);
         assert_eq!(events.try_recv().unwrap().index, 2);
     }
 
     #[test]
-    fn a_restore_that_is_given_up_hinders_no_snapshot() {
-        let folder = Scratch::new("given-up");
+    fn aborted_restore_does_not_block_snapshots() {
+        let directory = Scratch::new("given-up");
         let disk = Arc::new(RealDisk::default());
-        let (snapshots, _) = Snapshots::open(disk, &folder.0, CommandSet::CURRENT).unwrap();
+        let (snapshots, _) = Snapshots::open(disk, &directory.0, CommandSet::CURRENT).unwrap();
         let published = Arc::new(Published::new(Applied::default()));
-        let mut thread = Thread {
+        let mut thread = Applier {
             state: State::new(),
             published: Arc::clone(&published),
             restore: Spool::new(&snapshots),
             commands: CommandSet::CURRENT,
         };
         let mut large = State::new();
-        // What no compression brings down to a single piece.
+        // Incompressible data, so that the snapshot needs several chunks.
         let name: String = (0..100_000_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
         let node = Arc::new(Node { id: NodeId([1; 16]), name: name.into(), ..Node::default() });
         large.apply(1, Time(1), Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() }));
         let mut saved = Vec::new();
         crate::archive::write(&large, &SnapshotHeader::default(), &mut saved).unwrap();
-        let pieces: Vec<Piece> = restore::pieces(7, &saved).collect();
-        let mut take = |piece: &Piece| {
-            let stored = piece.stored(Time(1)).unwrap();
+        let pieces: Vec<RestoreChunk> = restore::split_into_chunks(7, &saved).collect();
+        let mut take = |chunk: &RestoreChunk| {
+            let stored = chunk.stored(Time(1)).unwrap();
             let is_taken = thread.read(1, &Proposal::stored(stored.into())).unwrap().is_some();
             (is_taken, thread.restore.has_begun())
         };
         assert_eq!(take(&pieces[0]), (true, true));
-        assert_eq!(take(&Piece::last_word(7)), (false, false));
+        assert_eq!(take(&RestoreChunk::abort_marker(7)), (false, false));
         assert_eq!(take(&pieces[1]), (false, false), "it is over");
-        assert!(pieces.iter().all(|piece| take(piece).0));
+        assert!(pieces.iter().all(|chunk| take(chunk).0));
         assert_eq!((thread.restore.has_begun(), thread.state.node_count()), (false, 1));
     }
 }

@@ -1,9 +1,10 @@
-//! The thread behind the handle: starts openraft over log and state machine, watches over it, and starts it again from the
-//! disk when the log could not be written. `room/start.rs` starts and stops, `room/lead.rs` tells who leads, `room/compact.rs` writes
-//! snapshots and restores them.
+//! The Raft thread: starts and supervises openraft, and restarts it from disk after a log write fails.
 //!
-//! Everything of openraft runs on this one thread with a runtime of its own, apart from the server's load; blocking work is on
-//! the log's writer thread, the apply thread, and for snapshots on threads of their own.
+//! `node/start.rs` starts and stops openraft, `node/lead.rs` publishes the leadership, and `node/compact.rs` writes and
+//! restores snapshots.
+//!
+//! openraft runs on this one thread with its own runtime, isolated from the server's load. Blocking work runs on the
+//! log writer thread, the apply thread, and separate threads for snapshots.
 
 mod compact;
 mod lead;
@@ -21,90 +22,90 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::config::Config;
+use crate::data_dir::DataDir;
 use crate::error::{OpenError, ProposeError, SnapshotError};
-use crate::folder::Folder;
+use crate::fsm::Fsm;
 use crate::handle::Recovered;
 use crate::log::{Synced, Writer};
-use crate::machine::Machine;
-use crate::shared::{Core, Shared};
+use crate::shared::{Core, NodeShared};
 use crate::types::LogId;
 
-/// How often a leader looks whether it still hears a majority.
-const LOOK: Duration = Duration::from_millis(250);
-/// After so long with next to no work, in bytes of entries, what came before goes into a snapshot: then nobody has to apply it again
-/// after a crash.
-const REST: Duration = Duration::from_secs(5);
-const NEXT_TO_NONE: u64 = 256 << 10;
+/// How often a leader checks that it is still in contact with a quorum.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A server is idle if it appended fewer than `IDLE_BYTES` in this interval. It then takes a due snapshot early, so
+/// that there is less to replay after a crash.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+const IDLE_BYTES: u64 = 256 << 10;
 
 /// The backoff between attempts to reopen the log after a disk failure.
 const MIN_RESTART_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(5);
 
-/// What the handle asks of the room.
+/// A request from the handle to the node.
 #[derive(Debug)]
-pub(crate) enum Order {
+pub(crate) enum NodeRequest {
     Restore { state: Box<State>, done: oneshot::Sender<Result<u64, SnapshotError>> },
     Snapshot { done: oneshot::Sender<Result<u64, SnapshotError>> },
     Stop { done: oneshot::Sender<()> },
 }
 
-/// The room.
-pub(crate) struct Room {
+/// The state of the Raft thread.
+pub(crate) struct RaftNode {
     pub(crate) config: Config,
-    pub(crate) folder: Folder,
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) machine: Machine,
-    pub(crate) orders: mpsc::Receiver<Order>,
-    /// Entry bytes of the log when a snapshot was last begun.
+    pub(crate) directory: DataDir,
+    pub(crate) shared: Arc<NodeShared>,
+    pub(crate) fsm: Fsm,
+    pub(crate) requests: mpsc::Receiver<NodeRequest>,
+    /// The log's appended bytes when the last snapshot started.
     marked: u64,
     compacting: Arc<AtomicBool>,
-    /// What of the log is durable for certain.
+    /// The durable end of the log.
     synced: Synced,
-    /// Whether this server was seen among the servers of the cluster.
+    /// Whether this server has appeared in the membership.
     member: bool,
-    /// Whether the operator has just said who the servers are.
+    /// Whether `peers.json` has just been applied.
     recovered: bool,
-    /// The entry that began a change of the voters which has no second entry yet, and since when.
-    half_changed: Option<(Option<LogId>, Instant)>,
-    /// When this server last let another one lead because its disk was nearly full, and when it last led with such a disk.
-    made_way: Option<(Instant, Instant)>,
-    /// The metric of what this server is, and the term in which it leads.
+    /// The entry that started an unfinished joint configuration, and when that was noticed.
+    joint_config_since: Option<(Option<LogId>, Instant)>,
+    /// When this server last transferred leadership for lack of disk space, and when it last led with too little space.
+    low_space_transfer: Option<(Instant, Instant)>,
+    /// The metric name of the current role, and the term if it is the leader.
     role: Option<(&'static str, u64)>,
 }
 
 struct Running {
     core: Arc<Core>,
     writer: Writer,
-    /// Ends when openraft has let go of the state machine.
+    /// Closes when openraft has dropped the state machine.
     applying: mpsc::Receiver<()>,
 }
 
-impl Room {
+impl RaftNode {
     pub(crate) fn new(
         config: Config,
-        folder: Folder,
-        shared: Arc<Shared>,
-        machine: Machine,
-        orders: mpsc::Receiver<Order>,
+        directory: DataDir,
+        shared: Arc<NodeShared>,
+        fsm: Fsm,
+        requests: mpsc::Receiver<NodeRequest>,
     ) -> Self {
         Self {
             config,
-            folder,
+            directory,
             shared,
-            machine,
-            orders,
+            fsm,
+            requests,
             marked: 0,
             compacting: Arc::default(),
             synced: Synced::default(),
             member: false,
             recovered: false,
-            half_changed: None,
-            made_way: None,
+            joint_config_since: None,
+            low_space_transfer: None,
             role: None,
         }
     }
 
-    /// Runs until it is told to stop, or nobody holds the handle any more.
+    /// Runs until it is told to stop or all handles are dropped.
     pub(crate) async fn run(mut self, ready: oneshot::Sender<Result<Recovered, OpenError>>) {
         let mut running = match self.start(true).await {
             Ok((running, recovered)) => {
@@ -114,7 +115,7 @@ impl Room {
                 Some(running)
             }
             Err(error) => {
-                // The folder is free before anybody hears of it.
+                // Release the directory lock before reporting the error.
                 drop(self);
                 return drop(ready.send(Err(error)));
             }
@@ -122,25 +123,25 @@ impl Room {
         let mut backoff =
             Backoff::new(MIN_RESTART_BACKOFF, MAX_RESTART_BACKOFF).with_jitter(&self.config.runtime.seeds, 0.25);
         loop {
-            let order = match &running {
-                Some(up) => self.watch_over(up).await,
-                None => match tokio::time::timeout(backoff.next_delay(), self.orders.recv()).await {
-                    Ok(order) => Event::Order(order),
+            let request = match &running {
+                Some(up) => self.supervise(up).await,
+                None => match tokio::time::timeout(backoff.next_delay(), self.requests.recv()).await {
+                    Ok(request) => Event::NodeRequest(request),
                     Err(_) => Event::Retry,
                 },
             };
-            match order {
-                Event::Order(None) => {
+            match request {
+                Event::NodeRequest(None) => {
                     if let Some(up) = running.take() {
                         self.stop(up).await;
                     }
                     return;
                 }
-                Event::Order(Some(Order::Stop { done })) => {
+                Event::NodeRequest(Some(NodeRequest::Stop { done })) => {
                     if let Some(up) = &running {
-                        self.hand_over(&up.core).await;
+                        self.hand_over_leadership(&up.core).await;
                     }
-                    self.shared.trouble.store(Arc::new(ProposeError::Stopped));
+                    self.shared.unavailable_reason.store(Arc::new(ProposeError::Stopped));
                     if let Some(up) = running.take() {
                         self.stop(up).await;
                     }
@@ -149,25 +150,25 @@ impl Room {
                     let _gone = done.send(());
                     return;
                 }
-                Event::Order(Some(Order::Snapshot { done })) => {
-                    let begun = running.as_ref().map_or(0, |up| up.core.log.appended());
-                    let made = self.snapshot().await;
-                    if let (Ok(_), Some(up)) = (&made, &running) {
-                        self.marked = begun;
+                Event::NodeRequest(Some(NodeRequest::Snapshot { done })) => {
+                    let started = running.as_ref().map_or(0, |up| up.core.log.appended());
+                    let created = self.snapshot().await;
+                    if let (Ok(_), Some(up)) = (&created, &running) {
+                        self.marked = started;
                         self.compacted(&up.core).await;
                     }
-                    let _gone = done.send(made);
+                    let _gone = done.send(created);
                 }
-                Event::Order(Some(Order::Restore { state, done })) => {
+                Event::NodeRequest(Some(NodeRequest::Restore { state, done })) => {
                     let _gone = match running.take() {
                         Some(up) => {
                             let (result, up) = self.restore(up, *state).await;
                             running = up;
                             done.send(result)
                         }
-                        None => {
-                            done.send(Err(SnapshotError::Refused(ProposeError::clone(&self.shared.trouble.load()))))
-                        }
+                        None => done.send(Err(SnapshotError::Refused(ProposeError::clone(
+                            &self.shared.unavailable_reason.load(),
+                        )))),
                     };
                 }
                 Event::Failed(reason) => {
@@ -199,25 +200,25 @@ impl Room {
         }
     }
 
-    /// Writes are refused with this reason from now on.
+    /// Rejects writes with this reason until the next start.
     fn fail(&self, reason: Arc<str>) {
-        self.shared.trouble.store(Arc::new(ProposeError::Storage { reason }));
+        self.shared.unavailable_reason.store(Arc::new(ProposeError::Storage { reason }));
         self.shared.core.store(None);
     }
 
-    /// Waits for the next thing that concerns the room.
-    async fn watch_over(&mut self, up: &Running) -> Event {
+    /// Waits for a request or a failure, handling leadership changes and snapshots meanwhile.
+    async fn supervise(&mut self, up: &Running) -> Event {
         let mut failed = up.core.log.failed();
         let mut metrics = up.core.raft.server_metrics();
         let mut applied = self.shared.published.index.subscribe();
         let mut refused = self.shared.refused.subscribe();
         let mut look = Instant::now() + self.interval();
-        let (mut rest, mut appended, mut tried) = (Instant::now() + REST, up.core.log.appended(), 0);
+        let (mut rest, mut appended, mut tried) = (Instant::now() + IDLE_INTERVAL, up.core.log.appended(), 0);
         loop {
-            // Leading counts once all of earlier terms is applied.
+            // Leadership is published only once all entries of earlier terms are applied.
             let (waits, several) = self.lead(&up.core);
             tokio::select! {
-                order = self.orders.recv() => return Event::Order(order),
+                request = self.requests.recv() => return Event::NodeRequest(request),
                 reason = broken(&mut failed) => return Event::Failed(reason),
                 changed = metrics.changed() => if changed.is_err() {
                     let reason = match self.shared.published.halted.get() {
@@ -228,7 +229,7 @@ impl Room {
                 },
                 _ = applied.changed(), if waits => {}
                 _ = refused.changed() => {}
-                () = tokio::time::sleep(LOOK), if several => {}
+                () = tokio::time::sleep(POLL_INTERVAL), if several => {}
                 () = tokio::time::sleep_until(look) => {
                     look = Instant::now() + self.interval();
                     if self.is_due(0) {
@@ -237,16 +238,16 @@ impl Room {
                 }
                 () = tokio::time::sleep_until(rest) => {
                     let before = std::mem::replace(&mut appended, up.core.log.appended());
-                    rest = Instant::now() + REST;
-                    // A few large entries take as long to apply again as many small ones.
+                    rest = Instant::now() + IDLE_INTERVAL;
+                    // A few large entries take as long to replay as many small ones.
                     let is_much = appended.saturating_sub(self.marked) >= self.config.limits.snapshot_bytes;
-                    // One that failed is tried again at the interval.
-                    if appended - before < NEXT_TO_NONE && (is_much || self.is_due(tried)) {
+                    // A failed snapshot is retried at the regular interval.
+                    if appended - before < IDLE_BYTES && (is_much || self.is_due(tried)) {
                         tried = self.shared.published.count();
                         self.compact(&up.core);
                     }
                     if several {
-                        self.make_way(&up.core).await;
+                        self.transfer_if_disk_full(&up.core).await;
                     }
                 }
                 () = self.shared.grown.notified() => {
@@ -260,7 +261,7 @@ impl Room {
         }
     }
 
-    /// Whether enough entries came for a snapshot, since the last and since entry `from`.
+    /// Whether the entries since the last snapshot, and since entry `from`, reach the snapshot threshold.
     fn is_due(&self, from: u64) -> bool {
         let since = self.shared.snapshots.newest().map_or(0, |file| file.index()).max(from);
         self.shared.published.count().saturating_sub(since) >= self.config.limits.snapshot_threshold
@@ -272,14 +273,14 @@ impl Room {
     }
 }
 
-/// Resolves with the reason once the log is broken, also when it was before.
+/// Resolves with the reason once the log has failed, even if it failed earlier.
 async fn broken(failed: &mut watch::Receiver<Option<Arc<str>>>) -> Arc<str> {
     let reason = failed.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
     reason.unwrap_or_else(|| "the log writer has exited".into())
 }
 
 enum Event {
-    Order(Option<Order>),
+    NodeRequest(Option<NodeRequest>),
     Failed(Arc<str>),
     Retry,
 }

@@ -1,4 +1,4 @@
-//! The disk fails or is full: writes say so, reads go on, and writes do again once it answers.
+//! A failing or full disk: writes return errors, reads continue, and writes resume after recovery.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -11,7 +11,7 @@ use nomadd_state::{Command, NodeStatusSet};
 
 use crate::support::{Folder, config, config_at, faulty, has, open, upsert, wait_until};
 
-/// Proposes until it is taken; what else is answered meanwhile must be a clear refusal.
+/// Retries a proposal until it succeeds. Every error on the way must be an expected rejection.
 async fn until_taken(raft: &Raft, name: &str) {
     let deadline = Instant::now() + crate::support::DEADLINE;
     loop {
@@ -27,12 +27,12 @@ async fn until_taken(raft: &Raft, name: &str) {
 
 #[tokio::test]
 async fn after_a_failed_sync_the_file_is_not_trusted_and_nothing_acknowledged_is_lost() {
-    let folder = Folder::new();
-    let (config, faults) = faulty(&folder);
+    let directory = Folder::new();
+    let (config, faults) = faulty(&directory);
     let (raft, _) = open(config.clone()).await.unwrap();
     for round in 0..5 {
         raft.propose(upsert(&format!("before-{round}"))).await.unwrap();
-        let inode = std::fs::metadata(folder.newest("log")).unwrap().ino();
+        let inode = std::fs::metadata(directory.newest("log")).unwrap().ino();
         faults.fail_sync.store(true, Ordering::SeqCst);
         let error = raft.propose(upsert(&format!("during-{round}"))).await.unwrap_err();
         assert!(matches!(error, ProposeError::Storage { .. }), "{error}");
@@ -43,7 +43,7 @@ async fn after_a_failed_sync_the_file_is_not_trusted_and_nothing_acknowledged_is
         wait_until("it says why it is out", says_why).await;
         faults.fail_sync.store(false, Ordering::SeqCst);
         until_taken(&raft, &format!("after-{round}")).await;
-        assert_ne!(std::fs::metadata(folder.newest("log")).unwrap().ino(), inode, "another file took its place");
+        assert_ne!(std::fs::metadata(directory.newest("log")).unwrap().ino(), inode, "another file took its place");
         wait_until("it says that it leads", || raft.leads()).await;
         assert_eq!(raft.out(), None);
     }
@@ -58,8 +58,8 @@ async fn after_a_failed_sync_the_file_is_not_trusted_and_nothing_acknowledged_is
 
 #[tokio::test]
 async fn a_write_that_fails_is_answered_and_the_log_goes_on_when_it_can() {
-    let folder = Folder::new();
-    let (config, faults) = faulty(&folder);
+    let directory = Folder::new();
+    let (config, faults) = faulty(&directory);
     let (raft, _) = open(config.clone()).await.unwrap();
     raft.propose(upsert("before")).await.unwrap();
     faults.fail_write.store(true, Ordering::SeqCst);
@@ -73,10 +73,10 @@ async fn a_write_that_fails_is_answered_and_the_log_goes_on_when_it_can() {
 
 #[tokio::test]
 async fn a_restore_that_failed_is_not_what_the_next_start_begins_from() {
-    let folder = Folder::new();
-    let (config, faults) = faulty(&folder);
+    let directory = Folder::new();
+    let (config, faults) = faulty(&directory);
     let (raft, _) = open(config.clone()).await.unwrap();
-    let saved = folder.0.join("saved");
+    let saved = directory.0.join("saved");
     raft.snapshot_save(std::fs::File::create(&saved).unwrap()).await.unwrap();
     raft.propose(upsert("before")).await.unwrap();
     faults.fail_folders.store(true, Ordering::SeqCst);
@@ -90,9 +90,9 @@ async fn a_restore_that_failed_is_not_what_the_next_start_begins_from() {
 }
 
 #[tokio::test]
-async fn too_little_room_refuses_writes_with_path_and_figures_until_there_is_more() {
-    let folder = Folder::new();
-    let (mut config, faults) = faulty(&folder);
+async fn low_disk_space_rejects_writes_until_space_is_freed() {
+    let directory = Folder::new();
+    let (mut config, faults) = faulty(&directory);
     config.limits.free = 256 << 20;
     faults.free.store(u64::MAX - 1, Ordering::SeqCst);
     let (raft, _) = open(config).await.unwrap();
@@ -100,7 +100,7 @@ async fn too_little_room_refuses_writes_with_path_and_figures_until_there_is_mor
     faults.free.store(255 << 20, Ordering::SeqCst);
     let deadline = Instant::now() + crate::support::DEADLINE;
     let error = loop {
-        // The last answer of the file system counts for 50 ms.
+        // The free space is cached for 50 ms.
         match raft.propose(upsert("meanwhile")).await {
             Ok(_) => assert!(Instant::now() < deadline, "never refused"),
             Err(error) => break error,
@@ -112,7 +112,7 @@ async fn too_little_room_refuses_writes_with_path_and_figures_until_there_is_mor
         "{text}"
     );
     assert!(
-        text.contains(&folder.0.display().to_string()) && text.contains("255.0 MiB free, 256.0 MiB needed"),
+        text.contains(&directory.0.display().to_string()) && text.contains("255.0 MiB free, 256.0 MiB needed"),
         "{text}"
     );
     assert!(has(&raft, "before"));
@@ -123,14 +123,14 @@ async fn too_little_room_refuses_writes_with_path_and_figures_until_there_is_mor
 }
 
 #[tokio::test]
-async fn what_keeps_jobs_running_is_written_with_less_room_than_all_else() {
-    let folder = Folder::new();
-    let (mut config, faults) = faulty(&folder);
+async fn upkeep_writes_need_less_free_space() {
+    let directory = Folder::new();
+    let (mut config, faults) = faulty(&directory);
     config.limits.free = 256 << 20;
     let (raft, _) = open(config).await.unwrap();
     let told = || Command::NodeStatus(NodeStatusSet::default());
     faults.free.store(32 << 20, Ordering::SeqCst);
-    // The last answer of the file system counts for a moment.
+    // The free space is cached for 50 ms.
     while raft.propose(upsert("wanted")).await.is_ok() {}
     raft.propose(told()).await.unwrap();
     faults.free.store((32 << 20) - 1, Ordering::SeqCst);
@@ -139,20 +139,20 @@ async fn what_keeps_jobs_running_is_written_with_less_room_than_all_else() {
     raft.shutdown().await;
 }
 
-/// A file system of a few MiB, for root only.
+/// A file system of a few MiB. Needs root.
 struct Tiny(Folder);
 
 impl Tiny {
     fn mount() -> Option<Self> {
-        let folder = Folder::new();
-        std::fs::create_dir_all(&folder.0).unwrap();
+        let directory = Folder::new();
+        std::fs::create_dir_all(&directory.0).unwrap();
         let mut mount = Process::new("mount");
-        let mounted = mount.args(["-t", "tmpfs", "-o", "size=12m", "tmpfs"]).arg(&folder.0).output();
+        let mounted = mount.args(["-t", "tmpfs", "-o", "size=12m", "tmpfs"]).arg(&directory.0).output();
         if !mounted.is_ok_and(|output| output.status.success()) {
             eprintln!("skipped: cannot mount a small file system here");
             return None;
         }
-        Some(Self(folder))
+        Some(Self(directory))
     }
     fn path(&self) -> &Path {
         &self.0.0
@@ -172,7 +172,7 @@ async fn a_disk_that_is_really_full_loses_nothing_and_writes_again_when_it_is_no
     let filler = tiny.path().join("filler");
     let mut kept = Vec::new();
     for round in 0..3 {
-        // Fill it to the last block, behind the gate's back (these tests have no reserve).
+        // Fill the last block. These tests reserve no free space, so the space check does not intervene.
         let mut filled = Vec::new();
         for step in 0..13 * 256 {
             filled.resize((step + 1) * 4096, 7);
@@ -204,25 +204,25 @@ async fn a_disk_that_is_really_full_loses_nothing_and_writes_again_when_it_is_no
 }
 
 #[tokio::test]
-async fn damage_in_the_middle_of_the_log_stops_the_server_with_a_sentence() {
-    let folder = Folder::new();
-    let (raft, _) = open(config(&folder)).await.unwrap();
+async fn corruption_in_the_middle_of_the_log_stops_the_server() {
+    let directory = Folder::new();
+    let (raft, _) = open(config(&directory)).await.unwrap();
     for number in 0..50 {
         raft.propose(upsert(&format!("entry-{number}"))).await.unwrap();
     }
     raft.shutdown().await;
-    let file = folder.newest("log");
+    let file = directory.newest("log");
     let mut bytes = std::fs::read(&file).unwrap();
     let written = bytes.iter().rposition(|byte| *byte != 0).unwrap();
     bytes[written / 2] ^= 4;
     std::fs::write(&file, &bytes).unwrap();
-    let error = open(config(&folder)).await.unwrap_err().to_string();
+    let error = open(config(&directory)).await.unwrap_err().to_string();
     assert!(error.contains("the log is damaged in") && error.contains(&file.display().to_string()), "{error}");
-    let way_out = format!("move {} away", folder.0.display());
+    let way_out = format!("move {} away", directory.0.display());
     assert!(error.contains("at byte") && error.contains(&way_out) && error.contains("only server"), "{error}");
     bytes[written / 2] ^= 4;
     std::fs::write(&file, &bytes).unwrap();
-    let (raft, _) = open(config(&folder)).await.unwrap();
+    let (raft, _) = open(config(&directory)).await.unwrap();
     assert!((0..50).all(|number| has(&raft, &format!("entry-{number}"))));
     raft.shutdown().await;
 }

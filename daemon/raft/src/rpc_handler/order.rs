@@ -1,5 +1,6 @@
-//! Puts appends in order again that overtook each other on the way. Only for speed: openraft would answer the one that is too
-//! early with a conflict, and the leader would begin anew.
+//! Reorders pipelined appends that arrived out of order.
+//!
+//! This is only an optimization: openraft would answer an early append with a conflict, and the leader would resend.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,18 +8,18 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-/// So many streams are known; heartbeats are streams of one.
-const STREAMS: usize = 128;
-/// One that is too early waits so long for those before it.
-const PATIENCE: Duration = Duration::from_millis(300);
+/// How many streams are tracked. Each heartbeat is a stream of one append.
+const MAX_STREAMS: usize = 128;
+/// How long an early append waits for its predecessors.
+const REORDER_TIMEOUT: Duration = Duration::from_millis(300);
 
 type Next = Arc<watch::Sender<u64>>;
 
-/// The places that are next, by sender and stream; the newest streams only.
+/// The next expected sequence number of the most recent streams, by sender and stream.
 #[derive(Debug, Default)]
-pub(crate) struct Order(Mutex<VecDeque<((u64, u64), Next)>>);
+pub(crate) struct AppendOrder(Mutex<VecDeque<((u64, u64), Next)>>);
 
-/// The turn of one append; the next may pass when it is dropped.
+/// A guard for one append. Dropping it lets the next one proceed.
 #[derive(Debug)]
 pub(crate) struct Turn {
     next: Next,
@@ -31,8 +32,8 @@ impl Drop for Turn {
     }
 }
 
-impl Order {
-    /// Waits for the turn of an append.
+impl AppendOrder {
+    /// Waits until the preceding appends of the stream have been submitted.
     pub(crate) async fn turn(&self, sender: u64, stream: u64, place: u64) -> Turn {
         let next = {
             let mut streams = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -40,7 +41,7 @@ impl Order {
                 Some((_, next)) => Arc::clone(next),
                 None => {
                     let next = Next::default();
-                    if streams.len() == STREAMS {
+                    if streams.len() == MAX_STREAMS {
                         streams.pop_front();
                     }
                     streams.push_back(((sender, stream), Arc::clone(&next)));
@@ -49,8 +50,8 @@ impl Order {
             }
         };
         let mut reached = next.subscribe();
-        // One that was lost on the way holds up the others only so long.
-        let _lost = tokio::time::timeout(PATIENCE, reached.wait_for(|next| *next >= place)).await;
+        // A lost append delays its successors only until the timeout.
+        let _lost = tokio::time::timeout(REORDER_TIMEOUT, reached.wait_for(|next| *next >= place)).await;
         Turn { next, place }
     }
 }
@@ -61,7 +62,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn appends_pass_in_their_order_and_a_lost_one_does_not_stop_the_others() {
-        let order = Order::default();
+        let order = AppendOrder::default();
         let passed = Mutex::new(Vec::new());
         let pass = async |place| {
             let _turn = order.turn(1, 7, place).await;

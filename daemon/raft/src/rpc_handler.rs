@@ -1,7 +1,8 @@
-//! What other servers ask of this one: appends, votes, snapshots, and words about who takes part.
+//! Handles Raft RPCs from other servers: appends, votes, snapshots and control messages.
 //!
-//! Who must not take part is told so here, with a sentence: a server that was removed, one whose log was lost, one of two with
-//! the same id. openraft sees only what passed. Called by the agent's RPC service, on its runtime.
+//! Servers that must be excluded are rejected here with an explanation: one that was removed, one that lost its log, or
+//! one that duplicates another's id. openraft sees only the requests that pass. The handlers run on the agent's
+//! runtime, called by its RPC service.
 
 mod incoming;
 mod order;
@@ -21,31 +22,34 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 pub(crate) use incoming::Incoming;
-pub(crate) use order::Order;
+pub(crate) use order::AppendOrder;
 
 use crate::handle::Raft;
 use crate::membership::{ServerId, only_voter};
-use crate::shared::{Core, Shared};
+use crate::shared::{Core, NodeShared};
 use crate::types::{Types, Vote};
-use crate::wire::{self, AppendAnswer, Head, Refusal, Reply, SnapshotAsk, VoteAnswer, VoteAsk, Why, Word, WordAnswer};
+use crate::wire::{
+    self, AppendResponse, ControlMessage, ControlResponse, Head, Refusal, RejectReason, Reply, SnapshotChunk,
+    WireVoteRequest, WireVoteResponse,
+};
 
-/// A server that was heard so lately is alive.
-const ALIVE: Duration = Duration::from_secs(3);
-/// What a server is told that was alone when its folder was copied, and was not afterwards.
+/// A server that was in contact within this time counts as alive.
+const LIVENESS_WINDOW: Duration = Duration::from_secs(3);
+/// The error for a server whose directory was copied while it was the only server, and restored after others joined.
 const OLD_COPY: &str = "this server's data directory is an old copy from before other servers joined it, and they have continued \
      without it: stop its agent, move DATA_DIR/server away, and start it with the configuration of the others; it \
      then joins as a new server";
 
-/// Who was heard under which id.
+/// Tracks which process uses each server id, to detect copied data directories.
 #[derive(Debug, Default)]
-pub(crate) struct Heard(Mutex<HashMap<ServerId, Speakers>>);
+pub(crate) struct SenderTracker(Mutex<HashMap<ServerId, Claimants>>);
 
-/// The processes that speak under one id.
+/// The processes that claim one server id.
 #[derive(Debug, Default)]
-struct Speakers {
-    /// Who was taken for the server last.
+struct Claimants {
+    /// The process that was last accepted for this id.
     last: Option<Sender>,
-    /// The instance of another one, and when it was first heard.
+    /// The instance number of a competing process, and when it was first seen.
     rival: Option<(u64, Instant)>,
 }
 
@@ -56,32 +60,32 @@ struct Sender {
     at: Instant,
 }
 
-fn no<T>(why: Why, text: impl Into<String>) -> Reply<T> {
+fn reject<T>(why: RejectReason, text: impl Into<String>) -> Reply<T> {
     Reply::No(Refusal { why, text: text.into() })
 }
-fn ended<T>(error: impl std::fmt::Display) -> Reply<T> {
-    no(Why::Away, format!("Raft has stopped there: {error}"))
+fn stopped<T>(error: impl std::fmt::Display) -> Reply<T> {
+    reject(RejectReason::Unavailable, format!("Raft has stopped there: {error}"))
 }
-fn packed<T: Serialize>(reply: &Reply<T>) -> Result<Vec<u8>, RpcError> {
+fn encode_reply<T: Serialize>(reply: &Reply<T>) -> Result<Vec<u8>, RpcError> {
     Ok(encode(reply)?)
 }
 
 impl Raft {
-    /// Answers a call of another server; only for the methods that begin with `Raft`. Errors: a request that is none.
+    /// Handles a `Raft*` method from another server. Returns an error only for a malformed request.
     pub fn answer<'a>(&'a self, method: Method, request: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>, RpcError>> {
-        Box::pin(self.answered(method, request))
+        Box::pin(self.dispatch(method, request))
     }
 
-    async fn answered(&self, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
+    async fn dispatch(&self, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
         let shared = self.shared();
         match method {
             Method::RaftAppend => {
                 let read = wire::read_append(request);
                 let (head, entries) =
                     read.map_err(|reason| RpcError::Refused(format!("invalid append request: {reason}")))?;
-                let core = match admit::<AppendAnswer>(shared, &head.head, Taking::Append) {
+                let core = match admit::<AppendResponse>(shared, &head.head, RequestKind::Append) {
                     Ok(core) => core,
-                    Err(refusal) => return packed(&refusal),
+                    Err(refusal) => return encode_reply(&refusal),
                 };
                 let request = AppendEntriesRequest {
                     vote: head.vote.into(),
@@ -92,7 +96,7 @@ impl Raft {
                 let arrived = Instant::now();
                 let turn = shared.order.turn(head.head.instance, head.stream, head.place).await;
                 let mut answer = std::pin::pin!(core.raft.append_entries(request));
-                // The first poll hands it over; the next append may follow before this one is on the disk.
+                // The first poll submits the append, so the next one may follow before this one is durable.
                 let at_once = std::future::poll_fn(|context| {
                     Poll::Ready(match answer.as_mut().poll(context) {
                         Poll::Ready(answer) => Some(answer),
@@ -113,61 +117,61 @@ impl Raft {
                 {
                     shared.note_contact(arrived);
                 }
-                packed(&match answer {
+                encode_reply(&match answer {
                     Ok(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) => {
-                        Reply::Yes(AppendAnswer::Done)
+                        Reply::Yes(AppendResponse::Done)
                     }
-                    Ok(AppendEntriesResponse::Conflict) => Reply::Yes(AppendAnswer::Conflict),
-                    Ok(AppendEntriesResponse::HigherVote(vote)) => Reply::Yes(AppendAnswer::Newer((&vote).into())),
-                    Err(error) => ended(error),
+                    Ok(AppendEntriesResponse::Conflict) => Reply::Yes(AppendResponse::Conflict),
+                    Ok(AppendEntriesResponse::HigherVote(vote)) => Reply::Yes(AppendResponse::Newer((&vote).into())),
+                    Err(error) => stopped(error),
                 })
             }
             Method::RaftVote | Method::RaftPreVote => {
-                let ask: VoteAsk = wire::read(request)?;
-                packed(&vote(shared, method, ask).await)
+                let wire_request: WireVoteRequest = wire::read(request)?;
+                encode_reply(&vote(shared, method, wire_request).await)
             }
             Method::RaftSnapshot => {
-                let ask: SnapshotAsk = wire::read(request)?;
-                let core = match admit::<wire::SnapshotAnswer>(shared, &ask.head, Taking::Append) {
+                let wire_request: SnapshotChunk = wire::read(request)?;
+                let core = match admit::<wire::SnapshotChunkResponse>(shared, &wire_request.head, RequestKind::Append) {
                     Ok(core) => core,
-                    Err(refusal) => return packed(&refusal),
+                    Err(refusal) => return encode_reply(&refusal),
                 };
-                packed(&incoming::piece(shared, &core, ask).await)
+                encode_reply(&incoming::receive_chunk(shared, &core, wire_request).await)
             }
-            Method::RaftTransfer => packed(&word(shared, wire::read(request)?).await),
+            Method::RaftTransfer => encode_reply(&handle_control(shared, wire::read(request)?).await),
             other => Err(RpcError::Refused(format!("{other} is not a Raft method"))),
         }
     }
 }
 
-/// What is asked for.
+/// The kind of an incoming request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Taking {
+enum RequestKind {
     Append,
     Vote,
 }
 
-/// Whether a request may pass; the running consensus if so.
-fn admit<T>(shared: &Shared, head: &Head, taking: Taking) -> Result<Arc<Core>, Reply<T>> {
+/// Checks a request's sender and recipient, and returns the running Raft instance.
+fn admit<T>(shared: &NodeShared, head: &Head, request_kind: RequestKind) -> Result<Arc<Core>, Reply<T>> {
     if head.to != shared.id {
         let text = format!("this is server {} ({}), not {}", shared.me.name, shared.id, head.to);
-        return Err(no(Why::Stranger, text));
+        return Err(reject(RejectReason::WrongServer, text));
     }
     let Some(core) = shared.core.load_full() else {
-        return Err(no(Why::Away, shared.trouble.load().to_string()));
+        return Err(reject(RejectReason::Unavailable, shared.unavailable_reason.load().to_string()));
     };
     match shared.refusal() {
-        // A leader that appends to it has it among its members again.
-        Some((Why::Removed, _)) if taking == Taking::Append => shared.wanted_again(),
-        Some((_, text)) => return Err(no(Why::Away, format!("it is excluded from Raft: {text}"))),
-        None if taking == Taking::Append && is_outlived(shared, &core, head) => {
-            shared.refuse(Why::Lost, OLD_COPY);
-            return Err(no(Why::Away, format!("it is excluded from Raft: {OLD_COPY}")));
+        // A leader that replicates to this server has added it again.
+        Some((RejectReason::Removed, _)) if request_kind == RequestKind::Append => shared.clear_removal(),
+        Some((_, text)) => return Err(reject(RejectReason::Unavailable, format!("it is excluded from Raft: {text}"))),
+        None if request_kind == RequestKind::Append && is_superseded(shared, &core, head) => {
+            shared.exclude(RejectReason::Lost, OLD_COPY);
+            return Err(reject(RejectReason::Unavailable, format!("it is excluded from Raft: {OLD_COPY}")));
         }
         None => {}
     }
-    if let Some(refusal) = contested(shared, &core, head) {
-        if refusal.why == Why::Cloned {
+    if let Some(refusal) = id_conflict(shared, &core, head) {
+        if refusal.why == RejectReason::Cloned {
             tracing::error!(server = %head.from, address = %head.address, "two processes have the same server id");
         }
         return Err(Reply::No(refusal));
@@ -175,9 +179,10 @@ fn admit<T>(shared: &Shared, head: &Head, taking: Taking) -> Result<Arc<Core>, R
     Ok(core)
 }
 
-/// Whether this server leads as the only voter, and another one leads it by newer members. Only it could have made others vote, so it has
-/// forgotten that: what it has written since must not meet what they have.
-fn is_outlived(shared: &Shared, core: &Core, head: &Head) -> bool {
+/// Whether this server leads as the only voter while another leader with a newer membership replicates to it. Only this
+/// server could have added other voters, so it has lost that part of its log, and its later writes must not mix with
+/// theirs.
+fn is_superseded(shared: &NodeShared, core: &Core, head: &Head) -> bool {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow_watched();
     let newest = &metrics.membership_config;
@@ -186,7 +191,8 @@ fn is_outlived(shared: &Shared, core: &Core, head: &Head) -> bool {
         && head.membership > newest.log_id().map(|id| id.index)
 }
 
-/// Whether the sender knows less of the servers than is committed here, though it is one of them. A leader knows all of that.
+/// Whether the sender is a member but has an older membership than is committed here. A real leader knows all committed
+/// entries.
 fn has_old_copy(core: &Core, head: &Head) -> bool {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -195,18 +201,19 @@ fn has_old_copy(core: &Core, head: &Head) -> bool {
     committed.membership().get_node(&head.from).is_some() && head.membership.is_some_and(|known| known < at)
 }
 
-/// Why the sender is not taken for the server whose id it has: another process has a better claim to it. One that was heard a moment
-/// ago may be the sender itself before it moved; only when it is heard again there are two.
-fn contested(shared: &Shared, core: &Core, head: &Head) -> Option<Refusal> {
+/// Rejects the sender if another process has a better claim to its id. A recent contact from another address may be the
+/// same server before it moved, so it counts as a duplicate only once the old address is heard from again.
+fn id_conflict(shared: &NodeShared, core: &Core, head: &Head) -> Option<Refusal> {
     let servers = shared.servers.load();
     let known = servers.get(&head.from)?;
-    let mut heard = shared.heard.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let speakers = heard.entry(head.from).or_default();
+    let mut senders = shared.senders.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let claimants = senders.entry(head.from).or_default();
     let is_other = |last: &&Sender| {
         last.instance != head.instance && last.address != head.address && last.address == known.address
     };
-    let spoke = speakers.last.as_ref().filter(is_other).map(|last| last.at.elapsed());
-    // A leader hears its followers by their answers, at the address that the membership names or where they were found since.
+    let spoke = claimants.last.as_ref().filter(is_other).map(|last| last.at.elapsed());
+    // A leader also hears from followers through their responses, at the membership's address or the one discovered
+    // since.
     let is_found = || shared.server(head.from).is_some_and(|found| found.address == head.address);
     let answered = if known.address == head.address || is_found() {
         None
@@ -216,13 +223,13 @@ fn contested(shared: &Shared, core: &Core, head: &Head) -> Option<Refusal> {
         let contact = metrics.heartbeat.as_ref().and_then(|all| all.get(&head.from).copied().flatten());
         contact.map(|at| at.into_inner().elapsed())
     };
-    let Some(silent) = spoke.into_iter().chain(answered).min().filter(|silent| *silent < ALIVE) else {
-        speakers.last = Some(Sender { instance: head.instance, address: head.address.clone(), at: Instant::now() });
+    let Some(silent) = spoke.into_iter().chain(answered).min().filter(|silent| *silent < LIVENESS_WINDOW) else {
+        claimants.last = Some(Sender { instance: head.instance, address: head.address.clone(), at: Instant::now() });
         return None;
     };
-    let first = match speakers.rival {
+    let first = match claimants.rival {
         Some((instance, first)) if instance == head.instance => first,
-        _ => speakers.rival.insert((head.instance, Instant::now())).1,
+        _ => claimants.rival.insert((head.instance, Instant::now())).1,
     };
     let (id, here, there) = (head.from, &head.address, &known.address);
     let (why, text) = if silent < first.elapsed() {
@@ -230,10 +237,10 @@ fn contested(shared: &Shared, core: &Core, head: &Head) -> Option<Refusal> {
             "this server at {here} has the same id {id} as a server at {there}: its data directory was copied; stop \
              one of the two, clear the raft directory of the copy, and let it join as a new server"
         );
-        (Why::Cloned, text)
+        (RejectReason::Cloned, text)
     } else {
         (
-            Why::Away,
+            RejectReason::Unavailable,
             format!(
                 "server {id} was at {there} a moment ago: it is accepted at {here} once the old address stops responding"
             ),
@@ -242,8 +249,8 @@ fn contested(shared: &Shared, core: &Core, head: &Head) -> Option<Refusal> {
     Some(Refusal { why, text })
 }
 
-/// Whether the sender was removed: newer members than it knows, and it is none of them.
-fn removed(shared: &Shared, core: &Core, head: &Head) -> Option<String> {
+/// Returns an explanation if the sender was removed by a membership newer than the one it knows.
+fn removed(shared: &NodeShared, core: &Core, head: &Head) -> Option<String> {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow_watched();
     let committed = &metrics.committed_membership_config;
@@ -260,62 +267,66 @@ fn removed(shared: &Shared, core: &Core, head: &Head) -> Option<String> {
     ))
 }
 
-async fn vote(shared: &Shared, method: Method, ask: VoteAsk) -> Reply<VoteAnswer> {
-    let core = match admit(shared, &ask.head, Taking::Vote) {
+async fn vote(shared: &NodeShared, method: Method, wire_request: WireVoteRequest) -> Reply<WireVoteResponse> {
+    let core = match admit(shared, &wire_request.head, RequestKind::Vote) {
         Ok(core) => core,
         Err(refusal) => return refusal,
     };
-    if let Some(text) = removed(shared, &core, &ask.head) {
-        return no(Why::Removed, text);
+    if let Some(text) = removed(shared, &core, &wire_request.head) {
+        return reject(RejectReason::Removed, text);
     }
-    let last = wire::plain_id(ask.last);
-    // At the first election of a cluster every log but the candidate's is empty. Later an empty log is one that was lost, or
-    // that of a newcomer: neither may decide what was committed.
+    let last = wire::plain_id(wire_request.last);
+    // In a cluster's first election every log but the candidate's is empty. Later, an empty log was lost or belongs to
+    // a new server, and neither may decide what was committed.
     if core.log.is_empty() && last.is_some_and(|last| last.index > 1) {
-        return no(Why::Away, "its log is empty, so it does not vote until the leader has replicated to it");
+        return reject(
+            RejectReason::Unavailable,
+            "its log is empty, so it does not vote until the leader has replicated to it",
+        );
     }
-    let request = VoteRequest { vote: ask.vote.into(), last_log_id: last, leadership_transfer: ask.transfer };
+    let request =
+        VoteRequest { vote: wire_request.vote.into(), last_log_id: last, leadership_transfer: wire_request.transfer };
     let answer =
         if method == Method::RaftVote { core.raft.vote(request).await } else { core.raft.pre_vote(request).await };
     match answer {
-        Ok(answer) => Reply::Yes(VoteAnswer {
+        Ok(answer) => Reply::Yes(WireVoteResponse {
             vote: (&answer.vote).into(),
             granted: answer.vote_granted,
             last: wire::wire_id(answer.last_log_id),
         }),
-        Err(error) => ended(error),
+        Err(error) => stopped(error),
     }
 }
 
-async fn word(shared: &Shared, word: Word) -> Reply<WordAnswer> {
+async fn handle_control(shared: &NodeShared, message: ControlMessage) -> Reply<ControlResponse> {
     let core = shared.core.load_full();
-    let mut answer = WordAnswer {
+    let mut answer = ControlResponse {
         id: shared.id,
         name: shared.me.name.clone(),
         instance: shared.instance,
         last: wire::wire_id(core.as_ref().and_then(|core| core.log.last())),
-        // One that was removed may be taken in again with what it has; one that lost or shares its folder may not.
-        refused: shared.refusal().filter(|(why, _)| *why != Why::Removed).map(|(_, text)| text.to_string()),
+        // A removed server may rejoin with its data. One whose directory was lost or copied may not.
+        refused: shared.refusal().filter(|(why, _)| *why != RejectReason::Removed).map(|(_, text)| text.to_string()),
         reason: None,
     };
-    match word {
-        Word::Who { head } => {
+    match message {
+        ControlMessage::Identify { head } => {
             if core.is_some_and(|core| has_old_copy(&core, &head)) {
                 let old =
                     || format!("{} has an old copy of its data directory, from before other servers joined", head.name);
                 answer.refused.get_or_insert_with(old);
             }
         }
-        Word::Out { head, refusal } => {
+        ControlMessage::Exclude { head, refusal } => {
             if head.to != shared.id {
-                return no(Why::Stranger, format!("this is server {} ({})", shared.me.name, shared.id));
+                return reject(RejectReason::WrongServer, format!("this is server {} ({})", shared.me.name, shared.id));
             }
-            if matches!(refusal.why, Why::Removed | Why::Lost | Why::Cloned) {
-                shared.refuse(refusal.why, &refusal.text);
+            if matches!(refusal.why, RejectReason::Removed | RejectReason::Lost | RejectReason::Cloned) {
+                shared.exclude(refusal.why, &refusal.text);
             }
         }
-        Word::Lead { head, vote, to, last } => {
-            let core = match admit(shared, &head, Taking::Vote) {
+        ControlMessage::TransferLeader { head, vote, to, last } => {
+            let core = match admit(shared, &head, RequestKind::Vote) {
                 Ok(core) => core,
                 Err(refusal) => return refusal,
             };
@@ -325,14 +336,14 @@ async fn word(shared: &Shared, word: Word) -> Reply<WordAnswer> {
             match handled {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => answer.reason = Some(error.to_string()),
-                Err(error) => return ended(error),
+                Err(error) => return stopped(error),
             }
         }
     }
     Reply::Yes(answer)
 }
 
-/// Whether this server leads at the moment, as openraft sees it.
+/// Whether openraft currently considers this server the leader.
 pub(crate) fn leads(core: &Core) -> bool {
     core.raft.server_metrics().borrow_watched().state == ServerState::Leader
 }

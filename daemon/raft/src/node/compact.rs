@@ -1,4 +1,4 @@
-//! Snapshots that the room orders: beside the work, because somebody asked, or in the place of what was there (restore).
+//! Writes snapshots, in the background or on request, and restores one on a single server.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,26 +7,26 @@ use nomadd_runtime::TaskKind;
 use nomadd_state::State;
 use nomadd_text::error_chain;
 
-use super::{Room, Running};
+use super::{RaftNode, Running};
 use crate::error::SnapshotError;
-use crate::machine::Applied;
+use crate::fsm::Applied;
 use crate::shared::{Core, blocking};
 use crate::snapshots::Snapshots;
 use crate::types::log_id;
 
-impl Room {
-    /// Writes a snapshot beside the work and lets openraft drop what it covers.
+impl RaftNode {
+    /// Writes a snapshot in the background, then lets openraft purge the entries that it covers.
     pub(super) fn compact(&mut self, core: &Arc<Core>) {
         let appended = core.log.appended();
         let applied = self.shared.published.applied.load_full();
-        // Half a restore is in no snapshot: those after it begin from one before it.
+        // A snapshot cannot hold a partial restore, so none is taken until the restore ends.
         if applied.restoring || self.compacting.swap(true, Ordering::SeqCst) {
             return;
         }
         self.marked = appended;
-        // A snapshot that fills the disk would stop the log, too: better a longer log.
+        // A snapshot that fills the disk would stop the log too, so prefer a longer log.
         let needed = self.shared.snapshots.newest().map_or(0, |file| file.size).saturating_mul(2) + (16 << 20);
-        if self.config.disk.free(&self.folder.snapshots).is_ok_and(|free| free < needed) {
+        if self.config.disk.free(&self.directory.snapshots).is_ok_and(|free| free < needed) {
             tracing::warn!(needed, "skipping a snapshot for lack of disk space; the log is not compacted");
             self.compacting.store(false, Ordering::SeqCst);
             return;
@@ -42,7 +42,7 @@ impl Room {
                     tracing::debug!(index = file.index(), bytes = file.size, "snapshot written");
                     covered(&core, &kept).await;
                 }
-                // The log stays as long as it is; the next look tries again.
+                // The log is not compacted. The next check retries.
                 Ok(Err(error)) => tracing::warn!(error = &error as &dyn std::error::Error, "cannot write a snapshot"),
                 Err(error) => tracing::error!(%error, "writing a snapshot failed"),
             }
@@ -62,8 +62,8 @@ impl Room {
         written.map_err(|error| SnapshotError::Start(error.to_string()))?.map(|file| file.index())
     }
 
-    /// Puts a restored state in the place of the one that is there, one entry after everything that was. The log starts anew
-    /// behind it, so a crash in between finds either the old state and its log, or the new snapshot.
+    /// Replaces the state with a restored one, at the index after the last entry. The log restarts after it, so a crash
+    /// leaves either the old state with its log or the new snapshot.
     pub(super) async fn restore(
         &mut self,
         running: Running,
@@ -100,13 +100,13 @@ impl Room {
         let (snapshots, written) = (Arc::clone(&self.shared.snapshots), applied.clone());
         let written = self.shared.blocking(move || snapshots.write(&written, now)).await;
         written.map_err(|error| SnapshotError::Start(error.to_string()))??;
-        let installed = self.machine.install(applied).await;
+        let installed = self.fsm.install(applied).await;
         installed.map_err(|source| SnapshotError::Io { what: "put the restored state in place", source })?;
         Ok(index)
     }
 }
 
-/// Tells openraft of a snapshot that is written, and the log what it may drop.
+/// Tells openraft about a new snapshot, and the log which entries it may delete.
 async fn covered(core: &Core, snapshots: &Snapshots) {
     core.log.keep_after(snapshots.oldest_index());
     if core.raft.trigger().snapshot().await.is_err() {

@@ -1,8 +1,9 @@
-//! Starts openraft over what is on the disk, and stops it: when the server starts, and in the running process after the disk failed.
+//! Starts and stops openraft: at server startup, and within the running process after a disk failure.
 //!
-//! openraft applies entries once a majority has them, which may be before this server's own disk does. When that disk then fails
-//! and is opened again, the log ends before what is applied. Those entries are not lost (others made them durable, and this server
-//! never acknowledged them), so a snapshot of what is applied takes their place. What this server did acknowledge must be there.
+//! openraft applies entries once a quorum has them, possibly before this server's own disk does. If that disk then
+//! fails, the reopened log ends before the applied index. Those entries are not lost: other servers made them durable
+//! and this one never acknowledged them. A snapshot of the applied state replaces them. Everything that this server did
+//! acknowledge must still be on disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,27 +13,27 @@ use nomadd_text::error_chain;
 use openraft::{ServerState, SnapshotPolicy};
 use tokio::sync::mpsc;
 
-use super::{Room, Running};
+use super::{RaftNode, Running};
 use crate::config::Bootstrap;
 use crate::error::OpenError;
+use crate::fsm::{Applied, Subscribers};
 use crate::handle::{Leadership, Recovered};
 use crate::log::{Log, Opened};
-use crate::machine::{Applied, Audience};
 use crate::membership::only_voter;
 use crate::network::Network;
-use crate::recovery::{self, News, Override};
+use crate::recovery::{self, Origin, Override};
 use crate::shared::{Consensus, Core};
 use crate::types::{LogId, Membership};
-use crate::wire::Why;
+use crate::wire::RejectReason;
 
-/// A single voter becomes leader within a few disk writes; when these take longer it is said what the server waits for.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// A single voter becomes leader within a few disk writes. If they take longer, a warning is logged at this interval.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// So many entries are applied at a time before openraft runs.
-const REPLAY: u64 = 1024;
+/// How many entries are replayed at a time before openraft starts.
+const REPLAY_BATCH: u64 = 1024;
 
-impl Room {
-    /// Ends openraft and the log's writer, and the leadership with it.
+impl RaftNode {
+    /// Stops openraft and the log writer, and publishes that there is no leader.
     pub(super) async fn stop(&self, running: Running) {
         self.end(running).await;
         self.shared.leadership.send_modify(|leadership| {
@@ -40,18 +41,19 @@ impl Room {
         });
     }
 
-    /// Ends openraft and the log's writer; nothing is applied any more when this returns.
+    /// Stops openraft and the log writer. Nothing is applied after this returns.
     pub(super) async fn end(&self, mut running: Running) {
         self.shared.core.store(None);
         if running.core.raft.shutdown().await.is_err() {
             tracing::error!("Raft panicked");
         }
-        // It still has what was handed to it applied: over that, the next one may not begin.
+        // Wait until openraft's pending applies have finished, so that the next instance does not overlap with them.
         while running.applying.recv().await.is_some() {}
         running.writer.close();
     }
 
-    /// Opens the log and starts openraft over it; a single voter leads when this returns. `first`: in this process.
+    /// Opens the log and starts openraft. On return a single voter is the leader. `first` is true for the process's
+    /// first start.
     pub(super) async fn start(&mut self, first: bool) -> Result<(Running, Recovered), OpenError> {
         let published = Arc::clone(&self.shared.published);
         let salt = self.config.runtime.seeds.seed() as u32;
@@ -60,7 +62,7 @@ impl Room {
         let disk = Arc::clone(&self.config.disk);
         let (log, writer, mut opened) = Log::open(
             disk,
-            &self.folder.log,
+            &self.directory.log,
             (salt, self.config.limits.segment),
             Arc::clone(&published),
             grown,
@@ -76,9 +78,9 @@ impl Room {
         log.count_from(self.shared.snapshots.newest().map_or(0, |file| file.index() + 1));
         let last = opened.last.max(published.applied.load().last);
         let known = self.members_of(&opened);
-        if let Some((recovered, news)) = recovery::recover(&*self.config.disk, &self.folder, last, &known)? {
+        if let Some((recovered, news)) = recovery::recover(&*self.config.disk, &self.directory, last, &known)? {
             opened.memberships = opened.memberships.into_iter().map(|stored| recovered.stored(stored)).collect();
-            if news == News::New {
+            if news == Origin::New {
                 self.recover(&recovered).await?;
             }
             log.override_members(recovered);
@@ -86,19 +88,19 @@ impl Room {
         let membership = self.members_of(&opened);
         let fresh = opened.fresh && before == 0;
         let alone = fresh && self.config.bootstrap == Bootstrap::Alone;
-        if fresh && self.folder.was_member() {
+        if fresh && self.directory.was_member() {
             if alone {
-                return Err(OpenError::Emptied { path: self.folder.path().to_owned() });
+                return Err(OpenError::Emptied { path: self.directory.path().to_owned() });
             }
             let text = format!(
                 "the log in {} is empty, but this server ({}) was a member of a cluster: its disk was lost; remove \
                  it from the cluster (operator raft remove-peer -peer-id {}), clear the directory, and let it join \
                  as a new server",
-                self.folder.path().display(),
+                self.directory.path().display(),
                 self.shared.me.name,
                 self.shared.id
             );
-            self.shared.refuse(Why::Lost, &text);
+            self.shared.exclude(RejectReason::Lost, &text);
         }
         let single = alone || only_voter(&membership, self.shared.id);
         let halted = |error: String| match published.halted.get() {
@@ -106,28 +108,29 @@ impl Room {
             None => OpenError::Start(error),
         };
         if single {
-            // What is in the log of the only voter is committed.
+            // Everything in a single voter's log is committed.
             log.commit_all();
         }
-        // openraft would apply it in small steps.
+        // Replay here, because openraft would use small batches.
         let end = log.committed();
-        let audience = if first { Audience::Nobody } else { Audience::Anybody };
+        let subscribers = if first { Subscribers::Absent } else { Subscribers::Present };
         while published.count() < end {
             let start = published.count();
-            let entries = log.entries(start..end.min(start + REPLAY)).map_err(|error| halted(error.to_string()))?;
+            let entries =
+                log.entries(start..end.min(start + REPLAY_BATCH)).map_err(|error| halted(error.to_string()))?;
             if entries.is_empty() {
                 return Err(OpenError::Start(format!("log entry {start} is missing")));
             }
-            self.machine.replay(entries, audience).await.map_err(|error| halted(error.to_string()))?;
+            self.fsm.replay(entries, subscribers).await.map_err(|error| halted(error.to_string()))?;
         }
         let config = Arc::new(self.consensus_config(single)?);
         let network = Network(Arc::clone(&self.shared));
         let beyond = opened.last < published.applied.load().last;
         let (lent, applying) = mpsc::channel(1);
-        let built = Consensus::build(self.shared.id, config, network, log.clone(), self.machine.lend(lent)).await;
+        let built = Consensus::build(self.shared.id, config, network, log.clone(), self.fsm.lend(lent)).await;
         let raft = built.map_err(|error| halted(error.to_string()))?;
         if beyond {
-            // openraft has begun the log anew behind the snapshot: it no longer reaches back to an older one.
+            // openraft has restarted the log after the snapshot, so older snapshots are no longer usable.
             self.shared.snapshots.keep_only_newest();
             log.keep_after(self.shared.snapshots.oldest_index());
         }
@@ -149,7 +152,7 @@ impl Room {
                 },
                 "the only voter leads",
             );
-            let metrics = patiently(leads).await.map_err(|error| halted(error.to_string()))?;
+            let metrics = wait_with_warnings(leads).await.map_err(|error| halted(error.to_string()))?;
             metrics.running_state.map_err(|error| halted(error.to_string()))?;
         }
         let core = Arc::new(Core { raft, log });
@@ -161,12 +164,12 @@ impl Room {
             torn: opened.torn,
         };
         self.shared.core.store(Some(Arc::clone(&core)));
-        self.shared.elect_only_if_wanted();
+        self.shared.update_election_flag();
         self.lead(&core);
         Ok((Running { core, writer, applying }, recovered))
     }
 
-    /// The operator has said who the servers are: the snapshot says so, too, and then the operator's file goes.
+    /// Applies a new `peers.json`: rewrites the snapshot with its membership, then renames the file.
     async fn recover(&mut self, recovered: &Override) -> Result<(), OpenError> {
         let before = self.shared.published.applied.load_full();
         if before.last.is_some() {
@@ -177,27 +180,27 @@ impl Room {
             let written = self.shared.blocking(move || snapshots.rewrite(&written, now)).await;
             let failed = |error: String| OpenError::Start(format!("cannot rewrite the snapshot: {error}"));
             written.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error_chain(&error)))?;
-            self.machine.install(applied).await.map_err(|error| failed(error.to_string()))?;
+            self.fsm.install(applied).await.map_err(|error| failed(error.to_string()))?;
         }
-        recovery::done(&*self.config.disk, &self.folder)?;
+        recovery::done(&*self.config.disk, &self.directory)?;
         tracing::warn!("replaced the Raft membership with the servers in peers.json");
         self.recovered = true;
         Ok(())
     }
 
-    /// The servers as the newest of the log's entries and of what is applied says.
+    /// The latest membership, from the log or the applied state.
     fn members_of(&self, opened: &Opened) -> Membership {
         let applied = self.shared.published.applied.load();
         let newest = opened.memberships.last().filter(|stored| stored.log_id() >= applied.membership.log_id());
         newest.unwrap_or(&applied.membership).membership().clone()
     }
 
-    /// Whether the log on the disk fits what is applied and what was acknowledged.
+    /// Verifies that the log on disk connects to the applied state and contains everything acknowledged.
     fn check(&self, opened: &Opened) -> Result<(), OpenError> {
         let applied = self.shared.published.applied.load();
         if opened.previous.is_some_and(|previous| Some(previous) > applied.last) {
             return Err(OpenError::Gap {
-                path: self.folder.snapshots.clone(),
+                path: self.directory.snapshots.clone(),
                 first: opened.previous.map_or(0, |id| id.index + 1),
                 index: applied.last.map_or(0, |id| id.index),
             });
@@ -208,13 +211,14 @@ impl Room {
 
     fn lost(&self, found: Option<LogId>, acknowledged: Option<LogId>) -> OpenError {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-        OpenError::Lost { log: self.folder.log.clone(), found: index(found), applied: index(acknowledged) }
+        OpenError::Lost { log: self.directory.log.clone(), found: index(found), applied: index(acknowledged) }
     }
 
-    /// Writes a snapshot of what is applied when the log ends before it; openraft then begins the log anew behind it. Before the
-    /// snapshot is whole nothing has changed on the disk, and after it the log before it is no longer needed: a process that ends
-    /// in between starts from the one or the other. Votes are not touched: one is answered only when it is durable, and entries of
-    /// a term are taken only after the vote of that term is.
+    /// Writes a snapshot if the log ends before the applied index. openraft then restarts the log after it.
+    ///
+    /// This is crash-safe: nothing on disk changes until the snapshot is complete, and afterwards the old log is not
+    /// needed. Votes need no repair, because a vote is granted only once it is durable, and a term's entries are
+    /// accepted only after its vote is.
     async fn cover(&self, opened: &Opened) -> Result<(), OpenError> {
         let applied = self.shared.published.applied.load_full();
         let newest = self.shared.snapshots.newest().and_then(|file| file.meta.last_log_id);
@@ -222,12 +226,12 @@ impl Room {
             return Ok(());
         }
         let beyond = opened.last.map_or(0, |id| id.index) < applied.last.map_or(0, |id| id.index);
-        // Nobody but the only voter has what it applied, so its own disk had it.
+        // A single voter applies only what its own disk has synced, so these entries were lost.
         if !beyond || only_voter(&self.members_of(opened), self.shared.id) {
             return Err(self.lost(opened.last, applied.last));
         }
         if applied.restoring {
-            // The pieces that are missing in the log cannot be asked for again without going back to the state before them.
+            // The missing restore chunks cannot be requested again without rolling back to the state before them.
             let reason = "the disk failed while a snapshot was restored: restart this agent, and it fetches the state from \
                  the leader";
             return Err(OpenError::Start(reason.to_owned()));
@@ -254,12 +258,12 @@ impl Room {
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: self.config.limits.trailing_logs,
             enable_pre_vote: Some(true),
-            // A leader that comes back has lost what it had not synced, so it must not go on in the same term.
+            // A restarted leader has lost its unsynced entries, so it must not continue in the same term.
             enable_leader_restore: Some(false),
-            // A follower that really lost what it had acknowledged is found by `network` and put out. What gets past it is an
-            // answer that was overtaken by a newer one: the leader looks again instead of failing.
+            // `network` detects and excludes a follower that really lost acknowledged entries. Any other reversion is a
+            // response that a newer one overtook, so the leader probes again instead of failing.
             allow_log_reversion: Some(true),
-            // One voter needs no heartbeats and no election timer: it never wakes without work.
+            // A single voter needs no heartbeats or election timer, so it never wakes while idle.
             enable_tick: !single,
             ..openraft::Config::default()
         };
@@ -267,11 +271,11 @@ impl Room {
     }
 }
 
-/// Waits for the first writes of a server, however slow the disk is: when it fails, they end by themselves.
-pub(super) async fn patiently<T>(written: impl Future<Output = T>) -> T {
+/// Waits for a server's first writes without a timeout, logging warnings. A disk failure ends them with an error.
+pub(super) async fn wait_with_warnings<T>(written: impl Future<Output = T>) -> T {
     let mut written = std::pin::pin!(written);
     loop {
-        match tokio::time::timeout(PATIENCE, written.as_mut()).await {
+        match tokio::time::timeout(WARNING_INTERVAL, written.as_mut()).await {
             Ok(done) => return done,
             Err(_) => tracing::warn!("the disk is slow: still waiting for this server's first log writes"),
         }

@@ -1,4 +1,4 @@
-//! Snapshots: the log is dropped behind them, a damaged one stops the server, saved ones come back whole or not at all.
+//! Snapshots: log compaction, corruption, and all-or-nothing restores.
 
 use std::io::{Read, Write};
 use std::sync::{Arc, Mutex};
@@ -9,8 +9,8 @@ use nomadd_state::{Table, WatchKey};
 
 use crate::support::{Folder, config, has, open, upsert, wait_until};
 
-fn compacting(folder: &Folder) -> Config {
-    let mut config = config(folder);
+fn compacting(directory: &Folder) -> Config {
+    let mut config = config(directory);
     config.limits.segment = 4096;
     config.limits.snapshot_threshold = 50;
     config.limits.snapshot_interval = Duration::from_millis(5);
@@ -26,15 +26,16 @@ async fn fill(raft: &Raft, from: u32, to: u32) {
 
 #[tokio::test]
 async fn the_log_is_dropped_behind_snapshots_and_both_together_hold_everything() {
-    let folder = Folder::new();
-    let (raft, _) = open(compacting(&folder)).await.unwrap();
+    let directory = Folder::new();
+    let (raft, _) = open(compacting(&directory)).await.unwrap();
     fill(&raft, 0, 1000).await;
     wait_until("a snapshot of nearly everything", || raft.stats().last_snapshot_index + 50 > raft.applied_index())
         .await;
     fill(&raft, 1000, 1200).await;
-    wait_until("two snapshots and a short log", || folder.count("snapshots") == 2 && folder.count("log") < 12).await;
+    wait_until("two snapshots and a short log", || directory.count("snapshots") == 2 && directory.count("log") < 12)
+        .await;
     raft.shutdown().await;
-    let (raft, recovered) = open(compacting(&folder)).await.unwrap();
+    let (raft, recovered) = open(compacting(&directory)).await.unwrap();
     assert!(recovered.snapshot_index.is_some() && recovered.replayed < 400, "{recovered:?}");
     assert!((0..1200).all(|number| has(&raft, &format!("name-{number}"))));
     raft.propose(upsert("more")).await.unwrap();
@@ -43,8 +44,8 @@ async fn the_log_is_dropped_behind_snapshots_and_both_together_hold_everything()
 
 #[tokio::test]
 async fn growth_alone_makes_a_snapshot_without_waiting_for_the_interval() {
-    let folder = Folder::new();
-    let mut config = config(&folder);
+    let directory = Folder::new();
+    let mut config = config(&directory);
     config.limits.snapshot_bytes = 20_000;
     let (raft, _) = open(config).await.unwrap();
     fill(&raft, 0, 500).await;
@@ -54,18 +55,18 @@ async fn growth_alone_makes_a_snapshot_without_waiting_for_the_interval() {
 
 #[tokio::test]
 async fn a_damaged_snapshot_stops_the_server_and_the_one_before_it_still_serves() {
-    let folder = Folder::new();
-    let (raft, _) = open(config(&folder)).await.unwrap();
+    let directory = Folder::new();
+    let (raft, _) = open(config(&directory)).await.unwrap();
     fill(&raft, 0, 30).await;
     let older = raft.snapshot_now().await.unwrap();
     fill(&raft, 30, 60).await;
     assert!(raft.snapshot_now().await.unwrap() > older);
     fill(&raft, 60, 70).await;
     raft.shutdown().await;
-    std::fs::write(folder.0.join("snapshots/00000000000000009999-1.tmp"), b"a leftover of a crash").unwrap();
+    std::fs::write(directory.0.join("snapshots/00000000000000009999-1.tmp"), b"a leftover of a crash").unwrap();
     let newest = {
         let mut files: Vec<_> =
-            std::fs::read_dir(folder.0.join("snapshots")).unwrap().map(|file| file.unwrap().path()).collect();
+            std::fs::read_dir(directory.0.join("snapshots")).unwrap().map(|file| file.unwrap().path()).collect();
         files.retain(|path| path.extension().is_some_and(|extension| extension == "snapshot"));
         files.into_iter().max().unwrap()
     };
@@ -74,7 +75,7 @@ async fn a_damaged_snapshot_stops_the_server_and_the_one_before_it_still_serves(
         let mut bent = sound.clone();
         bent[place] ^= 1;
         std::fs::write(&newest, &bent).unwrap();
-        let error = open(config(&folder)).await.unwrap_err();
+        let error = open(config(&directory)).await.unwrap_err();
         let text = error.to_string();
         assert!(matches!(error, OpenError::Snapshot { .. }), "{text}");
         assert!(
@@ -83,47 +84,47 @@ async fn a_damaged_snapshot_stops_the_server_and_the_one_before_it_still_serves(
         );
     }
     std::fs::write(&newest, &sound[..sound.len() - 5]).unwrap();
-    assert!(matches!(open(config(&folder)).await, Err(OpenError::Snapshot { .. })), "a cut one");
+    assert!(matches!(open(config(&directory)).await, Err(OpenError::Snapshot { .. })), "a cut one");
     std::fs::remove_file(&newest).unwrap();
-    let (raft, recovered) = open(config(&folder)).await.unwrap();
+    let (raft, recovered) = open(config(&directory)).await.unwrap();
     assert_eq!(recovered.snapshot_index, Some(older));
     assert!((0..70).all(|number| has(&raft, &format!("name-{number}"))));
-    assert_eq!(folder.count("snapshots"), 1, "the leftover is gone");
+    assert_eq!(directory.count("snapshots"), 1, "the leftover is gone");
     raft.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_damaged_snapshot_that_nobody_needs_stops_no_server_and_goes_with_the_next() {
-    let folder = Folder::new();
-    let (raft, _) = open(config(&folder)).await.unwrap();
+async fn damaged_older_snapshot_is_tolerated_and_replaced() {
+    let directory = Folder::new();
+    let (raft, _) = open(config(&directory)).await.unwrap();
     fill(&raft, 0, 10).await;
     raft.snapshot_now().await.unwrap();
-    let older = folder.newest("snapshots");
+    let older = directory.newest("snapshots");
     fill(&raft, 10, 20).await;
     let newest = raft.snapshot_now().await.unwrap();
     raft.shutdown().await;
     std::fs::write(&older, b"damaged").unwrap();
-    let (raft, recovered) = open(config(&folder)).await.unwrap();
+    let (raft, recovered) = open(config(&directory)).await.unwrap();
     assert_eq!(recovered.snapshot_index, Some(newest));
     fill(&raft, 20, 30).await;
     raft.snapshot_now().await.unwrap();
-    assert!(!older.exists() && folder.count("snapshots") == 2);
+    assert!(!older.exists() && directory.count("snapshots") == 2);
     raft.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_log_that_does_not_reach_back_to_the_snapshot_is_refused() {
-    let folder = Folder::new();
-    let (raft, _) = open(compacting(&folder)).await.unwrap();
+    let directory = Folder::new();
+    let (raft, _) = open(compacting(&directory)).await.unwrap();
     fill(&raft, 0, 500).await;
     wait_until("a snapshot of nearly everything", || raft.stats().last_snapshot_index + 50 > raft.applied_index())
         .await;
-    // The log reaches back to the older of two snapshots, which is that one after these.
+    // The log connects to the older of two snapshots, which is that one after these writes.
     fill(&raft, 500, 600).await;
-    wait_until("a short log", || folder.count("snapshots") == 2 && folder.count("log") < 12).await;
+    wait_until("a short log", || directory.count("snapshots") == 2 && directory.count("log") < 12).await;
     raft.shutdown().await;
-    std::fs::remove_dir_all(folder.0.join("snapshots")).unwrap();
-    let error = open(compacting(&folder)).await.unwrap_err();
+    std::fs::remove_dir_all(directory.0.join("snapshots")).unwrap();
+    let error = open(compacting(&directory)).await.unwrap_err();
     assert!(matches!(error, OpenError::Gap { index: 0, .. }), "{error}");
 }
 
@@ -145,8 +146,8 @@ fn reader(bytes: &[u8]) -> impl Read + Send + 'static {
 
 #[tokio::test]
 async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() {
-    let folder = Folder::new();
-    let (raft, _) = open(config(&folder)).await.unwrap();
+    let directory = Folder::new();
+    let (raft, _) = open(config(&directory)).await.unwrap();
     fill(&raft, 0, 30).await;
     let saved = Buffer::default();
     let header = raft.snapshot_save(saved.clone()).await.unwrap();
@@ -154,7 +155,7 @@ async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() 
     let saved = saved.0.lock().unwrap().clone();
     let inspected = archive::inspect(&saved[..]).unwrap();
     assert_eq!((inspected.header, inspected.size), (header, saved.len() as u64));
-    // A file of the first format says so.
+    // A file in format 1 reports that format.
     let mut old = saved.clone();
     let end = old.len() - 4;
     old[7] = 1;
@@ -181,7 +182,7 @@ async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() 
     let index = raft.snapshot_restore(reader(&saved)).await.unwrap();
     watcher.changed().await;
     let mut told = events.recv().await.unwrap();
-    // Whoever wrote last was answered a moment before that was told.
+    // The last writer gets its response slightly before this is published.
     while !told.replaced {
         told = events.recv().await.unwrap();
     }
@@ -194,7 +195,7 @@ async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() 
     assert_eq!(raft.configuration().members.len(), 1);
     raft.shutdown().await;
 
-    let (raft, recovered) = open(config(&folder)).await.unwrap();
+    let (raft, recovered) = open(config(&directory)).await.unwrap();
     assert_eq!(recovered.snapshot_index, Some(index));
     assert!(has(&raft, "name-29") && !has(&raft, "name-30") && has(&raft, "after"));
     raft.shutdown().await;
@@ -209,17 +210,17 @@ async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() 
 
 #[tokio::test]
 async fn a_snapshot_larger_than_allowed_is_refused_before_anything_changes() {
-    let folder = Folder::new();
-    let (raft, _) = open(config(&folder)).await.unwrap();
+    let directory = Folder::new();
+    let (raft, _) = open(config(&directory)).await.unwrap();
     fill(&raft, 0, 300).await;
     let saved = Buffer::default();
     raft.snapshot_save(saved.clone()).await.unwrap();
     raft.shutdown().await;
     let saved = saved.0.lock().unwrap().clone();
-    // The second is enough for the file, and not for what is in it.
-    for most in [100, saved.len() as u64] {
-        let mut config = config(&folder);
-        config.limits.restore = most;
+    // The second limit is enough for the compressed file but not for its content.
+    for max in [100, saved.len() as u64] {
+        let mut config = config(&directory);
+        config.limits.restore = max;
         let (raft, _) = open(config).await.unwrap();
         let error = raft.snapshot_restore(reader(&saved)).await.unwrap_err();
         assert!(matches!(error, SnapshotError::TooLarge(_)), "{error}");

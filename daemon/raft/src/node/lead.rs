@@ -1,5 +1,4 @@
-//! Who leads and who the servers are, as the room publishes it; and handing the leadership over before it stops, or when its disk
-//! is nearly full.
+//! Publishes the leadership and membership, and transfers leadership before a shutdown or when the disk is nearly full.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,25 +10,25 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Instant as _, ServerState};
 use tokio::time::Instant;
 
-use super::Room;
+use super::RaftNode;
 use crate::handle::Leadership;
 use crate::shared::Core;
-use crate::wire::Why;
+use crate::wire::RejectReason;
 
-/// A leader that has not heard a majority for so long no longer says that it leads.
-const ALONE: Duration = Duration::from_secs(3);
-/// Whoever changes the voters makes one step after the other within a few round trips; for longer nothing waits between them.
-const HALF_CHANGED: Duration = Duration::from_secs(2);
+/// A leader without contact to a quorum for this long stops reporting itself as the leader.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
+/// A joint configuration normally lasts a few round trips. After this long its initiator is assumed to be gone.
+const JOINT_CONFIG_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a graceful stop waits for another server to lead.
-const HAND_OVER: Duration = Duration::from_millis(200);
-/// A server without room hands the leadership on only so often: maybe none has any.
-const MAKE_WAY: Duration = Duration::from_secs(600);
-/// Another one that has led for so long since has some.
-const HAS_ROOM: Duration = Duration::from_secs(60);
+const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_millis(200);
+/// The minimum interval between leadership transfers for lack of disk space, because all servers may be full.
+const LOW_SPACE_TRANSFER_INTERVAL: Duration = Duration::from_secs(600);
+/// If another server led for this long since the last transfer, it has space, and the interval does not apply.
+const LOW_SPACE_RESET: Duration = Duration::from_secs(60);
 
-impl Room {
-    /// Publishes who leads and who the servers are; whether it must be looked at again when more is applied, and whether from
-    /// time to time.
+impl RaftNode {
+    /// Publishes the leadership and membership. Returns whether to call again when more is applied, and whether to call
+    /// periodically.
     pub(super) fn lead(&mut self, core: &Core) -> (bool, bool) {
         let metrics = core.raft.metrics().borrow_watched().clone();
         let leads = metrics.state == ServerState::Leader;
@@ -39,7 +38,8 @@ impl Room {
         self.members(core, &metrics, leads);
         if leads && applied && self.recovered {
             self.recovered = false;
-            // An entry of its own says so to everybody, those too that were left out.
+            // Write the recovered membership as a new entry, so that all servers learn it, including those that were
+            // left out.
             let raft = core.raft.clone();
             let all = metrics.membership_config.membership().nodes().map(|(id, server)| (*id, server.clone()));
             let all = openraft::ChangeMembers::SetNodes(all.collect());
@@ -52,10 +52,10 @@ impl Room {
         self.finish_change(core, &metrics, leads && applied);
         let several = leads && metrics.membership_config.voter_ids().nth(1).is_some();
         let heard = if several {
-            metrics.last_quorum_acked.is_some_and(|at| at.into_inner().elapsed() < ALONE)
+            metrics.last_quorum_acked.is_some_and(|at| at.into_inner().elapsed() < QUORUM_TIMEOUT)
         } else {
-            // The only voter needs nobody's word, unless others say that it is no longer the only one.
-            !matches!(self.shared.refusal(), Some((Why::Lost, _)))
+            // A single voter needs no quorum, unless other servers have reported that it lost entries.
+            !matches!(self.shared.refusal(), Some((RejectReason::Lost, _)))
         };
         let now = Leadership { term, leader: metrics.current_leader, leading: leads && applied && heard };
         self.shared.leadership.send_if_modified(|before| {
@@ -73,7 +73,7 @@ impl Room {
         (leads && !applied, several)
     }
 
-    /// Counts how often this server has begun to be what it is.
+    /// Counts role changes in the metrics.
     fn count_role(&mut self, state: ServerState, term: u64) {
         let name = match state {
             ServerState::Leader => "nomad.raft.state.leader",
@@ -81,28 +81,28 @@ impl Room {
             ServerState::Follower | ServerState::Learner => "nomad.raft.state.follower",
             ServerState::Shutdown => return,
         };
-        // Who leads again in another term was elected again, however short the time between was.
+        // A leader in a new term was elected again, however briefly it was not the leader.
         let role = Some((name, if state == ServerState::Leader { term } else { 0 }));
         if std::mem::replace(&mut self.role, role) != role {
             metrics::counter!(name).increment(1);
         }
     }
 
-    /// A change of the voters is two entries: in between the voters before and after both need a majority. When whoever made it
-    /// was gone before the second (a leader that ended, a caller that waited no longer), the leader writes it.
+    /// Completes an abandoned joint configuration. A change of voters takes two entries, and if the previous leader or
+    /// the caller went away after the first, the current leader writes the second.
     fn finish_change(&mut self, core: &Core, metrics: &openraft::RaftMetrics<crate::types::Types>, leads: bool) {
         let newest = &metrics.membership_config;
         let is_half = newest.membership().get_joint_config().len() > 1;
         let is_committed = metrics.committed_membership_config.log_id() == newest.log_id();
         if !(leads && is_half && is_committed) {
-            self.half_changed = None;
+            self.joint_config_since = None;
             return;
         }
-        let (at, since) = *self.half_changed.get_or_insert((*newest.log_id(), Instant::now()));
+        let (at, since) = *self.joint_config_since.get_or_insert((*newest.log_id(), Instant::now()));
         if at != *newest.log_id() {
-            self.half_changed = None;
-        } else if since.elapsed() > HALF_CHANGED {
-            self.half_changed = None;
+            self.joint_config_since = None;
+        } else if since.elapsed() > JOINT_CONFIG_TIMEOUT {
+            self.joint_config_since = None;
             let raft = core.raft.clone();
             self.config.runtime.tasks.spawn(TaskKind::Background, async move {
                 let nothing = openraft::ChangeMembers::AddVoterIds(std::collections::BTreeSet::new());
@@ -114,17 +114,17 @@ impl Room {
         }
     }
 
-    /// Takes note of the servers of the cluster.
+    /// Publishes the membership and detects this server's removal.
     fn members(&mut self, core: &Core, metrics: &openraft::RaftMetrics<crate::types::Types>, leads: bool) {
         let newest = &metrics.membership_config;
         let at = newest.log_id().map_or(0, |id| id.index);
         let servers: BTreeMap<_, _> = newest.membership().nodes().map(|(id, server)| (*id, server.clone())).collect();
-        // A server that is alone and leads never wakes without work.
+        // A single server needs no timer ticks, so it never wakes while idle.
         core.raft.runtime_config().tick(!(leads && servers.len() == 1));
-        if !self.folder.was_member()
+        if !self.directory.was_member()
             && !core.log.is_empty()
             && core.log.last().is_some()
-            && let Err(error) = self.folder.mark_member(&*self.config.disk)
+            && let Err(error) = self.directory.mark_member(&*self.config.disk)
         {
             tracing::warn!(%error, "cannot write the file that marks this server as a member");
         }
@@ -139,11 +139,12 @@ impl Room {
                 self.shared.me.name
             );
             self.member = false;
-            self.shared.refuse(Why::Removed, &text);
+            self.shared.exclude(RejectReason::Removed, &text);
         }
         self.shared.membership.store(at, Ordering::Relaxed);
         if **self.shared.servers.load() != servers {
-            // Where one was found does not count again when it has moved on and is back.
+            // Forget discovered addresses once the membership changes, so that they do not apply again if a server
+            // moves back.
             let mut moved = BTreeMap::clone(&self.shared.moved.load());
             moved.retain(|id, found| servers.get(id) == Some(&found.0));
             self.shared.moved.store(Arc::new(moved));
@@ -151,33 +152,35 @@ impl Room {
         }
     }
 
-    /// A leader whose disk is nearly full refuses all writes of the cluster: another server leads then, whose disk may have room.
-    pub(super) async fn make_way(&mut self, core: &Core) {
-        let free = self.config.disk.free(&self.config.folder);
+    /// Transfers leadership if this server's disk is nearly full, because it would reject all of the cluster's writes.
+    pub(super) async fn transfer_if_disk_full(&mut self, core: &Core) {
+        let free = self.config.disk.free(&self.config.directory);
         if !free.is_ok_and(|free| free < self.config.limits.free) {
             return;
         }
-        let counts = |(made, led): &(Instant, Instant)| made.elapsed() < MAKE_WAY && led.elapsed() < HAS_ROOM;
-        let (before, now) = (self.made_way.filter(counts), Instant::now());
-        self.made_way = Some((before.map_or(now, |(made, _)| made), now));
+        let counts = |(created, led): &(Instant, Instant)| {
+            created.elapsed() < LOW_SPACE_TRANSFER_INTERVAL && led.elapsed() < LOW_SPACE_RESET
+        };
+        let (before, now) = (self.low_space_transfer.filter(counts), Instant::now());
+        self.low_space_transfer = Some((before.map_or(now, |(created, _)| created), now));
         if before.is_none() {
-            let path = self.config.folder.display();
+            let path = self.config.directory.display();
             tracing::warn!(%path, "the disk is nearly full: transferring leadership to another server");
-            self.hand_over(core).await;
+            self.hand_over_leadership(core).await;
         }
     }
 
-    /// Lets another server lead, as before this one stops.
-    pub(super) async fn hand_over(&self, core: &Core) {
+    /// Transfers leadership to the best successor and waits briefly for the election.
+    pub(super) async fn hand_over_leadership(&self, core: &Core) {
         let metrics = core.raft.metrics().borrow_watched().clone();
         if metrics.state != ServerState::Leader {
             return;
         }
         let Some(to) = crate::members::successor(&metrics, self.shared.id) else { return };
-        if self.shared.hand_over(core, to).await.is_err() {
+        if self.shared.hand_over_leadership(core, to).await.is_err() {
             return;
         }
-        let wait = core.raft.wait(Some(HAND_OVER));
+        let wait = core.raft.wait(Some(SHUTDOWN_TRANSFER_TIMEOUT));
         let moved = wait.metrics(
             |metrics| metrics.state != ServerState::Leader && metrics.current_leader.is_some_and(|id| id != metrics.id),
             "another server leads",

@@ -1,4 +1,4 @@
-//! What the room does with a log that it cannot apply, and with a disk that is slow; and what it tells the metrics.
+//! The node with a log that it cannot apply or a slow disk, and the metrics that it emits.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -16,12 +16,12 @@ use crate::handle::Raft;
 use crate::log::record;
 use crate::log::segments::{Change, Segments};
 use crate::membership::Server;
-use crate::room::start::patiently;
+use crate::node::start::wait_with_warnings;
 use crate::testing::Scratch;
 use crate::types::{Entry, Proposal, log_id};
 
 #[tokio::test]
-async fn an_entry_of_a_newer_release_stops_the_server_with_a_sentence_and_is_not_skipped() {
+async fn entry_of_a_newer_release_halts_the_server_and_is_not_skipped() {
     let scratch = Scratch::new("unknown");
     let config = || Config::new(scratch.0.clone(), Server::default(), Durability::NoSync, Runtime::real(1));
     let (raft, _) = Raft::open(config()).await.unwrap();
@@ -42,16 +42,16 @@ async fn an_entry_of_a_newer_release_stops_the_server_with_a_sentence_and_is_not
     }
 }
 
-/// The names of all that was counted or timed.
+/// The names of all recorded metrics.
 #[derive(Clone, Default)]
-struct Told(Arc<Mutex<BTreeSet<String>>>);
+struct Completion(Arc<Mutex<BTreeSet<String>>>);
 
-/// One measure.
-struct Measure(Told, String);
+/// One recorded metric.
+struct Measure(Completion, String);
 
 impl Measure {
-    fn of(told: &Told, key: &Key) -> Arc<Self> {
-        Arc::new(Self(told.clone(), key.name().to_owned()))
+    fn of(result: &Completion, key: &Key) -> Arc<Self> {
+        Arc::new(Self(result.clone(), key.name().to_owned()))
     }
     fn note(&self) {
         self.0.0.lock().unwrap().insert(self.1.clone());
@@ -73,7 +73,7 @@ impl HistogramFn for Measure {
     }
 }
 
-impl Recorder for Told {
+impl Recorder for Completion {
     fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
@@ -89,15 +89,15 @@ impl Recorder for Told {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_and_elections_are_told_under_nomads_names() {
-    let told = Told::default();
-    let _recorder = metrics::set_default_local_recorder(&told);
+async fn writes_and_elections_use_nomads_metric_names() {
+    let result = Completion::default();
+    let _recorder = metrics::set_default_local_recorder(&result);
     let scratch = Scratch::new("told");
-    // In simulated surroundings all is done on this thread, which is the only one that the recorder hears.
+    // A simulated runtime does all work on this thread, the only one that the recorder sees.
     let runtime = Runtime::simulated(1);
     let config = Config::new(scratch.0.clone(), Server::default(), Durability::NoSync, runtime);
     let (raft, _) = Raft::open(config).await.unwrap();
-    let has = |name: &str| told.0.lock().unwrap().contains(name);
+    let has = |name: &str| result.0.lock().unwrap().contains(name);
     assert!(has("nomad.raft.state.leader") && !has("nomad.raft.apply") && !has("nomad.raft.commitTime"));
     raft.propose(Command::Noop).await.unwrap();
     for name in ["nomad.raft.apply", "nomad.raft.commitTime", "nomad.raft.fsm.apply"] {
@@ -111,5 +111,5 @@ async fn a_server_begins_however_long_its_disk_takes_for_the_first_writes() {
         tokio::time::sleep(Duration::from_secs(60)).await;
         "written"
     };
-    assert_eq!(patiently(writes).await, "written");
+    assert_eq!(wait_with_warnings(writes).await, "written");
 }

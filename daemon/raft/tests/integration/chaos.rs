@@ -1,4 +1,4 @@
-//! Servers are killed, cut off and given failing disks while writers write; everything acknowledged is on every server after.
+//! Kills and partitions servers and fails their disks during writes. Every acknowledged write must reach every server.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,16 +9,16 @@ use nomadd_raft::Raft;
 use crate::cluster::Cluster;
 use crate::support::{described, wait_until};
 
-/// At least so many failures; more while the writers have too little behind them to prove anything.
+/// The minimum number of faults. More are injected until the writers have made enough progress.
 const ROUNDS: u64 = 12;
 const WRITERS: u64 = 4;
 
-/// What a writer's key holds: the greatest number it was written with.
+/// The value of a writer's key: the highest number written to it.
 fn value(raft: &Raft, key: &str) -> u64 {
     raft.state().namespace(key).and_then(|found| found.description.parse().ok()).unwrap_or(0)
 }
 
-/// Writes rising numbers through whoever leads until it is told to stop; the last that was acknowledged.
+/// Writes increasing numbers through the current leader until stopped. Returns the last acknowledged one.
 async fn write(rafts: Arc<std::sync::Mutex<Vec<Raft>>>, key: String, done: Arc<AtomicU64>, stop: Arc<AtomicBool>) {
     let mut number = 0;
     while !stop.load(Ordering::SeqCst) {
@@ -28,12 +28,12 @@ async fn write(rafts: Arc<std::sync::Mutex<Vec<Raft>>>, key: String, done: Arc<A
             tokio::time::sleep(Duration::from_millis(2)).await;
             continue;
         };
-        // The handle goes with the future: a killed server is not held longer than that.
+        // The future owns the handle, so that a killed server is released with it.
         let command = described(&key, &number.to_string());
         let proposed = async move { raft.propose(command).await };
         match tokio::time::timeout(Duration::from_secs(1), proposed).await {
             Ok(Ok(_)) => done.store(number, Ordering::SeqCst),
-            // Whether it was kept is not known: only the acknowledged are counted.
+            // The outcome is unknown. Only acknowledged writes are counted.
             Ok(Err(_)) | Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
         }
     }
@@ -61,9 +61,9 @@ async fn what_was_acknowledged_is_on_every_server_whatever_failed_meanwhile() {
         })
         .collect();
     let mut random: u64 = 0x9e37_79b9_7f4a_7c15;
-    let mut next = |most: u64| {
+    let mut next = |max: u64| {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (random >> 33) % most
+        (random >> 33) % max
     };
     let mut rounds = 0;
     while rounds < ROUNDS || !all_wrote() {
@@ -85,7 +85,7 @@ async fn what_was_acknowledged_is_on_every_server_whatever_failed_meanwhile() {
                 cluster.links.heal();
             }
             2 => {
-                // Only what it sends is lost.
+                // Drop only its outgoing packets.
                 let (from, to) = (&cluster.nodes[victim].server, &cluster.nodes[(victim + 1) % 3].server);
                 cluster.links.cut_one_way(&from.address, &to.address);
                 tokio::time::sleep(span).await;
@@ -100,7 +100,7 @@ async fn what_was_acknowledged_is_on_every_server_whatever_failed_meanwhile() {
         }
         tokio::time::sleep(Duration::from_millis(next(300))).await;
         if rounds % 3 == 0 {
-            // On a slow machine nobody would write anything between two failures.
+            // Otherwise a slow machine would complete no write between two faults.
             let before: Vec<u64> = done.iter().map(|done| done.load(Ordering::SeqCst)).collect();
             let went_on = || done.iter().zip(&before).all(|(done, before)| done.load(Ordering::SeqCst) > *before);
             wait_until("every writer goes on", went_on).await;
@@ -127,7 +127,7 @@ async fn what_was_acknowledged_is_on_every_server_whatever_failed_meanwhile() {
     eprintln!("{rounds} failures: the last acknowledged writes are {acknowledged:?}, none lost");
 }
 
-/// 1 KiB, three servers on one disk, so many in flight. Run it with `--release -- --ignored --nocapture`.
+/// A benchmark of 1 KiB writes with three servers on one disk. Run it with `--release -- --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement, which says nothing in a debug build"]
 async fn durable_writes_with_three_servers() {
@@ -137,12 +137,12 @@ async fn durable_writes_with_three_servers() {
     let term = raft.leadership().borrow().term;
     let text = "x".repeat(1024);
     for in_flight in [1_u64, 64, 1024] {
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         let writers = (0..in_flight).map(|writer| {
             let (raft, text) = (raft.clone(), text.clone());
             tokio::spawn(async move {
                 let mut written = 0_u64;
-                while begun.elapsed() < Duration::from_secs(4) {
+                while started.elapsed() < Duration::from_secs(4) {
                     raft.propose(described(&format!("w{writer}"), &text)).await.unwrap();
                     written += 1;
                 }
@@ -150,7 +150,7 @@ async fn durable_writes_with_three_servers() {
             })
         });
         let written: u64 = futures_util::future::join_all(writers).await.into_iter().map(Result::unwrap).sum();
-        eprintln!("{in_flight} in flight: {:.0} writes/s", written as f64 / begun.elapsed().as_secs_f64());
+        eprintln!("{in_flight} in flight: {:.0} writes/s", written as f64 / started.elapsed().as_secs_f64());
     }
     assert_eq!(raft.leadership().borrow().term, term, "no election under load");
 }

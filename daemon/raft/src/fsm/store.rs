@@ -1,7 +1,7 @@
-//! The state machine and its snapshots as openraft asks for them.
+//! Implements openraft's state machine and snapshot traits.
 //!
-//! Snapshots are written by the room before openraft is told (`room.rs`), so that a full disk fails a snapshot and not the
-//! server; the builder then only answers what is there. It writes one itself where openraft must have one.
+//! The node writes a snapshot before it tells openraft (`node/compact.rs`), so that a full disk fails the snapshot and
+//! not the server. The builder then returns the existing file, and writes one itself only when openraft requires it.
 
 use std::io;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use futures_util::{Stream, StreamExt as _};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 
-use super::{Applied, Audience, Machine, Work};
+use super::{Applied, Fsm, Subscribers, Work};
 use crate::shared::blocking;
 use crate::snapshots::SnapshotFile;
 use crate::types::{LogId, SnapshotMeta, StoredMembership, Types};
@@ -21,10 +21,10 @@ fn snapshot(file: SnapshotFile) -> SnapshotOf {
     Snapshot { meta: file.meta.clone(), snapshot: file }
 }
 
-/// Makes a snapshot of what was applied when it was made.
+/// Builds a snapshot of the state that was applied when the builder was created.
 #[derive(Debug)]
 pub(crate) struct Builder {
-    machine: Machine,
+    fsm: Fsm,
     applied: Arc<Applied>,
     ready: Option<SnapshotFile>,
 }
@@ -36,14 +36,14 @@ impl RaftSnapshotBuilder<Types> for Builder {
         if let Some(ready) = self.ready.take() {
             return Ok(snapshot(ready));
         }
-        let (snapshots, applied) = (Arc::clone(&self.machine.snapshots), Arc::clone(&self.applied));
-        let now = self.machine.clock.now();
-        let written = blocking(self.machine.inline, move || snapshots.write(&applied, now)).await;
+        let (snapshots, applied) = (Arc::clone(&self.fsm.snapshots), Arc::clone(&self.applied));
+        let now = self.fsm.clock.now();
+        let written = blocking(self.fsm.inline, move || snapshots.write(&applied, now)).await;
         written?.map(snapshot).map_err(io::Error::other)
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<Types> for Fsm {
     type SnapshotData = SnapshotFile;
     type SnapshotBuilder = Builder;
 
@@ -61,17 +61,17 @@ impl RaftStateMachine<Types> for Machine {
         while let Some(entry) = entries.next().await {
             batch.push(entry?);
         }
-        self.ask(|done| Work::Apply { entries: batch, audience: Audience::Anybody, done }).await
+        self.ask(|done| Work::Apply { entries: batch, subscribers: Subscribers::Present, done }).await
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
         // A forced snapshot has to cover everything that is applied, which the newest one may not.
         let ready = if force { None } else { Some(self.snapshots.newest()?) };
-        Some(Builder { machine: self.clone(), applied: self.published.applied.load_full(), ready })
+        Some(Builder { fsm: self.clone(), applied: self.published.applied.load_full(), ready })
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder { machine: self.clone(), applied: self.published.applied.load_full(), ready: None }
+        Builder { fsm: self.clone(), applied: self.published.applied.load_full(), ready: None }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, file: SnapshotFile) -> Result<(), io::Error> {

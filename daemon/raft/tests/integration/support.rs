@@ -1,4 +1,4 @@
-//! What the tests of the room share: a folder of their own, a small configuration, commands that leave a trace.
+//! Test support: temporary directories, a small configuration, and commands with visible effects.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use nomadd_state::{Command, NamespaceUpsert};
 
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// A folder that goes with the test.
+/// A temporary directory that is removed on drop.
 pub struct Folder(pub PathBuf);
 
 impl Folder {
@@ -21,7 +21,7 @@ impl Folder {
         let unique = format!("nomadd-room-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         Self(std::env::temp_dir().join(unique))
     }
-    /// The newest file of a folder inside.
+    /// The newest file in a subdirectory.
     pub fn newest(&self, inside: &str) -> PathBuf {
         let files = std::fs::read_dir(self.0.join(inside)).unwrap();
         files.map(|file| file.unwrap().path()).max().unwrap()
@@ -36,27 +36,27 @@ impl Drop for Folder {
     }
 }
 
-pub fn config(folder: &Folder) -> Config {
-    config_at(&folder.0)
+pub fn config(directory: &Folder) -> Config {
+    config_at(&directory.0)
 }
 
-pub fn config_at(folder: &Path) -> Config {
+pub fn config_at(directory: &Path) -> Config {
     let server = Server { name: "test.global".into(), address: "127.0.0.1:4647".into() };
-    let mut config = Config::new(folder.to_owned(), server, Durability::Sync, Runtime::real(2));
+    let mut config = Config::new(directory.to_owned(), server, Durability::Sync, Runtime::real(2));
     config.limits.free = 0;
     config
 }
 
-/// A configuration whose disk fails when it is told to.
-pub fn faulty(folder: &Folder) -> (Config, Arc<Faults>) {
+/// A configuration whose disk fails on demand.
+pub fn faulty(directory: &Folder) -> (Config, Arc<Faults>) {
     let faults = Arc::new(Faults::default());
-    let mut config = config(folder);
+    let mut config = config(directory);
     config.disk = Arc::new(FaultyDisk::new(Arc::new(RealDisk::default()), Arc::clone(&faults)));
     (config, faults)
 }
 
-/// Opens a folder once it is free: whoever had it lets go of it a moment later, and a program that another test starts at that time
-/// holds the lock, too, until it runs.
+/// Opens a data directory, retrying while it is locked. The previous owner releases it asynchronously, and a process
+/// forked by a parallel test holds the lock until it execs.
 pub async fn open(config: Config) -> Result<(Raft, Recovered), OpenError> {
     let deadline = Instant::now() + DEADLINE;
     loop {
@@ -82,10 +82,10 @@ pub fn has(raft: &Raft, name: &str) -> bool {
     raft.state().namespace(name).is_some()
 }
 
-/// How long anything may take here; far beyond what it takes on a loaded machine.
+/// The timeout for every wait, far beyond what a loaded machine needs.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Waits until something is so.
+/// Polls until a condition holds.
 pub async fn wait_until(what: &str, mut so: impl FnMut() -> bool) {
     let deadline = Instant::now() + DEADLINE;
     while !so() {

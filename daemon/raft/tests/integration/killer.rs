@@ -1,4 +1,5 @@
-//! The killer: a child writes and says what was acknowledged, the parent kills it at any instant, and all of that is there.
+//! Crash test: a child process writes and reports each acknowledgement, the parent kills it at a random moment, and
+//! every acknowledged write must survive.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -15,14 +16,14 @@ use crate::support::{Folder, config_at, described, open};
 
 const FOLDER: &str = "NOMADD_RAFT_KILLED_FOLDER";
 const SYNC: &str = "NOMADD_RAFT_KILLED_SYNC";
-/// At least so many kills; more while the child has written too little to prove anything.
+/// The minimum number of kills. More follow until the child has written enough.
 const ROUNDS: u32 = 220;
 const WRITERS: u64 = 8;
 
-/// Small segments and many snapshots, so that kills meet every kind of work. A kill takes nothing from the operating
-/// system, so most rounds do without syncs and are many instead; every fourth is as in earnest.
-fn small(folder: &Path, durability: Durability) -> Config {
-    let mut config = config_at(folder);
+/// Small segments and frequent snapshots, so that kills interrupt every kind of work. A kill loses no page cache, so
+/// most rounds skip syncs for speed; every fourth uses them.
+fn small(directory: &Path, durability: Durability) -> Config {
+    let mut config = config_at(directory);
     config.disk = Arc::new(RealDisk { durability });
     config.limits.segment = 8 << 10;
     config.limits.snapshot_threshold = 60;
@@ -31,7 +32,7 @@ fn small(folder: &Path, durability: Durability) -> Config {
     config
 }
 
-/// What a writer's key holds: the greatest number it was written with.
+/// The value of a writer's key: the highest number written to it.
 fn value(raft: &Raft, key: &str) -> Option<u64> {
     raft.state().namespace(key).and_then(|found| found.description.parse().ok())
 }
@@ -39,11 +40,11 @@ fn value(raft: &Raft, key: &str) -> Option<u64> {
 #[test]
 #[ignore = "the child of the test below: alone it does nothing"]
 fn a_child_that_writes_until_it_is_killed() {
-    let Some(folder) = std::env::var_os(FOLDER) else { return };
+    let Some(directory) = std::env::var_os(FOLDER) else { return };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
         let durability = if std::env::var_os(SYNC).is_some() { Durability::Sync } else { Durability::NoSync };
-        let (raft, _) = open(small(Path::new(&folder), durability)).await.unwrap();
+        let (raft, _) = open(small(Path::new(&directory), durability)).await.unwrap();
         let say = Arc::new(|line: String| std::io::stdout().lock().write_all(line.as_bytes()).unwrap());
         say("\nready\n".to_owned());
         let writers = (0..WRITERS).map(|writer| {
@@ -62,7 +63,7 @@ fn a_child_that_writes_until_it_is_killed() {
     });
 }
 
-fn spawn(folder: &Path, durability: Durability) -> Child {
+fn spawn(directory: &Path, durability: Durability) -> Child {
     let mut child = Process::new(std::env::current_exe().unwrap());
     child.args([
         "--exact",
@@ -74,15 +75,15 @@ fn spawn(folder: &Path, durability: Durability) -> Child {
     if durability == Durability::Sync {
         child.env(SYNC, "1");
     }
-    child.env(FOLDER, folder).stdout(Stdio::piped()).spawn().unwrap()
+    child.env(FOLDER, directory).stdout(Stdio::piped()).spawn().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everything_acknowledged_survives_kill_9_at_any_instant() {
-    let folder = Folder::new();
+    let directory = Folder::new();
     let mut acknowledged: BTreeMap<String, u64> = BTreeMap::new();
     let (mut last_index, mut total, mut torn, mut from_snapshot) = (0, 0_u64, 0, 0);
-    // A fixed sequence decides the instants; what they meet differs from run to run.
+    // The delays are a fixed sequence, but what they interrupt differs between runs.
     let mut random: u64 = 0x9e37_79b9_7f4a_7c15;
     let mut round = 0;
     while round < ROUNDS || total <= u64::from(ROUNDS) || from_snapshot == 0 {
@@ -90,21 +91,21 @@ async fn everything_acknowledged_survives_kill_9_at_any_instant() {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let wait = Duration::from_micros((random >> 33) % 12_000);
         let durability = if round % 4 == 0 { Durability::Sync } else { Durability::NoSync };
-        let mut child = spawn(&folder.0, durability);
+        let mut child = spawn(&directory.0, durability);
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let (ready, is_ready) = mpsc::channel();
         let reader = std::thread::spawn(move || {
-            let mut said = Vec::new();
+            let mut output = Vec::new();
             for line in lines.map_while(Result::ok) {
                 if line == "ready" {
                     let _gone = ready.send(());
                 } else if let Some(ack) = line.strip_prefix("ack ") {
-                    said.push(ack.to_owned());
+                    output.push(ack.to_owned());
                 }
             }
-            said
+            output
         });
-        // Every tenth is killed while it opens.
+        // Every tenth child is killed during startup.
         if round % 10 != 9 {
             is_ready.recv_timeout(Duration::from_secs(60)).unwrap();
         }
@@ -113,7 +114,7 @@ async fn everything_acknowledged_survives_kill_9_at_any_instant() {
         child.wait().unwrap();
         for ack in reader.join().unwrap() {
             let words: Vec<&str> = ack.split(' ').collect();
-            // A line that the kill cut short says nothing.
+            // Ignore a line that the kill truncated.
             if let [key, number, index] = words[..]
                 && let (Ok(number), Ok(index)) = (number.parse::<u64>(), index.parse::<u64>())
             {
@@ -123,7 +124,7 @@ async fn everything_acknowledged_survives_kill_9_at_any_instant() {
             }
         }
         let (raft, recovered) =
-            open(small(&folder.0, durability)).await.unwrap_or_else(|error| panic!("round {round}: {error}"));
+            open(small(&directory.0, durability)).await.unwrap_or_else(|error| panic!("round {round}: {error}"));
         for (key, number) in &acknowledged {
             let found = value(&raft, key);
             assert!(found >= Some(*number), "round {round}: {key} is {found:?}, {number} was acknowledged");

@@ -1,6 +1,6 @@
-//! Who the servers are: taken in, promoted, removed, moved; and who must not take part.
+//! Membership: adding, promoting, removing, moving and excluding servers.
 //!
-//! Tests that ask one server as the leader run in virtual time, where nobody takes the leadership from it for being late.
+//! Tests that address one server as the leader run in virtual time, where delays cannot cost it the leadership.
 
 use nomadd_raft::{Bootstrap, MembershipError, OpenError, PeerHealth, Raft, Server};
 
@@ -57,7 +57,7 @@ async fn one_server_grows_to_three_and_shrinks_to_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_of_the_voters_that_nobody_waits_for_any_more_is_finished() {
+async fn abandoned_joint_configuration_is_completed() {
     let mut cluster = Cluster::of(2, |_| {}).await;
     let third = cluster.add("s2").await;
     let (id, server) = cluster.list()[third].clone();
@@ -65,14 +65,14 @@ async fn a_change_of_the_voters_that_nobody_waits_for_any_more_is_finished() {
     let raft = cluster.nodes[leader].raft().clone();
     raft.add_learner(id, server).await.unwrap();
     wait_until("it is heard", || raft.health().iter().all(|peer| peer.last_contact.is_some())).await;
-    // Without the other voter the first of the two entries cannot be committed, and whoever waits for it goes away.
+    // Without the other voter the first of the two entries cannot be committed, and its caller gives up.
     let (from, to) = (&cluster.nodes[leader].server.address, &cluster.nodes[1 - leader].server.address);
     cluster.links.cut_one_way(from, to);
     let waited = tokio::time::timeout(std::time::Duration::from_millis(300), raft.promote(&[id])).await;
     assert!(waited.is_err(), "{waited:?}");
     cluster.links.heal();
     cluster.write("half-way").await;
-    // Until it is finished both of the voters before are needed.
+    // Until the change is complete, both old voters are needed.
     let voters = |raft: &Raft| raft.configuration().members.iter().filter(|member| member.voter).count();
     let is_whole =
         || cluster.nodes.iter().all(|node| voters(node.raft()) == 3 && !node.raft().configuration().changing);
@@ -96,7 +96,7 @@ async fn a_server_that_was_removed_while_it_was_away_learns_of_it_and_stops_voti
     let told = cluster.nodes[away].raft().refused().unwrap();
     assert!(told.contains("was removed from the cluster") && told.contains("can join again"), "{told}");
     assert!(!has(cluster.nodes[away].raft(), "without it"));
-    // It is taken in again with the log that it has, and then takes part.
+    // It rejoins with its existing log and then participates.
     let leader = cluster.leader().await;
     let server = cluster.nodes[away].server.clone();
     cluster.nodes[leader].raft().add_learner(id, server).await.unwrap();
@@ -111,7 +111,7 @@ async fn a_server_that_was_removed_while_it_was_away_learns_of_it_and_stops_voti
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_the_majority_needs_goes_only_after_a_dead_one() {
+async fn voter_needed_for_quorum_is_removed_only_after_the_dead_one() {
     let mut cluster = Cluster::of(3, |_| {}).await;
     let leader = cluster.leader().await;
     let (needed, dead) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -137,20 +137,20 @@ async fn a_server_that_lost_its_disk_is_refused_until_it_is_removed() {
     let leader = cluster.leader().await;
     let lost = (leader + 1) % 3;
     let old = cluster.nodes[lost].raft().id();
-    wait_until("it is marked", || cluster.nodes[lost].folder.0.join("member").exists()).await;
+    wait_until("it is marked", || cluster.nodes[lost].directory.0.join("member").exists()).await;
 
-    // The log is gone, the rest of the folder is there: the same id with an empty log.
+    // Only the log is lost, which leaves the same id with an empty log.
     cluster.stop(lost).await;
-    std::fs::remove_dir_all(cluster.nodes[lost].folder.0.join("log")).unwrap();
+    std::fs::remove_dir_all(cluster.nodes[lost].directory.0.join("log")).unwrap();
     cluster.start(lost).await;
     let told = cluster.nodes[lost].raft().refused().unwrap();
     assert!(told.contains("is empty") && told.contains("operator raft remove-peer"), "{told}");
     cluster.write("meanwhile").await;
     assert!(!has(cluster.nodes[lost].raft(), "meanwhile"), "it gets nothing");
 
-    // All of it is gone: a new id under the old name.
+    // The whole directory is lost, which gives a new id under the old name.
     cluster.stop(lost).await;
-    std::fs::remove_dir_all(&cluster.nodes[lost].folder.0).unwrap();
+    std::fs::remove_dir_all(&cluster.nodes[lost].directory.0).unwrap();
     cluster.start(lost).await;
     let (id, server) = (cluster.nodes[lost].raft().id(), cluster.nodes[lost].server.clone());
     assert_ne!(id, old);
@@ -170,16 +170,16 @@ async fn a_server_that_lost_its_disk_is_refused_until_it_is_removed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_with_an_older_copy_of_its_folder_is_found_out() {
+async fn server_with_an_old_copy_of_its_directory_is_detected() {
     let mut cluster = Cluster::of(3, |_| {}).await;
     cluster.write("before").await;
     cluster.everywhere("before").await;
     let leader = cluster.leader().await;
     let reverted = (leader + 1) % 3;
     cluster.stop(reverted).await;
-    let folder = cluster.nodes[reverted].folder.0.clone();
-    let copy = folder.with_extension("copy");
-    assert!(std::process::Command::new("cp").arg("-a").arg(&folder).arg(&copy).status().unwrap().success());
+    let directory = cluster.nodes[reverted].directory.0.clone();
+    let copy = directory.with_extension("copy");
+    assert!(std::process::Command::new("cp").arg("-a").arg(&directory).arg(&copy).status().unwrap().success());
     cluster.start(reverted).await;
     for number in 0..20 {
         cluster.write(&format!("n{number}")).await;
@@ -187,10 +187,10 @@ async fn a_server_with_an_older_copy_of_its_folder_is_found_out() {
     cluster.everywhere("n19").await;
     let before = cluster.leader().await;
     cluster.kill(reverted);
-    // It is gone once time passes.
+    // It stops once virtual time advances.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    std::fs::remove_dir_all(&folder).unwrap();
-    std::fs::rename(&copy, &folder).unwrap();
+    std::fs::remove_dir_all(&directory).unwrap();
+    std::fs::rename(&copy, &directory).unwrap();
     cluster.revive(reverted).await;
     assert_eq!(cluster.leader().await, before, "the leader that knows what it acknowledged still leads");
     wait_until("it is found out", || cluster.nodes[reverted].raft().refused().is_some()).await;
@@ -200,7 +200,7 @@ async fn a_server_with_an_older_copy_of_its_folder_is_found_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_is_back_from_when_it_was_alone_leads_nobody() {
+async fn old_copy_from_single_server_days_does_not_lead() {
     let mut cluster = Cluster::waiting(0, |config| {
         config.bootstrap = if config.server.name == "s0.global" { Bootstrap::Alone } else { Bootstrap::Wait };
     })
@@ -208,9 +208,9 @@ async fn a_server_that_is_back_from_when_it_was_alone_leads_nobody() {
     cluster.add("s0").await;
     cluster.write("alone").await;
     cluster.stop(0).await;
-    let folder = cluster.nodes[0].folder.0.clone();
-    let copy = folder.with_extension("copy");
-    assert!(std::process::Command::new("cp").arg("-a").arg(&folder).arg(&copy).status().unwrap().success());
+    let directory = cluster.nodes[0].directory.0.clone();
+    let copy = directory.with_extension("copy");
+    assert!(std::process::Command::new("cp").arg("-a").arg(&directory).arg(&copy).status().unwrap().success());
     cluster.start(0).await;
     for name in ["s1", "s2"] {
         cluster.add(name).await;
@@ -227,18 +227,18 @@ async fn a_server_that_is_back_from_when_it_was_alone_leads_nobody() {
     cluster.everywhere("together").await;
     cluster.kill(0);
     cluster.stop(2).await;
-    // It is gone once time passes.
+    // It stops once virtual time advances.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    std::fs::remove_dir_all(&folder).unwrap();
-    std::fs::rename(&copy, &folder).unwrap();
+    std::fs::remove_dir_all(&directory).unwrap();
+    std::fs::rename(&copy, &directory).unwrap();
     cluster.revive(0).await;
 
-    // One that has no leader does not follow it.
+    // A server without a leader does not follow it.
     let old = cluster.nodes[0].raft().clone();
     let (id, server) = list[1].clone();
     let error = old.add_learner(id, server).await.unwrap_err().to_string();
     assert!(error.contains("old copy of its data directory"), "{error}");
-    // And once they have one it learns what it is.
+    // Once they have a leader, it learns that it is excluded.
     cluster.start(2).await;
     wait_until("it is found out", || old.refused().is_some() && !old.leads()).await;
     let told = old.refused().unwrap();
@@ -250,7 +250,7 @@ async fn a_server_that_is_back_from_when_it_was_alone_leads_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copied_folder_is_refused_and_the_original_goes_on() {
+async fn copied_directory_is_rejected_and_the_original_continues() {
     let mut cluster = Cluster::of(3, |_| {}).await;
     cluster.write("before").await;
     cluster.everywhere("before").await;
@@ -260,7 +260,7 @@ async fn a_copied_folder_is_refused_and_the_original_goes_on() {
     let copied = cluster.nodes.len();
     cluster.add("copy").await;
     cluster.stop(copied).await;
-    let (from, to) = (cluster.nodes[original].folder.0.clone(), cluster.nodes[copied].folder.0.clone());
+    let (from, to) = (cluster.nodes[original].directory.0.clone(), cluster.nodes[copied].directory.0.clone());
     std::fs::remove_dir_all(&to).unwrap();
     assert!(std::process::Command::new("cp").arg("-a").arg(&from).arg(&to).status().unwrap().success());
     cluster.start(original).await;
@@ -319,7 +319,8 @@ async fn servers_that_have_all_moved_elect_a_leader_once_they_look_for_each_othe
     }
     cluster.everywhere("there").await;
 
-    // Where they were found counts no longer than until a leader notes another address, also when one is back where it was first.
+    // A discovered address applies only until a leader records another one, even if the server returns to its first
+    // address.
     let moved = (leader + 1) % 3;
     for (address, name) in [("m9:4647".to_owned(), "elsewhere"), (format!("s{moved}:4647"), "back")] {
         cluster.stop(moved).await;
@@ -363,7 +364,7 @@ async fn a_lost_quorum_is_recovered_with_peers_json_and_everything_acknowledged_
     for at in 0..3 {
         cluster.kill(at);
     }
-    let path = cluster.nodes[leader].folder.0.join("peers.json");
+    let path = cluster.nodes[leader].directory.0.join("peers.json");
     std::fs::write(&path, "[]").unwrap();
     let error = loop {
         match Raft::open(cluster.config(leader)).await {
@@ -400,7 +401,7 @@ async fn two_of_three_recover_together_with_the_longer_log() {
         .iter()
         .map(|at| {
             let node = &cluster.nodes[*at];
-            let version = std::fs::read_to_string(node.folder.0.join("version.json")).unwrap();
+            let version = std::fs::read_to_string(node.directory.0.join("version.json")).unwrap();
             let version: serde_json::Value = serde_json::from_str(&version).unwrap();
             format!(r#"{{"id":{},"address":"{}"}}"#, version["server"], node.server.address)
         })
@@ -408,7 +409,7 @@ async fn two_of_three_recover_together_with_the_longer_log() {
     cluster.kill(leader);
     cluster.kill((leader + 2) % 3);
     for at in [leader, behind] {
-        std::fs::write(cluster.nodes[at].folder.0.join("peers.json"), format!("[{}]", list.join(","))).unwrap();
+        std::fs::write(cluster.nodes[at].directory.0.join("peers.json"), format!("[{}]", list.join(","))).unwrap();
         cluster.revive(at).await;
     }
     cluster.write("after").await;

@@ -1,6 +1,6 @@
-//! Several servers: what a majority acknowledged stays, whoever is killed, cut off or left behind.
+//! Clusters: writes acknowledged by a quorum survive kills, partitions and lagging servers.
 //!
-//! Tests that ask one server as the leader run in virtual time, where nobody takes the leadership from it for being late.
+//! Tests that address one server as the leader run in virtual time, where delays cannot cost it the leadership.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,7 +15,7 @@ async fn three_servers_become_a_cluster_replicate_and_restart_with_everything() 
     let mut cluster = Cluster::waiting(3, |_| {}).await;
     assert!(cluster.nodes.iter().all(|node| node.raft().configuration().members.is_empty()));
     let list = cluster.list();
-    // Every server may do it, and again does nothing.
+    // Any server may bootstrap, and repeating it does nothing.
     let all = cluster.nodes.iter().map(|node| node.raft().bootstrap(list.clone()));
     for one in futures_util::future::join_all(all).await {
         one.unwrap();
@@ -30,8 +30,8 @@ async fn three_servers_become_a_cluster_replicate_and_restart_with_everything() 
     cluster.everywhere("n19").await;
     let follower = (leader + 1) % 3;
     let error = cluster.nodes[follower].raft().propose(upsert("refused")).await.unwrap_err();
-    let ProposeError::NotLeader { leader: Some(told) } = &error else { panic!("{error}") };
-    assert_eq!(told.id, cluster.nodes[leader].raft().id());
+    let ProposeError::NotLeader { leader: Some(result) } = &error else { panic!("{error}") };
+    assert_eq!(result.id, cluster.nodes[leader].raft().id());
     assert!(cluster.nodes[follower].raft().read_barrier().await.is_err());
     let raft = cluster.nodes[leader].raft();
     assert_eq!(raft.read_barrier().await.unwrap(), raft.applied_index());
@@ -97,7 +97,7 @@ async fn a_leader_that_is_cut_off_acknowledges_nothing_and_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_under_which_the_majority_is_lost_is_answered_though_none_comes_back() {
+async fn write_returns_when_quorum_is_lost_for_good() {
     let cluster = Cluster::of(3, |_| {}).await;
     cluster.write("before").await;
     let leader = cluster.leader().await;
@@ -107,12 +107,12 @@ async fn a_write_under_which_the_majority_is_lost_is_answered_though_none_comes_
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_and_reads_wait_while_a_majority_hears_the_leader_but_is_late_with_its_answers() {
+async fn writes_and_reads_wait_for_a_slow_quorum() {
     let cluster = Cluster::of(3, |_| {}).await;
     let leader = cluster.leader().await;
     let raft = cluster.nodes[leader].raft();
     let term = raft.leadership().borrow().term;
-    let path = cluster.nodes[leader].folder.0.join("saved");
+    let path = cluster.nodes[leader].directory.0.join("saved");
     raft.snapshot_save(std::fs::File::create(&path).unwrap()).await.unwrap();
     let saved = std::fs::File::open(&path).unwrap();
     for other in [(leader + 1) % 3, (leader + 2) % 3] {
@@ -130,7 +130,7 @@ async fn writes_and_reads_wait_while_a_majority_hears_the_leader_but_is_late_wit
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_entry_arrives_once_also_where_it_is_long_on_its_way_and_others_follow() {
+async fn large_entry_is_sent_once_over_a_slow_link() {
     let cluster = Cluster::of(3, |_| {}).await;
     let raft = cluster.nodes[cluster.leader().await].raft();
     cluster.links.pace.store(2 << 20, Ordering::Relaxed);
@@ -152,7 +152,7 @@ async fn five_servers_live_with_two_dead_and_wait_with_three() {
         cluster.kill(leader);
     }
     cluster.write("three").await;
-    // Two of the three have it when it is taken: the third may be one of those that are asked below.
+    // A commit needs only two of the three, and the third may be queried below.
     wait_until("all three have it", || {
         cluster.nodes.iter().filter_map(|node| node.raft.as_ref()).all(|raft| has(raft, "three"))
     })
@@ -193,13 +193,13 @@ async fn a_server_far_behind_gets_a_snapshot_over_the_bulk_connection_while_the_
     for number in 0..200 {
         cluster.write(&format!("{}-{number}", "x".repeat(500))).await;
     }
-    // Snapshots are made until the log no longer reaches back to what the absent one has.
-    // A leader cuts it only when an attempt to reach the absent one has just failed.
-    let (mut number, begun) = (0, std::time::Instant::now());
+    // Take snapshots until the log no longer connects to the absent server's. A leader purges its log only right after
+    // an attempt to reach that server has failed.
+    let (mut number, started) = (0, std::time::Instant::now());
     for at in [leader, (leader + 2) % 3] {
-        while cluster.nodes[at].folder.count("log") > 4 {
+        while cluster.nodes[at].directory.count("log") > 4 {
             number += 1;
-            assert!(begun.elapsed() < DEADLINE, "the log is never cut");
+            assert!(started.elapsed() < DEADLINE, "the log is never cut");
             cluster.write(&format!("more-{number}")).await;
             cluster.nodes[at].raft().snapshot_now().await.unwrap();
         }
@@ -215,20 +215,20 @@ async fn a_server_far_behind_gets_a_snapshot_over_the_bulk_connection_while_the_
     cluster.start(away).await;
     cluster.write("after").await;
     cluster.everywhere("after").await;
-    assert_eq!(cluster.nodes[away].folder.count("snapshots"), 1);
+    assert_eq!(cluster.nodes[away].directory.count("snapshots"), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_stops_in_order_hands_over_first() {
+async fn graceful_shutdown_transfers_leadership_first() {
     let mut cluster = Cluster::of(3, |_| {}).await;
     let mut gaps = Vec::new();
     for round in 0..5 {
         cluster.write(&format!("before-{round}")).await;
         let leader = cluster.leader().await;
-        let begun = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         cluster.stop(leader).await;
         cluster.write(&format!("after-{round}")).await;
-        gaps.push(begun.elapsed());
+        gaps.push(started.elapsed());
         cluster.start(leader).await;
         cluster.everywhere(&format!("after-{round}")).await;
     }
@@ -258,7 +258,7 @@ async fn a_leader_that_hands_over_says_so_before_it_refuses_writes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_disk_is_nearly_full_makes_way_until_one_with_room_leads() {
+async fn leadership_moves_to_a_server_with_disk_space() {
     // One of the two is the first that is asked to lead, the other the second.
     for other in [1, 2] {
         let cluster = Cluster::of(3, |config| config.limits.free = 1).await;
@@ -269,7 +269,7 @@ async fn a_leader_whose_disk_is_nearly_full_makes_way_until_one_with_room_leads(
         wait_until("the one with room leads", || cluster.leading() == [roomy]).await;
         cluster.nodes[roomy].raft().propose(upsert("written")).await.unwrap();
         cluster.everywhere("written").await;
-        // One without leads again after more than a minute, as when the one with room is restarted.
+        // A server with a full disk leads again after more than a minute, as when the server with free space restarts.
         tokio::time::sleep(Duration::from_secs(62)).await;
         let full = (roomy + 1) % 3;
         cluster.nodes[roomy].raft().transfer(Some(cluster.nodes[full].raft().id())).await.unwrap();
@@ -284,7 +284,7 @@ async fn a_snapshot_is_restored_on_every_server() {
     let mut cluster = Cluster::of(3, |_| {}).await;
     cluster.write("kept").await;
     let leader = cluster.leader().await;
-    let path = cluster.nodes[leader].folder.0.join("saved");
+    let path = cluster.nodes[leader].directory.0.join("saved");
     let out = std::fs::File::create(&path).unwrap();
     cluster.nodes[leader].raft().snapshot_save(out).await.unwrap();
     cluster.write("gone").await;
@@ -315,19 +315,19 @@ async fn indexes_go_on_above_those_of_a_restored_snapshot() {
     for number in 0..200 {
         busy.write(&format!("n{number}")).await;
     }
-    let path = busy.nodes[0].folder.0.join("saved");
+    let path = busy.nodes[0].directory.0.join("saved");
     busy.nodes[0].raft().snapshot_save(std::fs::File::create(&path).unwrap()).await.unwrap();
     let counted = busy.nodes[0].raft().applied_index();
 
     let mut cluster = Cluster::of(3, |_| {}).await;
     assert!(cluster.nodes.iter().all(|node| node.raft().applied_index() < counted));
-    // Another one may come to lead at any moment.
-    let begun = std::time::Instant::now();
+    // Another server may become the leader at any moment.
+    let started = std::time::Instant::now();
     let restored = loop {
         let raft = cluster.nodes[cluster.leader().await].raft();
         match raft.snapshot_restore(std::fs::File::open(&path).unwrap()).await {
             Ok(index) => break index,
-            Err(error) => assert!(begun.elapsed() < DEADLINE, "{error}"),
+            Err(error) => assert!(started.elapsed() < DEADLINE, "{error}"),
         }
     };
     assert!(restored > counted);
@@ -336,7 +336,7 @@ async fn indexes_go_on_above_those_of_a_restored_snapshot() {
         let raft = cluster.nodes[cluster.leader().await].raft();
         match raft.read_barrier().await {
             Ok(index) => break (index, raft.wait_for(index).await.namespace("after").unwrap().modify_index),
-            Err(error) => assert!(begun.elapsed() < DEADLINE, "{error}"),
+            Err(error) => assert!(started.elapsed() < DEADLINE, "{error}"),
         }
     };
     assert!(written > restored && barrier >= written);
