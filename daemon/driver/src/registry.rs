@@ -246,12 +246,12 @@ impl Registry {
         let on = |is: bool| if is { Switch::On } else { Switch::Off };
         let isolation = self.isolation_error.is_none();
         let switches = [
-            (docker::NAME, on(self.docker.absent().is_none())),
+            (docker::NAME, on(self.docker.unavailable_reason().is_none())),
             (exec::NAME, on(isolation)),
             (java::NAME, on(isolation && self.java.version().is_some())),
             (mock::NAME, self.mock_driver),
-            (docker::NAMES[1], on(self.docker.absent().is_none())),
-            (docker::NAMES[2], on(self.docker.absent().is_none())),
+            (docker::NAMES[1], on(self.docker.unavailable_reason().is_none())),
+            (docker::NAMES[2], on(self.docker.unavailable_reason().is_none())),
             (raw_exec::NAME, self.raw_exec.switch()),
             (qemu::NAME, on(self.qemu.is_installed())),
         ];
@@ -280,7 +280,7 @@ impl Registry {
             drivers.insert(driver.to_owned(), report);
         }
         for driver in docker::NAMES {
-            let report = match self.docker.absent() {
+            let report = match self.docker.unavailable_reason() {
                 Some(reason) => Fingerprint::absent(reason),
                 None => {
                     let mut report = Fingerprint::healthy(driver);
@@ -358,7 +358,7 @@ impl Registry {
         task_directory: &Path,
         emit: impl FnMut(Notice),
     ) -> Result<Option<nomadd_oci::Digest>, PrepareError> {
-        match docker::NAMES.contains(&driver) && self.docker.absent().is_none() {
+        match docker::NAMES.contains(&driver) && self.docker.unavailable_reason().is_none() {
             true => self.docker.image(driver, config, task_directory, emit).await.map(Some),
             false => Ok(None),
         }

@@ -40,13 +40,13 @@ pub(crate) fn rlimits(ulimit: Vec<Ulimit>) -> Vec<Rlimit> {
 
 #[cfg(test)]
 mod tests {
-    use nomadd_taskconfig::resources::{RAISES_PRIORITY, beside};
+    use nomadd_taskconfig::resources::{RAISES_PRIORITY, concat_keys};
     use serde_json::{Value, json};
 
     use super::*;
     use crate::schema::Key;
 
-    const KEYS: [Key; 9] = beside([]);
+    const KEYS: [Key; 9] = concat_keys([]);
 
     fn limits(config: &Value) -> Result<(Limits, Vec<Rlimit>), String> {
         let reader = Reader::of("d", &KEYS, config).map_err(|error| error.to_string())?;

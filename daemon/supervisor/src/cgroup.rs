@@ -1,5 +1,5 @@
-//! Which cgroups a task gets: the host's hierarchies, the parent that all tasks are below, and from a task's limits the
-//! directories that are created for it. Version 1 controllers, version 2, and both at once.
+//! Plans a task's cgroups from the host's hierarchies, the parent cgroup and the task's limits. Supports cgroup v1, v2
+//! and hybrid hosts.
 
 mod hierarchy;
 mod limits;
@@ -21,23 +21,23 @@ pub(crate) use plan::{check_cores, named, weight};
 /// A kernel controller that limits tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Controller {
-    /// Memory, and which task the kernel kills for it.
+    /// Memory limits and OOM kills.
     Memory,
-    /// Shares of the processors.
+    /// CPU shares and quotas.
     Cpu,
-    /// Which processors.
+    /// The set of allowed CPUs.
     Cpuset,
-    /// Number of processes.
+    /// The number of processes.
     Pids,
-    /// Use of disks.
+    /// Disk I/O.
     Io,
 }
 
 impl Controller {
-    /// All of them.
+    /// All controllers.
     pub const ALL: [Self; 5] = [Self::Memory, Self::Cpu, Self::Cpuset, Self::Pids, Self::Io];
 
-    /// The kernel's name.
+    /// Returns the controller's cgroup v2 name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -48,7 +48,7 @@ impl Controller {
         }
     }
 
-    /// What version 1 calls it.
+    /// Returns the controller's cgroup v1 name.
     pub const fn in_version_1(self) -> &'static str {
         match self {
             Self::Io => "blkio",
@@ -63,40 +63,40 @@ impl fmt::Display for Controller {
     }
 }
 
-/// Which limits hold on this host.
+/// The limits that this host enforces.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Enforcement {
     missing: BTreeMap<Controller, String>,
     disks: Disks,
 }
 
-/// How disks are divided among those who want them at the same time.
+/// How disk bandwidth is shared under contention.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Disks {
-    /// By weight, on one of them at least.
+    /// At least one disk honours I/O weights.
     #[default]
     Weighted,
-    /// First come, first served: no scheduler of this host's looks at weights.
+    /// No I/O scheduler on this host honours weights.
     Unweighted,
 }
 
 impl Enforcement {
-    /// All but these, each with its reason.
+    /// Enforces all controllers except those in `missing`, which maps each to its reason.
     pub fn without(missing: BTreeMap<Controller, String>, disks: Disks) -> Self {
         Self { missing, disks }
     }
 
-    /// Whether limits of this controller hold.
+    /// Returns whether this controller's limits are enforced.
     pub fn enforces(&self, controller: Controller) -> bool {
         !self.missing.contains_key(&controller)
     }
 
-    /// The controllers that are not in force, each with its reason.
+    /// Returns the controllers that are not enforced, with the reasons.
     pub fn missing(&self) -> impl Iterator<Item = (Controller, &str)> {
         self.missing.iter().map(|(controller, reason)| (*controller, reason.as_str()))
     }
 
-    /// What `alloc status` says about a task's limits: `not enforced: cpuset`; `None` if all hold that it has.
+    /// Returns the `alloc status` note on a task's unenforced limits, such as `not enforced: cpuset`, if there are any.
     pub fn note(&self, limits: &Limits) -> Option<String> {
         let asked = |controller| match controller {
             Controller::Memory => limits.hard_memory().is_some(),
@@ -121,34 +121,34 @@ pub struct Cgroups {
     enforcement: Enforcement,
 }
 
-/// Why a task's cgroups cannot be planned.
+/// An error in planning a task's cgroups.
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
-    /// A parent directory could not be made again.
+    /// A parent directory could not be recreated.
     #[error("cannot create the parent cgroup {}", directory.display())]
     Parent {
         /// The directory.
         directory: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
     /// The job names a cgroup that cannot be used.
     #[error("cgroup {cgroup:?} of the task's configuration {reason}")]
     Override {
-        /// As the job wrote it.
+        /// The cgroup as written in the job.
         cgroup: String,
-        /// What is wrong with it.
+        /// The reason.
         reason: &'static str,
     },
-    /// The list of cores is none.
+    /// The list of cores is invalid.
     #[error("{0:?} is not a list of cores like 0-2,7")]
     Cores(String),
 }
 
 impl Cgroups {
-    /// Makes the parent in every hierarchy and finds out what will be enforced. `parent` is relative to the hierarchies'
-    /// roots, as Nomad's `cgroup_parent` is. Never fails: what cannot be used is said by `enforcement`.
+    /// Creates the parent cgroup in every hierarchy and detects which limits are enforced. `parent` is relative to the
+    /// hierarchy roots, like Nomad's `cgroup_parent`. Never fails; `enforcement` reports unusable controllers.
     pub fn prepare(hierarchies: Hierarchies, parent: &str) -> Self {
         let parent = PathBuf::from(parent.trim_matches('/'));
         let mut hierarchies = hierarchies;
@@ -174,17 +174,17 @@ impl Cgroups {
         Self { hierarchies, parent, enforcement }
     }
 
-    /// Which limits hold.
+    /// Returns the enforced limits.
     pub fn enforcement(&self) -> &Enforcement {
         &self.enforcement
     }
 
-    /// The cgroup below which tasks are, relative to the hierarchies' roots.
+    /// Returns the tasks' parent cgroup, relative to the hierarchy roots.
     pub fn parent(&self) -> &Path {
         &self.parent
     }
 
-    /// The version that limits memory here: 1 or 2; 0 if nothing does.
+    /// Returns the cgroup version of the memory controller: 1, 2, or 0 if there is none.
     pub fn version(&self) -> u32 {
         match self.hierarchies.place(Controller::Memory) {
             Some(Place::V2(_)) => 2,
@@ -193,7 +193,7 @@ impl Cgroups {
         }
     }
 
-    /// The cgroups of a task. Makes parents again that someone removed.
+    /// Plans a task's cgroups, and recreates parents that were removed.
     pub fn plan(
         &self,
         id: &TaskHandleId,
@@ -219,14 +219,14 @@ impl Cgroups {
         used.try_for_each(|controller| self.hierarchies.prepare_controller(controller, &self.parent))
     }
 
-    /// Every directory that a task's cgroups may be in, whether they exist or not.
+    /// Returns all possible directories of a task's cgroups, whether or not they exist.
     pub fn directories(&self, id: &TaskHandleId) -> Vec<PathBuf> {
         let name = self.parent.join(id.cgroup_name());
         self.hierarchies.roots().map(|root| root.join(&name)).collect()
     }
 }
 
-/// Makes a directory below a hierarchy's root; a new version 1 cpuset needs its parent's processors first.
+/// Creates a directory below a hierarchy's root. A new v1 cpuset must copy its parent's CPUs first.
 fn make_parent(root: &Path, parent: &Path) -> Result<(), String> {
     let mut directory = root.to_owned();
     for part in parent.components() {
@@ -240,7 +240,7 @@ fn make_parent(root: &Path, parent: &Path) -> Result<(), String> {
         }
         for file in ["cpuset.cpus", "cpuset.mems"] {
             let (from, to) = (above.join(file), directory.join(file));
-            // Version 2 inherits by itself, and its root has no such file.
+            // Cgroup v2 inherits automatically, and its root has no such file.
             if let (Ok(value), Ok(own)) = (fs::read_to_string(from), fs::read_to_string(&to))
                 && own.trim().is_empty()
                 && directory.join("cpuset.cpu_exclusive").exists()
@@ -252,14 +252,14 @@ fn make_parent(root: &Path, parent: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a process is in a cgroup of this allocation, whichever supervisor made it. What a process says of itself (its
-/// environment, its name) it may have written over.
+/// Returns whether a process is in one of this allocation's cgroups, under either supervisor. Its environment and name
+/// are not reliable, because a process can overwrite them.
 pub fn is_of(pid: u32, allocation: &str) -> bool {
     let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     names_allocation(&cgroups, allocation)
 }
 
-/// The same, from the lines of `/proc/PID/cgroup`.
+/// Like [`is_of`], given the content of `/proc/PID/cgroup`.
 fn names_allocation(cgroups: &str, allocation: &str) -> bool {
     let (own, slice) = (format!("{allocation}."), format!("-{}.slice", name::short(allocation)));
     cgroups.split(['/', '\n']).any(|part| part.starts_with(&own) || part.ends_with(&slice))

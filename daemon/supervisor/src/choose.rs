@@ -1,4 +1,4 @@
-//! Which supervisor a host gets: systemd's where it can be, the direct one elsewhere, or the one that the operator names.
+//! Selects the supervisor: the configured one, or else systemd where available and the direct one elsewhere.
 
 use std::sync::Arc;
 
@@ -8,29 +8,29 @@ use crate::direct::{Config, Direct, SetupError};
 use crate::process::Supervisor;
 use crate::systemd::{self, Systemd, SystemdError};
 
-/// What the operator says (`client.supervisor`).
+/// The value of `client.supervisor`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Choice {
-    /// systemd's where the host was booted with systemd and its bus can be reached (the user's, where the agent is not
-    /// root); else the direct one.
+    /// Use systemd if the host was booted with it and its bus is reachable (the user bus for a non-root agent), or else
+    /// the direct supervisor.
     #[default]
     Auto,
-    /// systemd's or none.
+    /// Require systemd.
     Systemd,
-    /// The direct one.
+    /// Use the direct supervisor.
     Direct,
 }
 
-/// Why there is no supervisor.
+/// An error in selecting a supervisor.
 #[derive(Debug, thiserror::Error)]
 pub enum ChooseError {
-    /// Of either kind.
+    /// The setup common to both supervisors failed.
     #[error(transparent)]
     Setup(#[from] SetupError),
-    /// The operator wants systemd's, and it cannot be.
+    /// systemd is required but unavailable.
     #[error("the configuration requires supervisor = \"systemd\"")]
     Systemd(#[source] SystemdError),
-    /// Tasks would lack what the agent mounts for them.
+    /// Tasks would not see the agent's mounts.
     #[error(
         "{0} has a private mount namespace, so tasks would not see their images, networks and secrets: remove \
          PrivateTmp, ProtectSystem, ProtectHome and similar settings (systemctl edit {0})"
@@ -38,7 +38,7 @@ pub enum ChooseError {
     PrivateMounts(String),
 }
 
-/// Sets a supervisor up.
+/// Selects and sets up a supervisor.
 pub async fn choose(choice: Choice, config: &Config, runtime: Runtime) -> Result<Arc<dyn Supervisor>, ChooseError> {
     if let Some(service) = systemd::service_with_private_mounts() {
         return Err(ChooseError::PrivateMounts(service));

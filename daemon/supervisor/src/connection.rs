@@ -1,8 +1,8 @@
-//! The daemon's side of one executor: sends requests, takes the answers, and tells the task's end to all who wait.
+//! The agent's connection to one executor: sends requests, receives responses and publishes the task's exit.
 //!
-//! One task per executor, asleep until its socket or a request wakes it. The end of the socket without word of the
-//! task's end means that the executor died: then the task's cgroups are killed here, and it has ended when nothing of
-//! it runs.
+//! Each executor has one async task, which sleeps until the socket or a request wakes it. If the socket closes without
+//! an exit report, the executor has died. The task's cgroups are then killed from here, and the task counts as exited
+//! once no process remains.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,12 +28,12 @@ use crate::logs::Loss;
 use crate::process::{ExitStatus, SignalError, Trouble};
 use crate::sys;
 
-/// How long an executor may take to answer: it does so at once, unless the disk of the log files hangs.
+/// The timeout for an executor's response. It responds immediately unless the log files' disk hangs.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often it is said that an executor still does not answer, or that what was killed does not end.
+/// The interval between warnings about an unresponsive executor or stuck processes.
 pub const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A request and where its answer goes. The record lacks only its id.
+/// A request and its response channel. The connection adds the request ID.
 pub struct Request {
     pub record: Record,
     pub answer: oneshot::Sender<Result<(), SignalError>>,
@@ -42,9 +42,9 @@ pub struct Request {
 /// Whether the executor is this process's child.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Parentage {
-    /// It is, and is reaped here.
+    /// It is a child, and is reaped here.
     Child,
-    /// An earlier daemon started it.
+    /// An earlier agent started it.
     Foreign,
 }
 
@@ -59,7 +59,7 @@ impl Reader {
         Self { half, buffer: Vec::new() }
     }
 
-    /// The next record; `None` at the end. Safe to cancel: what came stays in the buffer.
+    /// Returns the next record, or `None` at end of file. Cancel-safe.
     pub async fn next(&mut self) -> io::Result<Option<Record>> {
         loop {
             let taken = Record::take_frame(&mut self.buffer);
@@ -73,7 +73,7 @@ impl Reader {
     }
 }
 
-/// One executor's connection, after its word that the task runs.
+/// The connection to an executor that has reported its task as started.
 pub struct Connection {
     pub reader: Reader,
     pub writer: OwnedWriteHalf,
@@ -85,7 +85,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Serves requests until the task has ended, then says how.
+    /// Serves requests until the task exits, then publishes its exit status.
     pub async fn run(
         mut self,
         mut requests: mpsc::Receiver<Request>,
@@ -114,7 +114,7 @@ impl Connection {
                     Ok(None) | Err(_) => break None,
                 },
                 request = requests.recv(), if open => match request {
-                    // Nobody holds the handle any more; the executor is still ours to reap.
+                    // All handles are dropped, but the executor must still be reaped.
                     None => open = false,
                     Some(Request { mut record, answer }) => {
                         next_id += 1;
@@ -129,7 +129,7 @@ impl Connection {
         let status = match exited {
             Some(exited) => exit_status(exited),
             None => {
-                // The end may take long, and nobody answers meanwhile.
+                // Cleanup may take long, and no request is served meanwhile.
                 requests.close();
                 while requests.try_recv().is_ok() {}
                 waiting.clear();
@@ -137,7 +137,7 @@ impl Connection {
             }
         };
         exit.send_replace(Some(status));
-        // Whoever still waits for an answer, or asks from now on, learns that the task has ended.
+        // Pending and later requests fail with `Ended`.
         drop(waiting);
         drop(requests);
         if self.parentage == Parentage::Child {
@@ -145,7 +145,7 @@ impl Connection {
         }
     }
 
-    /// The socket ended without a word: the exit file says why, or the executor died.
+    /// Handles a socket that closed without an exit report: reads the exit file, or else treats the executor as dead.
     async fn exit_after_disconnect(&self) -> ExitStatus {
         let directory = self.state_directory.clone();
         let noted = self.pool.run(move || read_exit(&directory).ok().flatten()).await;
@@ -168,11 +168,11 @@ fn dispatch_response(record: &Record, waiting: &mut BTreeMap<u64, oneshot::Sende
         _ if record.text("ended").is_some() => Err(SignalError::Ended),
         _ => Err(SignalError::Refused(without_errno(&record.text("message").unwrap_or_default()).into_owned())),
     };
-    // Who asked may have gone.
+    // The requester may have stopped waiting.
     drop(answer.send(result));
 }
 
-/// Waits for a child of ours to end and reaps it: (exit code, signal or 0).
+/// Waits for a child and reaps it. Returns its exit code and its signal or 0.
 pub async fn reap(pid: i32) -> Option<(i32, i32)> {
     let descriptor = sys::process_descriptor(pid).and_then(sys::watch).ok()?;
     loop {
@@ -184,7 +184,7 @@ pub async fn reap(pid: i32) -> Option<(i32, i32)> {
     }
 }
 
-/// What the executor wrote about the end.
+/// Converts the executor's exit report.
 pub fn exit_status(exited: Exited) -> ExitStatus {
     let Exited {
         exit_code,
@@ -201,7 +201,7 @@ pub fn exit_status(exited: Exited) -> ExitStatus {
     ExitStatus {
         exit_code: if signal > 0 { 128 + signal } else { exit_code },
         signal,
-        // A task that survives the death of one of its processes was not killed.
+        // A task that survives the OOM kill of one of its processes does not count as OOM-killed.
         oom_killed: oom_kills > 0 && (signal == libc::SIGKILL || exit_code != 0),
         finished_at: Time(finished_at),
         timed_out,
@@ -212,12 +212,12 @@ pub fn exit_status(exited: Exited) -> ExitStatus {
     }
 }
 
-/// The exit file; `None` if there is none.
+/// Reads the exit file, if it exists.
 pub fn read_exit(state_directory: &Path) -> io::Result<Option<Exited>> {
     read_record(&state_directory.join(EXIT_FILE), Exited::from_record)
 }
 
-/// A record from a file; `None` if there is no such file.
+/// Reads a record from a file, if it exists.
 pub fn read_record<T>(path: &Path, parse: impl Fn(&Record) -> Result<T, RecordError>) -> io::Result<Option<T>> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
@@ -228,7 +228,7 @@ pub fn read_record<T>(path: &Path, parse: impl Fn(&Record) -> Result<T, RecordEr
     record.map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// How a task ended whose executor died: kills what that left, and waits until nothing of it runs.
+/// Kills the processes of a task whose executor died, waits for them, and returns the task's exit status.
 pub async fn kill_without_executor(pool: &Pool, clock: &Clock, started: &Started) -> ExitStatus {
     kill_orphans(pool, started).await;
     ExitStatus {
@@ -240,8 +240,8 @@ pub async fn kill_without_executor(pool: &Pool, clock: &Clock, started: &Started
     }
 }
 
-/// Kills what a dead executor left, and waits until nothing of it runs. What hangs in the kernel goes on writing when
-/// its disk answers: no other run of the task may begin before.
+/// Kills a dead executor's processes and waits until none remains. A process blocked in the kernel may resume writing
+/// when its disk responds, so the task must not restart before then.
 pub async fn kill_orphans(pool: &Pool, started: &Started) {
     let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
     let mut next_warning = Instant::now() + WARNING_INTERVAL;
@@ -266,8 +266,8 @@ pub async fn kill_orphans(pool: &Pool, started: &Started) {
     drop(pool.run(move || cgroup::remove(&cgroups)).await);
 }
 
-/// Kills a task without its executor: its cgroups, and the main process if it is still the same one. Says what was
-/// there.
+/// Kills a task's cgroups and its main process (unless the PID was reused) without its executor. Reports whether any
+/// process was found.
 pub fn kill_task(started: &Started) -> Found {
     let found = cgroup::kill(&started.cgroups);
     if !process::is_running(started.pid, started.start_ticks) {
@@ -284,7 +284,7 @@ pub fn signal_task(started: &Started, signal: i32) {
     }
 }
 
-/// Connects to the socket of a state directory, which may be too deep for a socket's address.
+/// Connects to the socket in a state directory, whose path may be too long for a socket address.
 pub async fn connect(state_directory: &Path) -> io::Result<UnixStream> {
     use std::os::fd::AsRawFd;
     let directory = fs::File::open(state_directory)?;

@@ -1,5 +1,5 @@
-//! What a driver asks of a container, as the launcher carries it out, and the file beside a running task by which a later
-//! daemon finds its namespaces again.
+//! Container specifications for drivers, and the state file from which a restarted agent finds a running task's
+//! namespaces.
 
 use std::ffi::OsString;
 use std::fs;
@@ -28,7 +28,7 @@ pub fn is_apparmor_profile_loaded(name: &str) -> bool {
     profiles.lines().any(|line| line.rsplit_once(" (").is_some_and(|(loaded, _)| loaded == name))
 }
 
-/// Says which namespaces a task has; nothing for one that has the host's.
+/// Persists a task's private namespaces. Writes nothing if it uses the host's.
 pub(crate) fn persist(spec: &ProcessSpec) -> io::Result<()> {
     let path = spec.state_directory.join(CONTAINER_FILE);
     if spec.container.is_none() && spec.mounts.is_empty() {
@@ -47,7 +47,8 @@ pub(crate) fn persist(spec: &ProcessSpec) -> io::Result<()> {
     file.write_all(&record.encode())
 }
 
-/// The namespaces of a running task, with its working directory in them; `None` where it has the host's.
+/// Reads a running task's private namespaces and its working directory inside them. Returns `None` if it uses the
+/// host's.
 pub(crate) fn of(started: &Started, state_directory: &Path) -> io::Result<Option<(Inside, PathBuf)>> {
     let bytes = match fs::read(state_directory.join(CONTAINER_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -1,9 +1,10 @@
-//! The supervisor with cgroups of its own: starts an executor per task, adopts those of an earlier daemon.
+//! The direct supervisor, which manages cgroups itself. It starts one executor per task and adopts those of an earlier
+//! agent.
 //!
-//! The executor is a small binary of its own and not a re-exec of nomadd, as measured (2 cores, kernel 6.18, 20 at a
-//! time, PSS by smaps_rollup, held before main): a 42 MB Rust program costs 1.42 MB and 1.2 ms before its main begins,
-//! because its relocations dirty that many pages; the executor 0.17 MB and 0.4 ms, half of that the C library's loader.
-//! In use, beside a running task that logs, it is 0.24 MB; `tests/real/bench.rs` prints what it is on this machine.
+//! The executor is a small separate binary instead of a re-exec of nomadd. Before `main`, a 42 MB Rust program costs
+//! 1.42 MB and 1.2 ms, because its relocations dirty that many pages. The executor costs 0.17 MB and 0.4 ms, half of it
+//! in the dynamic loader, and 0.24 MB beside a task that logs. (PSS from smaps_rollup, 20 processes at a time, 2 cores,
+//! Linux 6.18.) `tests/real/bench.rs` repeats the measurement.
 
 use std::io;
 use std::os::unix::net::UnixStream as StdStream;
@@ -22,26 +23,26 @@ use crate::spec::{ProcessSpec, Rlimit, TaskHandleId};
 use crate::start::StartError;
 use crate::sys;
 
-/// How this supervisor is set up.
+/// The supervisor's configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The cgroup below which tasks are, relative to the hierarchies' roots (`client.cgroup_parent`).
+    /// The tasks' parent cgroup, relative to the hierarchy roots (`client.cgroup_parent`).
     pub cgroup_parent: String,
     /// The executor's binary; `None` finds it beside this program or by `NOMADD_EXECUTOR`.
     pub executor: Option<PathBuf>,
-    /// Resource limits of every task that sets no other: those that the agent was started with, if it raised its own.
+    /// The default resource limits of tasks: the agent's original limits, if it has raised its own.
     pub rlimits: Vec<Rlimit>,
-    /// Whether the system's journal gets a copy of what tasks write.
+    /// Whether task output is copied to the systemd journal.
     pub journal: Journal,
 }
 
-/// Whether the system's journal gets a copy of what tasks write; their log files are the truth either way.
+/// Whether task output is copied to the systemd journal. The log files are authoritative either way.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Journal {
-    /// It does, on hosts that have one.
+    /// Copy output on hosts that have a journal.
     #[default]
     Copied,
-    /// It does not.
+    /// Write only the log files.
     FilesOnly,
 }
 
@@ -56,26 +57,27 @@ impl Default for Config {
     }
 }
 
-/// Why there is no supervisor.
+/// An error in setting up a supervisor.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
     /// The executor's binary is missing.
     #[error("{}; set NOMADD_EXECUTOR to use another path", nomadd_runtime::program::missing("nomadd-executor", .0))]
     NoExecutor(Vec<PathBuf>),
-    /// The kernel does not say which boot this is.
+    /// The boot ID cannot be read.
     #[error("cannot read /proc/sys/kernel/random/boot_id")]
     BootId(#[source] io::Error),
 }
 
-/// The supervisor; a clone is not needed, share it by `Arc`.
+/// The direct supervisor. Share it through an `Arc`.
 pub struct Direct {
     executors: ExecutorManager,
     cgroups: Cgroups,
-    /// How many processes and threads a task may have that does not say.
+    /// The process limit of tasks that set none.
     default_pids_limit: Option<u64>,
 }
 
-/// A share of what the kernel has, as systemd gives its units: a task that forks for ever leaves the others theirs.
+/// Returns a fraction of the kernel's limit, as systemd does for units, so that a fork bomb does not starve other
+/// tasks.
 fn default_pids_limit() -> Option<u64> {
     const PERCENT: u64 = 15;
     let read = |name: &str| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse().ok();
@@ -161,7 +163,7 @@ impl Supervisor for Direct {
     }
 }
 
-/// Below what cgroup the tasks are. An agent that is not root may have been left the one that it is in.
+/// Returns the tasks' parent cgroup. A non-root agent may use its own delegated cgroup.
 fn parent(config: &Config) -> String {
     let text = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     match text.lines().find_map(|line| line.strip_prefix("0::/")) {
@@ -170,7 +172,7 @@ fn parent(config: &Config) -> String {
     }
 }
 
-/// The blocking part of a start: the process, a child of this one.
+/// The blocking part of a start: spawns the executor as a child process.
 fn spawn(executor: &Path, spec: &ProcessSpec) -> Result<(i32, StdStream), StartError> {
     let failed = |source| StartError::Executor { executor: executor.to_owned(), source };
     let (ours, theirs) = executor_manager::control_sockets().map_err(failed)?;

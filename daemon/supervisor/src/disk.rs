@@ -1,11 +1,11 @@
-//! Which disk a path is on, as the kernel limits disks: by the number of the whole one, not of a partition.
+//! Finds the disk behind a path. I/O limits apply to whole disks, not partitions.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-/// The number, major and minor, of the disk that a device is, or that a path's file system is on.
+/// Returns the major and minor number of the disk behind a device or a path's file system.
 pub fn disk_of(path: &Path) -> io::Result<(u32, u32)> {
     let found = fs::metadata(path)?;
     let device = if found.file_type().is_block_device() { found.rdev() } else { found.dev() };

@@ -1,5 +1,5 @@
-//! `alloc exec`: a command beside a running task. A fresh helper joins the task's cgroups and becomes the command; no
-//! process of ours stays between it and its caller, and the daemon never forks.
+//! `alloc exec`: runs a command in a running task. A new helper process joins the task's cgroups and executes the
+//! command, so no process relays its streams and the agent never forks.
 
 mod session;
 
@@ -25,7 +25,7 @@ use crate::{connection, container, sys, usage};
 
 pub use session::{ExecControl, ExecExit, ExecSession, Input, Output};
 
-/// A command to run beside a task.
+/// A command to run in a task.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ExecRequest {
     /// The command and its arguments; the command is a path or in the environment's `PATH`.
@@ -40,7 +40,7 @@ pub struct ExecRequest {
     pub user: Option<String>,
 }
 
-/// The environment and arguments may hold secrets: neither is shown.
+/// Omits the environment and arguments, which may hold secrets.
 impl fmt::Debug for ExecRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ExecRequest").field("terminal", &self.terminal).finish_non_exhaustive()
@@ -50,13 +50,13 @@ impl fmt::Debug for ExecRequest {
 /// Rows and columns of a terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TerminalSize {
-    /// Lines.
+    /// The number of rows.
     pub rows: u16,
-    /// Characters in a line.
+    /// The number of columns.
     pub columns: u16,
 }
 
-/// Why a command did not start.
+/// An error in starting a command.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecError {
     /// The task has ended.
@@ -65,7 +65,7 @@ pub enum ExecError {
     /// The driver has no processes.
     #[error("the task's driver does not support exec")]
     Unsupported,
-    /// The command names no program.
+    /// The program cannot be found.
     #[error(transparent)]
     Program(#[from] ProgramError),
     /// The user does not exist.
@@ -76,7 +76,7 @@ pub enum ExecError {
     Start {
         /// The step.
         what: String,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -89,15 +89,15 @@ fn failed(what: &str) -> impl Fn(io::Error) -> ExecError + '_ {
     move |source| ExecError::Start { what: what.to_owned(), source }
 }
 
-/// The side of the streams that the caller keeps.
+/// The caller's ends of the streams.
 enum Streams {
     Pipes { stdin: OwnedFd, stdout: OwnedFd, stderr: OwnedFd },
     Terminal(OwnedFd),
 }
 
-/// The task that a command runs beside.
+/// The task in which a command runs.
 pub(crate) struct Task {
-    /// Where the command joins it.
+    /// The cgroups that the command joins.
     pub cgroups: Vec<PathBuf>,
     /// Its process.
     pub started: Started,
@@ -108,7 +108,7 @@ pub(crate) struct Task {
 struct Spawned {
     /// The helper, a child of this process.
     pid: i32,
-    /// What leads the command's process group.
+    /// The leader of the command's process group.
     command: i32,
     ours: Streams,
 }
@@ -123,7 +123,7 @@ pub(crate) async fn start(
 ) -> Result<ExecSession, ExecError> {
     let (answer, started) = oneshot::channel();
     let pool = pool.clone();
-    // Never leaves a zombie, also when nobody waits for the start any more or the session is dropped.
+    // This task always reaps the helper, even if the start is cancelled or the session is dropped.
     runtime.tasks.spawn(TaskKind::Request, async move {
         let spawned = pool.run(move || spawn(&helper, task, &request)).await;
         let Spawned { pid, command, ours } = match spawned.unwrap_or(Err(ExecError::ShuttingDown)) {
@@ -131,7 +131,7 @@ pub(crate) async fn start(
             Err(error) => return drop(answer.send(Err(error))),
         };
         let (exit, ended) = watch::channel(None);
-        // A session that nobody takes is dropped here, which kills the command.
+        // If the caller is gone, the session is dropped here, which kills the command.
         drop(answer.send(session_of(command, ours, ended)));
         let (exit_code, signal) = connection::reap(pid).await.unwrap_or((-1, 0));
         let exit_code = if signal > 0 { 128 + signal } else { exit_code };
@@ -140,7 +140,7 @@ pub(crate) async fn start(
     started.await.unwrap_or(Err(ExecError::ShuttingDown))
 }
 
-/// The caller's side of a command that runs.
+/// Builds the session for a running command.
 fn session_of(pid: i32, ours: Streams, ended: watch::Receiver<Option<ExecExit>>) -> Result<ExecSession, ExecError> {
     match ours {
         Streams::Pipes { stdin, stdout, stderr } => {
@@ -154,7 +154,7 @@ fn session_of(pid: i32, ours: Streams, ended: watch::Receiver<Option<ExecExit>>)
     }
 }
 
-/// The blocking part: find, open, spawn, and wait for the helper's word or its exec.
+/// The blocking part of a start: resolves the command, spawns the helper, and waits for its exec or its error.
 fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, ExecError> {
     let ExecRequest { argv, terminal, env, working_directory, user } = request;
     let Task { cgroups, started, state } = task;
@@ -162,7 +162,7 @@ fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, Ex
     let (inside, directory) = found.unzip();
     let contained = inside.as_ref().is_some_and(|inside| inside.container.is_some());
     let command = argv.first().map(String::as_str).unwrap_or_default();
-    // What a container has the helper finds when it is inside; its user is the container's.
+    // In a container, the helper looks up the program after entering, and the user is the container's.
     let (program, user) = if contained {
         (PathBuf::from(command), None)
     } else {
@@ -189,7 +189,7 @@ fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, Ex
             oom_score_adj: 0,
             umask: 0o022,
             rlimits: files.iter().map(|limit| (limit.number, limit.soft, limit.hard)).collect(),
-            // What a container has its helper joins with the rest.
+            // In a container, the helper joins the network namespace along with the others.
             network: if contained { None } else { network_of(started.pid) },
             nice: 0,
         },
@@ -198,7 +198,7 @@ fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, Ex
         terminal: if terminal.is_some() { Terminal::Pty } else { Terminal::None },
     };
     let (ours_control, theirs_control) = StdStream::pair().map_err(failed("control socket"))?;
-    // A task can stop what appears among its processes before that has become the command.
+    // The task could stop the helper once it has joined, so the wait needs a timeout.
     ours_control.set_read_timeout(Some(connection::RESPONSE_TIMEOUT)).map_err(failed("control socket"))?;
     let theirs_control = OwnedFd::from(theirs_control);
     let arguments = [if contained { SEALED_NAME } else { "nomadd-executor" }, "exec"];
@@ -225,9 +225,9 @@ fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, Ex
     let reported = spec.to_record().send(&ours_control);
     let word = Record::receive(&ours_control);
     match (reported, word) {
-        // The helper's end closed by its exec: the command runs.
+        // Exec closed the helper's end of the socket, so the command is running.
         (Ok(()), Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            // Where the task has namespaces of its own it is the helper's child, and what it has started outlives the helper.
+            // With private namespaces the command is the helper's child, and its descendants can outlive the helper.
             let child = spec.inside.as_ref().and_then(|_| usage::process_tree(pid).get(1).copied());
             Ok(Spawned { pid, command: child.unwrap_or(pid), ours })
         }
@@ -252,7 +252,7 @@ fn host_user_of(inside: &Inside, request: &ExecRequest) -> Option<User> {
     users::lookup(&request.user.clone().unwrap_or_else(by_id)).ok()
 }
 
-/// The network namespace of a process, where it is not this one's.
+/// Returns a process's network namespace if it differs from the agent's.
 fn network_of(pid: i32) -> Option<PathBuf> {
     let path = PathBuf::from(format!("/proc/{pid}/ns/net"));
     let (its, ours) = (std::fs::read_link(&path).ok()?, std::fs::read_link("/proc/self/ns/net").ok()?);

@@ -1,8 +1,8 @@
-//! What every supervisor does with executors, whoever starts them: the specification they get, the talk of a start, the
-//! handle on a running task, and finding tasks again by their state directories.
+//! Executor handling shared by both supervisors: the specification, the start handshake, task handles, and adoption
+//! from state directories.
 //!
-//! `direct` starts executors itself, `systemd` has them started as units; the rest is here, so a task that one of them
-//! started the other one adopts.
+//! `direct` spawns executors itself and `systemd` starts them as units. Everything else is here, so either supervisor
+//! can adopt the other's tasks.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -32,55 +32,55 @@ use crate::spec::{self, ProcessSpec, Rlimit, TaskHandleId};
 use crate::start::StartError;
 use crate::{container, locate, sys, users};
 
-/// How many starts do their blocking part at a time; each takes about a millisecond.
+/// The number of threads for the blocking part of starts, which takes about a millisecond.
 const START_THREADS: usize = 8;
-/// How many commands beside tasks are being started at a time.
+/// The number of exec sessions that can start concurrently.
 const EXEC_THREADS: usize = 32;
-/// How long what an executor that died has left may take to end before its task counts as one that still runs: longer
-/// than it is tried to remove a cgroup.
+/// How long a dead executor's processes may take to exit before the task is adopted as still running. It exceeds the
+/// time spent on removing a cgroup.
 const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long files that cannot be read are tried again where that is not for want of room in the kernel: a broken disk does
-/// not mend itself, and its task would count as one that runs.
+/// How long unreadable state files are retried, unless the cause is a lack of kernel resources. A broken disk does not
+/// recover, and its task would count as running forever.
 const UNREADABLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Where the journal takes lines.
+/// The journal's native socket.
 pub const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
-/// What supervisors have in common.
+/// The state shared by both supervisors.
 pub struct ExecutorManager {
     /// The executor's binary.
     pub executor: PathBuf,
     boot_id: String,
     journal: Journal,
     rlimits: Vec<Rlimit>,
-    /// Time, seeds and the registry of tasks.
+    /// The clock, random seeds and async task registry.
     pub runtime: Runtime,
-    /// Apart from the runtime's pool: a start does not wait for the scheduler.
+    /// A pool separate from the runtime's, so that starts do not wait for the scheduler.
     pub pool: Pool,
-    /// For commands beside tasks, which may hang in a directory that does not answer: that holds up no start.
+    /// A separate pool for exec sessions, so that one blocked on an unresponsive directory does not delay task starts.
     execs: Pool,
 }
 
-/// What every executor of this host is told alike.
+/// Host information that every executor receives.
 pub struct HostInfo {
     executor: PathBuf,
     boot_id: String,
     journal: Journal,
 }
 
-/// The task's cgroups, by whom they are made.
+/// The task's cgroups, grouped by their creator.
 pub struct Cgroups {
-    /// Those that the daemon makes, or that the job names.
+    /// The cgroups that the agent creates or the job names.
     pub own: Plan,
-    /// The unit that the executor finds itself in.
+    /// The executor's systemd unit.
     pub unit: Option<UnitSpec>,
 }
 
-/// What a look at a state directory finds.
+/// The result of probing a state directory.
 pub enum Probe {
     /// The task runs.
-    Here(Handle),
+    Running(Handle),
     /// It has ended.
     Ended(ExitStatus),
     /// It was started, and its executor does not answer.
@@ -109,7 +109,8 @@ impl ExecutorManager {
         spec.rlimits.extend(self.rlimits.iter().filter(|limit| !set.contains(&limit.number)));
     }
 
-    /// What the executor is told, as a frame. Makes the state directory and the task's own cgroups; blocking.
+    /// Encodes the executor's specification as a frame, and creates the state directory and the task's own cgroups.
+    /// Blocking.
     pub fn frame(host_info: HostInfo, cgroups: Cgroups, spec: &ProcessSpec) -> Result<Vec<u8>, StartError> {
         if spec.container.is_some() || !spec.mounts.is_empty() {
             locate::launcher(&host_info.executor).map_err(StartError::NoLauncher)?;
@@ -133,7 +134,7 @@ impl ExecutorManager {
         let journal = (host_info.journal == Journal::Copied).then(|| JournalSpec {
             socket: JOURNAL_SOCKET.into(),
             identifier: spec::one_line(&spec.id.task),
-            // A unit has them itself, also for what the task tells the journal without us.
+            // A unit sets these fields itself, also for messages that the task sends to the journal directly.
             fields: if cgroups.unit.is_some() { Vec::new() } else { spec.labels.fields(&spec.id) },
         });
         cgroups.own.create(&spec.limits)?;
@@ -165,12 +166,12 @@ impl ExecutorManager {
         Ok(task.to_record().frame())
     }
 
-    /// What executors are told of the host.
+    /// Returns the host information for executors.
     pub fn host_info(&self) -> HostInfo {
         HostInfo { executor: self.executor.clone(), boot_id: self.boot_id.clone(), journal: self.journal }
     }
 
-    /// Tells an executor what to run and waits for its word; `None` when it ended without any.
+    /// Sends the specification and waits for the executor's response. Returns `None` if it exits without one.
     pub async fn send_spec(
         &self,
         socket: StdStream,
@@ -181,7 +182,7 @@ impl ExecutorManager {
         let died = |source| StartError::Executor { executor: self.executor.clone(), source };
         let (read, mut writer) = UnixStream::from_std(socket).map_err(died)?.into_split();
         let mut reader = Reader::new(read);
-        // A frame that the executor cannot take whole it answers all the same.
+        // The executor also responds if it cannot read the whole frame.
         drop(writer.write_all(frame).await);
         let Some(record) = reader.next().await.map_err(died)? else { return Ok(None) };
         if record.kind() == "started" {
@@ -201,7 +202,7 @@ impl ExecutorManager {
         drop(self.pool.run(move || cgroup::remove(&plan.cgroups)).await);
     }
 
-    /// The error of an executor that ended without a word.
+    /// Returns the error for an executor that exited without a response.
     pub fn unexpected_exit(&self) -> StartError {
         StartError::Executor { executor: self.executor.clone(), source: io::ErrorKind::UnexpectedEof.into() }
     }
@@ -235,7 +236,7 @@ impl ExecutorManager {
         Handle::new(Running::new(started, state_directory, requests, reported, executor, runtime, pools))
     }
 
-    /// One look at a state directory.
+    /// Probes a state directory once.
     pub async fn probe(&self, state_directory: &Path) -> Result<Probe, AdoptError> {
         if let Ok(stream) = connection::connect(state_directory).await {
             let (read, writer) = stream.into_split();
@@ -244,7 +245,7 @@ impl ExecutorManager {
                 let path = state_directory.join(nomadd_executor::SOCKET_FILE);
                 let started = Started::from_record(&record).map_err(|source| AdoptError::Newer { path, source })?;
                 let state_directory = state_directory.to_owned();
-                return Ok(Probe::Here(self.attach(reader, writer, started, state_directory, Parentage::Foreign)));
+                return Ok(Probe::Running(self.attach(reader, writer, started, state_directory, Parentage::Foreign)));
             }
         }
         let directory = state_directory.to_owned();
@@ -261,14 +262,14 @@ impl ExecutorManager {
         self.pool.run(files).await.map_err(|_| AdoptError::ShuttingDown)?
     }
 
-    /// Looks again for as long as the system does not let the files be read, as when too many are open: that says
-    /// nothing of the task, which would be killed if it could not be found.
+    /// Retries the probe while the files cannot be read, for example with too many open files. Such an error says
+    /// nothing about the task, and giving up would get it killed.
     async fn probe_with_retry(&self, state_directory: &Path) -> Result<Probe, AdoptError> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         let mut reminder = Instant::now();
         let last = Instant::now() + UNREADABLE_TIMEOUT;
         let may_pass = |error: &io::Error| match error.raw_os_error() {
-            // What was read is no record.
+            // The file was read but is malformed.
             None => false,
             Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM) => true,
             Some(_) => Instant::now() < last,
@@ -286,20 +287,21 @@ impl ExecutorManager {
         }
     }
 
-    /// Looks until it is clear what became of a task; kills what an executor that died left.
+    /// Probes until the task's state is known, and kills the processes of a dead executor.
     pub async fn adopt(&self, state_directory: &Path) -> Result<Adopted, AdoptError> {
         let mut deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             match self.probe_with_retry(state_directory).await? {
-                Probe::Here(handle) => return Ok(Adopted::Running(handle)),
+                Probe::Running(handle) => return Ok(Adopted::Running(handle)),
                 Probe::Ended(status) => return Ok(Adopted::Exited(status)),
                 Probe::NotStarted => return Ok(Adopted::Lost(LossReason::NeverStarted)),
                 Probe::Unresponsive(started) if started.boot_id != self.boot_id => {
                     return Ok(Adopted::Lost(LossReason::Rebooted));
                 }
                 Probe::Unresponsive(started) => {
-                    // It may be between closing its socket and its end; the exit file is there by then. Or it waits for a disk:
-                    // the task goes on meanwhile, and nobody else can look after it.
+                    // The executor may have closed its socket just before exiting, in which case the exit file exists.
+                    // Or it may be blocked on a disk while the task keeps running, and nothing else can supervise the
+                    // task.
                     if process::may_run(started.executor_pid, started.executor_ticks) {
                         sleep(Duration::from_millis(20)).await;
                         if Instant::now() >= deadline {
@@ -311,7 +313,7 @@ impl ExecutorManager {
                     }
                     match self.probe_with_retry(state_directory).await {
                         Ok(Probe::Ended(status)) => return Ok(Adopted::Exited(status)),
-                        Ok(Probe::Here(handle)) => return Ok(Adopted::Running(handle)),
+                        Ok(Probe::Running(handle)) => return Ok(Adopted::Running(handle)),
                         _ => {}
                     }
                     return Ok(self.kill_orphans(started, state_directory.to_owned()).await);
@@ -320,8 +322,8 @@ impl ExecutorManager {
         }
     }
 
-    /// Kills what an executor that died has left. While something of it hangs in the kernel the task counts as one that
-    /// runs: no other run of it begins, and the other tasks of its allocation need not wait.
+    /// Kills the processes of a dead executor. While any is stuck in the kernel, the task is adopted as running, so
+    /// that it does not restart and the allocation's other tasks need not wait.
     async fn kill_orphans(&self, started: Started, state_directory: PathBuf) -> Adopted {
         let (exit, mut ended) = watch::channel(None);
         let (pool, clock, orphans) = (self.pool.clone(), self.runtime.clock.clone(), started.clone());
@@ -334,13 +336,12 @@ impl ExecutorManager {
         if has_exited {
             return Adopted::Lost(LossReason::ExecutorDied);
         }
-        // Nobody takes requests: each is told that the task has ended.
+        // With the receiver dropped, every request fails with `Ended`.
         let (requests, _) = mpsc::channel(1);
         Adopted::Running(self.handle(started, state_directory, requests, (ended, watch::channel(Trouble::default()).1)))
     }
 
-    /// Ends a task without its executor: signals it, kills all of it after `patience`, and waits until nothing of it
-    /// runs.
+    /// Stops a task without its executor: signals it, kills it after `deadline`, and waits until no process remains.
     pub async fn end_in_order(&self, state_directory: &Path, signal: Option<i32>, deadline: Duration) {
         let path = state_directory.join(STATE_FILE);
         let read = self.pool.run(move || connection::read_record(&path, Started::from_record)).await;
@@ -360,10 +361,10 @@ impl ExecutorManager {
         connection::kill_orphans(&self.pool, &started).await;
     }
 
-    /// Ends what runs of a task, by its executor where there is one: also what has no cgroup ends then.
+    /// Kills a task, through its executor if possible, because that also reaches processes without a cgroup.
     pub async fn end(&self, state_directory: &Path) {
         match self.probe(state_directory).await {
-            Ok(Probe::Here(handle)) => handle.destroy().await,
+            Ok(Probe::Running(handle)) => handle.destroy().await,
             Ok(Probe::Unresponsive(started)) if started.boot_id == self.boot_id => {
                 let killed = self.pool.run(move || {
                     connection::kill_task(&started);
@@ -383,7 +384,7 @@ impl ExecutorManager {
                 cgroup::kill(&cgroups);
                 cgroup::remove(&cgroups);
             }
-            // An executor whose agent is gone may still write there, and ends then.
+            // An executor whose agent is gone may still write there before it exits.
             for _ in 0..100 {
                 match fs::remove_dir_all(&state_directory) {
                     Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
@@ -401,12 +402,12 @@ impl ExecutorManager {
     }
 }
 
-/// What a task's executor is called at its start: for a container it keeps the container off its own binary first.
+/// Returns the executor's `argv[0]`. For a container, the name makes it seal its binary first.
 pub fn executor_name(spec: &ProcessSpec) -> &'static str {
     if spec.container.is_some() { SEALED_NAME } else { "nomadd-executor" }
 }
 
-/// The two ends of an executor's connection: ours, which does not block, and the executor's.
+/// Creates an executor's connection. Returns the agent's non-blocking end and the executor's end.
 pub fn control_sockets() -> io::Result<(StdStream, OwnedFd)> {
     let (ours, theirs) = StdStream::pair()?;
     ours.set_nonblocking(true)?;

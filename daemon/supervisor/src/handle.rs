@@ -1,4 +1,5 @@
-//! The handle on a task with an executor: requests go over the executor's socket, readings and exec sessions do not.
+//! The handle of a task with an executor. Signals and stops use the executor's socket; statistics and exec sessions do
+//! not.
 
 use std::fs;
 use std::io;
@@ -76,8 +77,8 @@ impl Process for Running {
     }
 
     async fn stop(&self, signal: i32, timeout: Duration) -> Result<(), SignalError> {
-        // Signal 0 does nothing but show whether the executor listens. A stop that it finds when the disk of the log
-        // files is back would signal the task a second time: to some, as redis, that means to end without saving.
+        // Probe with signal 0 first. A stop queued at a blocked executor would later signal the task a second time,
+        // which makes some programs, such as Redis, exit without saving.
         if self.signal(0).await == Err(SignalError::NoAnswer) {
             let started = self.started.clone();
             drop(self.pool.run(move || signal_task(&started, signal)).await);
@@ -87,7 +88,7 @@ impl Process for Running {
         record.push("signal", signal);
         record.push("timeout_ms", u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
         match self.request(record).await {
-            // It has just listened: it takes the stop, and keeps the time, as soon as it goes on.
+            // The executor just responded, so it will handle the stop and its deadline when it resumes.
             Err(SignalError::NoAnswer) => Ok(()),
             answer => answer,
         }
@@ -96,7 +97,8 @@ impl Process for Running {
     async fn kill(&self) -> Result<(), SignalError> {
         let answer = self.request(Record::new("kill")).await;
         if answer == Err(SignalError::NoAnswer) {
-            // The executor waits for the disk of the log files, and tells the end when that is back; the task need not wait.
+            // The executor is blocked on the log disk and reports the exit when that recovers. Kill the task directly
+            // meanwhile.
             let started = self.started.clone();
             drop(self.pool.run(move || kill_task(&started)).await);
         }

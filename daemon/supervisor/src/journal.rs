@@ -1,8 +1,8 @@
-//! Reads back the copy of tasks' output that the host's journal has. The log files are the truth, and their lines have
-//! no times: who asks for a time asks the journal.
+//! Reads task output back from the systemd journal. The log files are authoritative but have no timestamps, so queries
+//! by time use the journal.
 //!
-//! Read by the journal's own program, one process per reader, started without a shell and ended with it. Whatever is
-//! asked, only lines with the names of the one job come back; called by `client`.
+//! Each reader runs one `journalctl` process, started without a shell and killed with the reader. A query only ever
+//! returns lines of one job. Called by `client`.
 
 use std::io;
 use std::path::Path;
@@ -17,66 +17,66 @@ use crate::executor_manager::JOURNAL_SOCKET;
 use crate::logs::{self, Stream};
 use crate::spec;
 
-/// The program.
+/// The journal's query program.
 const PROGRAM: &str = "journalctl";
-/// Where it is looked for.
+/// The directories searched for it.
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// What is read of each line.
+/// The fields read from each entry.
 const FIELDS: &str = "--output-fields=MESSAGE,PRIORITY,NOMAD_ALLOC_ID,NOMAD_TASK,_COMM";
-/// The longest entry that is read, in bytes of JSON; the executor's are at most 48 KiB of text.
+/// The size limit of an entry, in bytes of JSON. The executor's entries have at most 48 KiB of text.
 const MAX_ENTRY_BYTES: usize = 1 << 20;
-/// How much of the program's complaint is told.
+/// The number of bytes reported from the program's standard error.
 const MAX_STDERR_BYTES: u64 = 400;
-/// The priority that the executor gives to lines of standard error; what is graver counts as such, too.
+/// The executor's priority for stderr lines. More severe priorities also count as stderr.
 const ERROR: u8 = 3;
 
-/// Which lines.
+/// A selection of journal lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Query {
     /// The job's namespace.
     pub namespace: String,
     /// The job's id.
     pub job: String,
-    /// Only of this group.
+    /// Only lines of this group.
     pub group: Option<String>,
-    /// Only of this task.
+    /// Only lines of this task.
     pub task: Option<String>,
-    /// Only of this stream.
+    /// Only lines of this stream.
     pub stream: Option<Stream>,
-    /// Not before this time.
+    /// The inclusive start time.
     pub since: Option<Time>,
-    /// Before this time.
+    /// The exclusive end time.
     pub until: Option<Time>,
-    /// Whether to wait for more.
+    /// Whether to follow the journal.
     pub end: End,
 }
 
-/// What happens when everything that is there was read.
+/// The behaviour at the end of the journal.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum End {
-    /// The reader is at its end.
+    /// Stop reading.
     #[default]
     Ends,
-    /// It waits for more.
+    /// Wait for more lines.
     Waits,
 }
 
-/// Why there are no lines.
+/// An error in reading the journal.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// Another init, or a container.
+    /// The host has no journal, as with another init system or in a container.
     #[error("this host has no journal ({JOURNAL_SOCKET} does not exist)")]
     None,
-    /// The operator does not want it.
+    /// The journal copy is disabled in the configuration.
     #[error("the agent does not copy task output to the journal (client.journal is false)")]
     Off,
-    /// The program is not there, or the host has no room for it.
+    /// `journalctl` is missing or cannot be started.
     #[error("cannot start {PROGRAM}")]
     Start(#[source] io::Error),
-    /// It ended with an error.
+    /// `journalctl` failed.
     #[error("{PROGRAM} failed: {0}")]
     Failed(String),
-    /// Its output broke off.
+    /// Its output could not be read.
     #[error("cannot read the output of {PROGRAM}")]
     Read(#[source] io::Error),
 }
@@ -87,7 +87,7 @@ impl Query {
         let Self { namespace, job, group, task, stream: _, since, until, end } = self;
         let mut arguments: Vec<String> =
             ["--quiet", "--no-pager", "--all", "--output=json", FIELDS].map(str::to_owned).into();
-        // Whole seconds around what is meant, as every release understands them; the rest is done here.
+        // Round outward to whole seconds, which every systemd version accepts. `wants` filters exactly.
         let seconds = |time: &Time| time.0.div_euclid(1_000_000_000);
         arguments.extend(since.as_ref().map(|since| format!("--since=@{}", seconds(since).max(0))));
         arguments.extend(until.as_ref().map(|until| format!("--until=@{}", (seconds(until) + 1).max(0))));
@@ -101,13 +101,13 @@ impl Query {
             ("NOMAD_GROUP", group.as_ref()),
             ("NOMAD_TASK", task.as_ref()),
         ];
-        // As they were written.
+        // Match the names in the form in which they were logged.
         let matches = names.into_iter().filter_map(|(field, name)| Some(format!("{field}={}", spec::one_line(name?))));
         arguments.extend(matches);
         arguments
     }
 
-    /// Whether a line is wanted that has the names of the job.
+    /// Returns whether a line of the job matches the rest of the query.
     fn wants(&self, line: &JournalLine) -> bool {
         self.since.is_none_or(|since| line.time >= since)
             && self.until.is_none_or(|until| line.time < until)
@@ -115,22 +115,22 @@ impl Query {
     }
 }
 
-/// The lines of a job, oldest first. The program ends when this is dropped.
+/// The lines of a job, oldest first. Dropping this kills `journalctl`.
 #[derive(Debug)]
 pub struct Lines {
     query: Query,
     program: Child,
     output: BufReader<ChildStdout>,
-    /// What was read of an entry, so that a reader may give up waiting and come again.
+    /// The partly read entry, kept so that reading is cancel-safe.
     entry: Vec<u8>,
-    /// Its length, also when less of it was kept.
+    /// The entry's full length, even if it was truncated.
     length: usize,
-    /// When the last line came.
+    /// The time of the last line.
     last: Time,
 }
 
 impl Lines {
-    /// Starts to read.
+    /// Starts reading.
     pub fn open(query: Query) -> Result<Self, JournalError> {
         if !Path::new(JOURNAL_SOCKET).exists() {
             return Err(JournalError::None);
@@ -150,7 +150,7 @@ impl Lines {
         Ok(Self { query, program, output: BufReader::new(output), entry: Vec::new(), length: 0, last: Time(0) })
     }
 
-    /// The next line; `None` at the end. May be dropped and asked again without losing any.
+    /// Returns the next line, or `None` at the end. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<JournalLine>, JournalError> {
         while self.read_entry().await.map_err(JournalError::Read)? {
             let (entry, length) = (std::mem::take(&mut self.entry), std::mem::take(&mut self.length));
@@ -170,7 +170,7 @@ impl Lines {
         }
     }
 
-    /// Reads on to the end of an entry; false at the end of all.
+    /// Reads to the end of an entry. Returns false at end of file.
     async fn read_entry(&mut self) -> io::Result<bool> {
         loop {
             let available = self.output.fill_buf().await?;
@@ -191,7 +191,7 @@ impl Lines {
         }
     }
 
-    /// What the program said before it ended. It says a line or two, which a pipe holds until now.
+    /// Reads the program's standard error after it has exited. It writes a line or two, which fit in the pipe.
     async fn read_stderr(&mut self) -> Option<String> {
         let mut text = Vec::new();
         self.program.stderr.take()?.take(MAX_STDERR_BYTES).read_to_end(&mut text).await.ok()?;
@@ -200,7 +200,7 @@ impl Lines {
     }
 }
 
-/// From an entry to a line; `None` for what systemd itself says of a task's unit.
+/// Converts an entry to a line. Returns `None` for systemd's own messages about the task's unit.
 fn line(entry: &[u8]) -> Option<JournalLine> {
     let fields: Map<String, Value> = serde_json::from_slice(entry).ok()?;
     let field = |name: &str| fields.get(name).map(text).unwrap_or_default();
@@ -223,7 +223,7 @@ fn line(entry: &[u8]) -> Option<JournalLine> {
     })
 }
 
-/// A field's text. What is no UTF-8 comes as numbers, a field that an entry has twice as a list.
+/// Returns a field's text. The journal encodes invalid UTF-8 as numbers and a repeated field as a list.
 fn text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),

@@ -1,8 +1,8 @@
-//! Runs a task's process on this host and accounts for it: the executor beside each task, its cgroups, signals, exit,
-//! usage, re-adoption after a restart of the daemon, and exec sessions.
+//! Runs and monitors task processes: the per-task executor, cgroups, signals, exit status, resource usage, adoption
+//! after an agent restart, and exec sessions.
 //!
-//! Knows nothing of jobs or drivers: a `ProcessSpec` comes in (from `driver`, by way of `client`), a `Handle` goes out.
-//! `direct` is the supervisor with cgroups of its own, `systemd` the one whose tasks are systemd's units.
+//! The crate knows nothing about jobs or drivers. It takes a `ProcessSpec`, built by `driver` and passed by `client`,
+//! and returns a `Handle`. `direct` manages cgroups itself, and `systemd` runs tasks as units.
 
 pub mod cgroup;
 pub mod choose;

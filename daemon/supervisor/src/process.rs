@@ -1,5 +1,5 @@
-//! The face of the room: what a supervisor does, and the handle on one running task. Real processes (`direct`), the
-//! mock driver's and a simulation's stand behind the same handle, so the client has one way for all.
+//! The crate's main interface: the supervisor trait and the handle of a running task. Real, mock and simulated tasks
+//! share the handle, so the client treats them alike.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,53 +19,53 @@ use crate::spec::{ProcessSpec, TaskHandleId};
 use crate::start::StartError;
 use crate::usage::{StatsError, Usage};
 
-/// Starts tasks and finds them again.
+/// Starts and adopts tasks.
 #[async_trait]
 pub trait Supervisor: Send + Sync {
     /// Starts a process; resolves when it runs, or with the step that failed.
     async fn start(&self, spec: ProcessSpec) -> Result<Handle, StartError>;
 
-    /// Finds a task that an earlier daemon started, by the state directory it was started with.
+    /// Adopts a task that an earlier agent started, given its state directory.
     async fn adopt(&self, id: &TaskHandleId, state_directory: &Path) -> Result<Adopted, AdoptError>;
 
-    /// Ends a task whose executor does not answer: sends its main process the signal, unless it has that already
-    /// (`None`), and kills all of it if it still runs after `timeout`. Resolves when nothing of it runs, however long a
-    /// disk holds it up.
+    /// Stops a task whose executor is unresponsive. Signals its main process, unless `signal` is `None` because it was
+    /// already sent, and kills the task after `timeout`. Resolves when no process remains, however long a disk blocks
+    /// one.
     async fn end_in_order(&self, state_directory: &Path, signal: Option<i32>, timeout: Duration);
 
     /// Kills whatever runs under this id and removes its cgroups and state directory. For allocations that are gone.
     async fn remove_leftovers(&self, id: &TaskHandleId, state_directory: &Path);
 
-    /// Kills tasks of this node that run though none of these allocations is theirs: what a lost local state left. Where
-    /// a task cannot be found without that state, nothing happens.
+    /// Kills this node's tasks that belong to none of the known allocations, as after a loss of local state. Does
+    /// nothing if tasks cannot be found without that state.
     async fn remove_strangers(&self, _node: &str, _known: &BTreeSet<String>) {}
 
-    /// Which limits hold on this host.
+    /// Returns the limits that this host enforces.
     fn enforcement(&self) -> &Enforcement;
 
-    /// The agent is being stopped: what starts from now on must not wait for that.
+    /// Signals that the agent is stopping, so that later task starts do not wait for its stop to finish.
     fn agent_ends(&self) {}
 }
 
-/// What became of a task while no daemon looked.
+/// The state of a task after an agent restart.
 #[derive(Debug)]
 pub enum Adopted {
-    /// It runs and is ours again; or it was killed, as its executor died, and hangs in the kernel.
+    /// The task is running, or was killed after its executor died and is stuck in the kernel.
     Running(Handle),
-    /// It ended by itself.
+    /// The task has exited.
     Exited(ExitStatus),
-    /// Nobody knows how it ended; nothing of it runs any more.
+    /// The task is gone and its exit status is unknown.
     Lost(LossReason),
 }
 
-/// Why a task's end is not known.
+/// The reason that a task's exit status is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LossReason {
-    /// The state directory holds nothing: it never started.
+    /// The state directory is empty, so the task never started.
     NeverStarted,
     /// The host was rebooted since.
     Rebooted,
-    /// Its executor died; what ran of the task was killed.
+    /// The executor died, and the task's processes were killed.
     ExecutorDied,
 }
 
@@ -79,7 +79,7 @@ impl fmt::Display for LossReason {
     }
 }
 
-/// Why a task could not be looked for.
+/// An error in adopting a task.
 #[derive(Debug, thiserror::Error)]
 pub enum AdoptError {
     /// The executor's files cannot be read.
@@ -87,16 +87,16 @@ pub enum AdoptError {
     Read {
         /// The file.
         path: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
-    /// The executor speaks a later version.
+    /// The executor uses a newer protocol version.
     #[error("{} was written by a later release", path.display())]
     Newer {
         /// The file.
         path: PathBuf,
-        /// What is not understood.
+        /// The parse error.
         #[source]
         source: nomadd_executor::record::RecordError,
     },
@@ -112,17 +112,17 @@ pub struct ExitStatus {
     pub exit_code: i32,
     /// The signal that ended it, or 0.
     pub signal: i32,
-    /// Whether the kernel killed it, or a part of it that it failed without, for memory.
+    /// Whether the task failed because of an OOM kill.
     pub oom_killed: bool,
-    /// Whether it was killed because it did not end in the time that a stop gave it.
+    /// Whether the task was killed because a stop timed out.
     pub timed_out: bool,
     /// When it ended.
     pub finished_at: Time,
-    /// What went wrong besides: an executor that died, processes that we may not kill.
+    /// An additional error, such as a dead executor or processes that could not be killed.
     pub error: Option<String>,
-    /// The most memory it used, in bytes; 0 if not known.
+    /// The peak memory use in bytes, or 0 if unknown.
     pub memory_peak: u64,
-    /// Its processor time, in nanoseconds.
+    /// The CPU time, in nanoseconds.
     pub cpu_ns: u64,
     /// Output that could not be written to its log files.
     pub log_loss: Loss,
@@ -135,27 +135,27 @@ impl ExitStatus {
     }
 }
 
-/// What is wrong with a task while it runs.
+/// Abnormal conditions of a running task.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Trouble {
-    /// Output that no log file has.
+    /// Output that could not be written to the log files.
     pub log_loss: Loss,
-    /// Its main process has ended, and others of it hang in the kernel, although they were killed.
+    /// Whether the main process has exited while other processes survive SIGKILL.
     pub remains: bool,
-    /// It wanted more processes than it may have.
+    /// Whether the task has hit its process limit.
     pub is_crowded: bool,
 }
 
-/// Why a signal, stop or kill did not reach the task.
+/// An error in signalling, stopping or killing a task.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SignalError {
-    /// It has ended.
+    /// The task has exited.
     #[error("the task has ended")]
     Ended,
     /// The kernel knows no such signal.
     #[error("signal {0} does not exist")]
     UnknownSignal(i32),
-    /// The driver refuses.
+    /// The driver rejected the request.
     #[error("{0}")]
     Refused(String),
     /// The executor does not answer.
@@ -163,33 +163,33 @@ pub enum SignalError {
     NoAnswer,
 }
 
-/// One running task, behind a handle.
+/// A running task, as wrapped by a handle.
 #[async_trait]
 pub trait Process: Send + Sync {
-    /// Its end, once it has come.
+    /// Returns a receiver for the exit status.
     fn exit(&self) -> watch::Receiver<Option<ExitStatus>>;
     /// Sends a signal to its main process.
     async fn signal(&self, signal: i32) -> Result<(), SignalError>;
-    /// Sends a signal, and kills all of it if it still runs after `timeout`. Resolves when the signal is sent. With
-    /// `NoAnswer` it is sent, too, but who asked has to kill the task when its time is over.
+    /// Sends a signal and kills the task if it still runs after `timeout`. Resolves when the signal is sent. On
+    /// `NoAnswer` the signal was sent, but the caller must enforce the timeout.
     async fn stop(&self, signal: i32, timeout: Duration) -> Result<(), SignalError>;
-    /// Kills all of it.
+    /// Kills all of the task's processes.
     async fn kill(&self) -> Result<(), SignalError>;
-    /// What it uses now.
+    /// Returns the current resource usage.
     async fn stats(&self) -> Result<Usage, StatsError>;
-    /// Runs a command beside it, in its cgroups.
+    /// Runs a command in the task's cgroups.
     async fn exec(&self, request: ExecRequest) -> Result<ExecSession, ExecError>;
-    /// When it started.
+    /// Returns the start time.
     fn started_at(&self) -> Time;
-    /// Its main process, if it is one.
+    /// Returns the main process's ID, if there is a real process.
     fn pid(&self) -> Option<i32>;
-    /// What is wrong with it, told while it runs; never changes for what has no executor.
+    /// Returns a receiver for the task's conditions. They never change for a task without an executor.
     fn trouble(&self) -> watch::Receiver<Trouble>;
     /// Kills it if it runs, and removes its cgroups and state directory.
     async fn destroy(&self);
 }
 
-/// A running (or just ended) task; a clone is the same one. Dropping it does nothing to the task.
+/// A handle to a running or exited task. Clones refer to the same task, and dropping one does not affect it.
 #[derive(Clone)]
 pub struct Handle(Arc<dyn Process>);
 
@@ -200,28 +200,28 @@ impl fmt::Debug for Handle {
 }
 
 impl Handle {
-    /// Around anything that behaves like a task's process.
+    /// Wraps a [`Process`] implementation.
     pub fn new(process: impl Process + 'static) -> Self {
         Self(Arc::new(process))
     }
 
-    /// Its end, once it has come; for who stands before it.
+    /// Returns a receiver for the exit status, for wrappers of this handle.
     pub fn exit(&self) -> watch::Receiver<Option<ExitStatus>> {
         self.0.exit()
     }
 
-    /// Waits for its end; any number may wait, also after it.
+    /// Waits for the task to exit. Any number of callers may wait, also after the exit.
     pub async fn wait(&self) -> ExitStatus {
         let mut exit = self.0.exit();
         let ended = exit.wait_for(Option::is_some).await.ok().and_then(|status| status.clone());
-        // The sender goes only with the process, which this handle holds, or with the agent.
+        // The sender lives as long as the process that this handle holds, so it closes only at agent shutdown.
         match ended {
             Some(status) => status,
             None => std::future::pending().await,
         }
     }
 
-    /// Its end if it has come already.
+    /// Returns the exit status if the task has exited.
     pub fn exit_status(&self) -> Option<ExitStatus> {
         self.0.exit().borrow().clone()
     }
@@ -242,9 +242,9 @@ impl Handle {
         }
     }
 
-    /// Sends a signal, and kills all of it if it still runs after `timeout`. Resolves when the signal is sent; the
-    /// executor keeps the deadline, whatever becomes of the daemon. With `NoAnswer` the signal is sent, too, but who
-    /// asked has to kill the task when its time is over.
+    /// Sends a signal and kills the task if it still runs after `timeout`. Resolves when the signal is sent; the
+    /// executor enforces the deadline even if the agent stops. On `NoAnswer` the signal was sent, but the caller must
+    /// enforce the timeout.
     pub async fn stop(&self, signal: i32, timeout: Duration) -> Result<(), SignalError> {
         if !(1..=64).contains(&signal) {
             return Err(SignalError::UnknownSignal(signal));
@@ -252,32 +252,32 @@ impl Handle {
         self.0.stop(signal, timeout).await
     }
 
-    /// Kills all of it.
+    /// Kills all of the task's processes.
     pub async fn kill(&self) -> Result<(), SignalError> {
         self.0.kill().await
     }
 
-    /// What it uses now.
+    /// Returns the current resource usage.
     pub async fn stats(&self) -> Result<Usage, StatsError> {
         self.0.stats().await
     }
 
-    /// Runs a command beside it, in its cgroups.
+    /// Runs a command in the task's cgroups.
     pub async fn exec(&self, request: ExecRequest) -> Result<ExecSession, ExecError> {
         self.0.exec(request).await
     }
 
-    /// When it started.
+    /// Returns the start time.
     pub fn started_at(&self) -> Time {
         self.0.started_at()
     }
 
-    /// Its main process; the mock driver has none.
+    /// Returns the main process's ID. Mock tasks have none.
     pub fn pid(&self) -> Option<i32> {
         self.0.pid()
     }
 
-    /// What is wrong with it, told while it runs.
+    /// Returns a receiver for the task's conditions.
     pub fn trouble(&self) -> watch::Receiver<Trouble> {
         self.0.trouble()
     }

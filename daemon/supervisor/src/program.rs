@@ -1,4 +1,4 @@
-//! Which file a command name means: absolute, below a directory, or in a `PATH`. Used by raw_exec and by exec sessions.
+//! Resolves a command name to a file, for `raw_exec` and exec sessions.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -8,46 +8,46 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
-/// Where a task without a `PATH` looks.
+/// The search path of a task without `PATH`.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Why a command names no program.
+/// An error in resolving a command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProgramError {
     /// The command is empty.
     #[error("the command is empty")]
     Empty,
-    /// No such file.
+    /// The file does not exist.
     #[error("command {command:?} not found: no file {}", path.display())]
     NoFile {
-        /// What was asked for.
+        /// The command.
         command: String,
-        /// Where it would be.
+        /// The path that was checked.
         path: PathBuf,
     },
-    /// In none of the directories of `PATH`.
+    /// The command is in no directory of `PATH`.
     #[error("command {command:?} not found; searched PATH={searched}")]
     NotInPath {
-        /// What was asked for.
+        /// The command.
         command: String,
         /// The `PATH` that was searched.
         searched: String,
     },
-    /// A container has none; in the words of who looked there.
+    /// The lookup in a container failed with this message.
     #[error("{0}")]
     Inside(String),
-    /// It is there, but no program.
+    /// The file exists but is not executable.
     #[error("{} is not executable: {what}", path.display())]
     NotExecutable {
         /// The file.
         path: PathBuf,
-        /// Why: a directory, or the mode.
+        /// The reason: it is a directory, or its mode forbids execution.
         what: &'static str,
     },
 }
 
-/// The file that a command means: an absolute path itself; a relative one from the first of `directories` or else from
-/// `directory`; a name without a slash the first executable in `directories` and then in `search_path` (`a:b:c`).
+/// Resolves a command to a file. An absolute path is used as is, and a relative path is resolved against `directories`
+/// and then `directory`. A name without a slash is searched in `directories` and then in `search_path` (`a:b:c`).
 pub fn find(
     command: &str,
     directory: &Path,
@@ -82,11 +82,11 @@ pub fn find(
     Err(unusable.unwrap_or_else(missing))
 }
 
-/// Makes a command executable that is a file of the allocation, as Nomad does: a downloaded artifact has no x bit.
+/// Makes a command inside the allocation executable, as Nomad does, because a downloaded artifact has no execute bit.
 ///
-/// The command is relative to `local` or to the task's directory, or absolute on the host or in the task's root. A task can
-/// write to these directories, so no link is followed and a file with a second name is left alone. If nothing is changed,
-/// the lookup of the command reports why it cannot run.
+/// The command is relative to `local` or the task directory, or absolute on the host or in the task's root. A task can
+/// write to these directories, so symlinks are not followed and hard-linked files are left alone. If nothing is
+/// changed, the later lookup reports why the command cannot run.
 pub fn make_executable(command: &Path, task_directory: &Path) {
     let Some((allocation, task)) = task_directory.parent().zip(task_directory.file_name().map(Path::new)) else {
         return;
@@ -105,7 +105,7 @@ pub fn make_executable(command: &Path, task_directory: &Path) {
         if !found.is_file() || found.nlink() > 1 || found.mode() & 0o111 != 0 {
             return Ok(());
         }
-        // Whoever may read it may execute it. A handle cannot be given to fchmod.
+        // Add execute permission wherever there is read permission. fchmod does not accept an `O_PATH` descriptor.
         let mode = found.mode() & 0o666 | (found.mode() & 0o444) >> 2;
         fs::set_permissions(format!("/proc/self/fd/{}", file.as_raw_fd()), Permissions::from_mode(mode))
     };

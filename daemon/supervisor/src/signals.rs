@@ -1,5 +1,5 @@
-//! Signals by name: what job files write (`SIGINT`), what the kernel takes, and the list that a node reports.
-//! Lenient on the way in: any letter case, with or without `SIG`, or the number.
+//! Converts between signal names and numbers, and lists the signals that a node reports. Input may use any letter case,
+//! omit `SIG`, or be a number.
 
 /// The names and numbers of this platform's signals that a job may use.
 const SIGNALS: [(&str, i32); 31] = [
@@ -43,7 +43,7 @@ pub fn number(name: &str) -> Option<i32> {
     }
     let upper = name.to_ascii_uppercase();
     let full = if upper.starts_with("SIG") { upper } else { format!("SIG{upper}") };
-    // Real-time signals, as images of systemd have them: the C library keeps the first two for itself.
+    // Real-time signals, which systemd images use. The C library reserves the first two.
     let place = |begin: &str| full.strip_prefix(begin)?.parse::<i32>().ok().filter(|place| (0..=30).contains(place));
     if let Some(number) = place("SIGRTMIN+").map(|place| 34 + place).or(place("SIGRTMAX-").map(|place| 64 - place)) {
         return Some(number);

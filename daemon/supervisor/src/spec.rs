@@ -1,4 +1,5 @@
-//! What a driver asks to run: the process, its limits, its logs. Nomad's units; names not yet resolved.
+//! The specification of a task's process, limits and logs, as a driver builds it. It uses Nomad's units, and names are
+//! not yet resolved.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use crate::container::{ContainerSpec, Mount};
 
-/// Which task of which allocation a process belongs to; names its cgroup.
+/// Identifies a task within an allocation, and names its cgroup.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TaskHandleId {
     /// The allocation's id, as its text.
@@ -18,13 +19,13 @@ pub struct TaskHandleId {
 }
 
 impl TaskHandleId {
-    /// Of an allocation's id and a task's name.
+    /// Creates the ID from an allocation ID and a task name.
     pub fn new(allocation: impl Into<String>, task: impl Into<String>) -> Self {
         Self { allocation: allocation.into(), task: task.into() }
     }
 
-    /// The name of its cgroup: `<allocation>.<task>`, where a byte that a directory name cannot hold or that would be
-    /// long is escaped; two ids never share a name.
+    /// Returns the cgroup name `<allocation>.<task>`, escaped and shortened to a valid directory name. Different IDs
+    /// get different names.
     pub fn cgroup_name(&self) -> String {
         const MAX_BYTES: usize = 200;
         let mut name = String::with_capacity(self.allocation.len() + self.task.len() + 1);
@@ -40,7 +41,7 @@ impl TaskHandleId {
         if name.len() <= MAX_BYTES {
             return name;
         }
-        // FNV-1a: equal names on every release, unlike the standard library's hasher.
+        // FNV-1a is stable across releases, unlike the standard library's hasher.
         let hash = name
             .bytes()
             .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
@@ -54,7 +55,7 @@ impl fmt::Display for TaskHandleId {
     }
 }
 
-/// What a task is called in the cluster: for the names of units, for the journal, for people.
+/// A task's names in the cluster, used in unit names and journal fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Labels {
     /// The job's namespace.
@@ -65,7 +66,7 @@ pub struct Labels {
     pub group: String,
     /// The node's id.
     pub node_id: String,
-    /// How often the task was restarted before.
+    /// The task's restart count.
     pub restart: u64,
 }
 
@@ -85,7 +86,7 @@ impl Labels {
     }
 }
 
-/// A name without what would end its line, in a unit's file or the journal's protocol.
+/// Removes characters that would end a line in a unit file or the journal protocol.
 pub(crate) fn one_line(text: &str) -> String {
     text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
 }
@@ -93,47 +94,47 @@ pub(crate) fn one_line(text: &str) -> String {
 /// A process to run.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ProcessSpec {
-    /// Whose process it is.
+    /// The task that owns the process.
     pub id: TaskHandleId,
-    /// What it is called.
+    /// The task's names in the cluster.
     pub labels: Labels,
     /// The file to execute, an absolute path; in a container also a name that is looked for inside.
     pub program: PathBuf,
     /// The argument list, the program's name first.
     pub argv: Vec<OsString>,
-    /// The whole environment; nothing is inherited from the daemon.
+    /// The whole environment; nothing is inherited from the agent.
     pub env: BTreeMap<String, String>,
-    /// A user's name or number, with `:group` if not its own; `None` for the daemon's user. A container says it itself.
+    /// A user name or ID with an optional `:group`, or `None` for the agent's user. A container specifies its own user.
     pub user: Option<String>,
     /// The working directory.
     pub working_directory: PathBuf,
-    /// The container that it runs in; program and working directory are then meant inside.
+    /// The container, if any. The program and working directory are then paths inside it.
     pub container: Option<Box<ContainerSpec>>,
-    /// Without a container: mounts that only it sees, at paths of the host.
+    /// Private mounts at host paths, for a task without a container.
     pub mounts: Vec<Mount>,
     /// Its log files.
     pub log: LogSpec,
-    /// What it may use.
+    /// The resource limits.
     pub limits: Limits,
     /// Cgroups that the job names itself instead of the task's own.
     pub cgroup_override: Option<CgroupOverride>,
-    /// How likely the kernel kills it when memory runs out, -1000 … 1000.
+    /// The `oom_score_adj`, -1000 … 1000.
     pub oom_score_adj: i32,
     /// Kernel resource limits.
     pub rlimits: Vec<Rlimit>,
     /// The file creation mask.
     pub umask: u32,
-    /// The file of the network namespace that a process of the host joins; `None` is the host's.
+    /// The network namespace for a task without a container, or `None` for the host's.
     pub network: Option<PathBuf>,
     /// The executor's directory for this task, made with mode 0700; no two running tasks share one.
     pub state_directory: PathBuf,
-    /// The signal of a stop that begins without the daemon (the host shuts down), by number.
+    /// The signal number for a stop without the agent, as at host shutdown.
     pub kill_signal: i32,
-    /// How long such a stop waits.
+    /// The kill timeout of such a stop.
     pub kill_timeout: Duration,
 }
 
-/// The environment and arguments may hold secrets: neither is shown.
+/// Omits the environment and arguments, which may hold secrets.
 impl fmt::Debug for ProcessSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ProcessSpec")
@@ -162,69 +163,70 @@ pub struct LogSpec {
     pub disabled: bool,
 }
 
-/// What a process and all it starts may use together.
+/// The combined resource limits of a process and its descendants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Limits {
     /// Memory in bytes; the hard limit unless `memory_max_bytes` is more.
     pub memory_bytes: Option<u64>,
-    /// The hard limit in bytes where it may exceed what it asked for; `Some(0)` is none.
+    /// The hard limit in bytes with memory oversubscription. `Some(0)` means unlimited.
     pub memory_max_bytes: Option<u64>,
-    /// Its share of the processors when they are contended, in MHz.
+    /// The task's CPU share under contention, in MHz.
     pub cpu_shares: u64,
-    /// The same of all tasks of its allocation together.
+    /// The combined CPU share of all tasks in the allocation.
     pub allocation_shares: u64,
-    /// The processors it runs on, as a list like `0-2,7`; `None` is all.
+    /// The allowed CPUs as a list such as `0-2,7`, or `None` for all.
     pub cores: Option<String>,
-    /// The largest number of its processes and threads.
+    /// The maximum number of processes and threads.
     pub pids: Option<u64>,
-    /// How many MHz a processor of this host counts as, 0 where that is not known: what makes a quota of a share.
+    /// The MHz of one core on this host, or 0 if unknown. It converts a share into a quota.
     pub core_mhz: u64,
-    /// The processor time that it never exceeds, in microseconds a second: 1,500,000 are one and a half processors.
+    /// The CPU quota in microseconds per second; 1,500,000 is one and a half cores.
     pub cpu_quota: Option<u64>,
-    /// In which time that is counted, in microseconds, 1000 … 1,000,000; `None` is the kernel's usual tenth of a second.
+    /// The quota period in microseconds, 1000 … 1,000,000. `None` is the kernel's default of 100 ms.
     pub cpu_period: Option<u64>,
-    /// How little it claims of the processors within its own share, -20 … 19: what `nice` says.
+    /// The niceness within the task's own share, -20 … 19.
     pub nice: i32,
-    /// Its share of the disks when they are contended, 1 … 10,000; who has none counts as 100.
+    /// The I/O weight under contention, 1 … 10,000. The default is 100.
     pub io_weight: Option<u64>,
-    /// What it never exceeds on single disks.
+    /// Rate limits on individual disks.
     pub io: Vec<DiskLimit>,
 }
 
-/// The most that a task reads or writes on a disk in a second.
+/// A task's rate limit on one disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskLimit {
-    /// As the job named it: a device, or any path on a file system of it.
+    /// The device, or a path on one of its file systems, as written in the job.
     pub path: PathBuf,
     /// The disk's number: major, minor.
     pub disk: (u32, u32),
-    /// What is limited.
+    /// The limited quantity.
     pub kind: DiskUse,
     /// Bytes or operations a second.
     pub max: u64,
 }
 
-/// What is counted of a task's use of a disk.
+/// The quantity that a disk limit applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskUse {
     /// Bytes read.
     ReadBytes,
     /// Bytes written.
     WriteBytes,
-    /// Reads.
+    /// Read operations.
     Reads,
-    /// Writes.
+    /// Write operations.
     Writes,
 }
 
 impl Limits {
-    /// The processor time of its share alone, in microseconds a second; `None` where that is not known.
+    /// Returns the CPU quota that corresponds to the task's share, in microseconds per second, if the core speed is
+    /// known.
     pub fn quota_of_share(&self) -> Option<u64> {
         let microseconds = self.cpu_shares.checked_mul(1_000_000)?.checked_div(self.core_mhz)?;
         (microseconds > 0).then_some(microseconds)
     }
 
-    /// The memory that is never exceeded, in bytes.
+    /// Returns the hard memory limit in bytes.
     pub fn hard_memory(&self) -> Option<u64> {
         match self.memory_max_bytes {
             Some(0) => None,
@@ -234,7 +236,7 @@ impl Limits {
     }
 }
 
-/// Cgroups that are the operator's: the task joins them, they are neither limited nor removed.
+/// Cgroups managed by the operator. The task joins them, and they are neither configured nor removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CgroupOverride {
     /// A cgroup of the version 2 hierarchy, below its root.
@@ -248,9 +250,9 @@ pub enum CgroupOverride {
 pub struct Rlimit {
     /// The kernel's number, `RLIMIT_*`.
     pub number: u32,
-    /// The limit in force.
+    /// The soft limit.
     pub soft: u64,
-    /// How far the process may raise it.
+    /// The hard limit.
     pub hard: u64,
 }
 

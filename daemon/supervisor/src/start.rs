@@ -1,4 +1,4 @@
-//! Why a task did not start: each step with its own words, from what the executor reports and the kernel's number.
+//! Task start errors, built from the failed step and errno in the executor's report.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use crate::spec::ProcessSpec;
 use crate::systemd::BusError;
 use crate::users::UserError;
 
-/// A task that did not start.
+/// An error in starting a task.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The program does not exist.
@@ -22,10 +22,10 @@ pub enum StartError {
     /// The program may not be executed by this user.
     #[error("{} is not executable by the task's user", .0.display())]
     NotExecutable(PathBuf),
-    /// The file is no program for this machine.
+    /// The file is not an executable for this platform.
     #[error("{} is not an executable for this platform", .0.display())]
     NotAProgram(PathBuf),
-    /// Arguments and environment are longer than the kernel takes.
+    /// The arguments and environment exceed the kernel's limit.
     #[error("the arguments and environment of {} exceed the kernel's limit", .0.display())]
     TooLong(PathBuf),
     /// The program could not be executed for another reason.
@@ -33,23 +33,23 @@ pub enum StartError {
     Exec {
         /// The program.
         program: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
     /// The user cannot be resolved.
     #[error("cannot run as the task's user")]
     User(#[from] UserError),
-    /// A user id that was free a moment ago.
+    /// A dynamic user ID was taken concurrently.
     #[error("cannot run as {user}: another process has taken that user ID")]
     UserTaken {
         /// The id.
         user: String,
     },
-    /// The user cannot be taken on.
+    /// The agent cannot switch user because it is not root.
     #[error("cannot run as user {user:?}: the agent is not root")]
     NotRoot {
-        /// As the job wrote it.
+        /// The user as written in the job.
         user: String,
     },
     /// The working directory cannot be entered.
@@ -57,19 +57,19 @@ pub enum StartError {
     WorkingDirectory {
         /// The directory.
         directory: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
     /// The cgroups cannot be planned.
     #[error("cannot apply the task's resource limits")]
     Plan(#[from] CgroupError),
-    /// A cgroup cannot be made, set or joined.
+    /// A cgroup cannot be created, configured or joined.
     #[error("cannot set up the task's cgroup {what}")]
     Cgroup {
         /// The file and value.
         what: String,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -78,7 +78,7 @@ pub enum StartError {
     Log {
         /// Their directory.
         directory: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -87,7 +87,7 @@ pub enum StartError {
     State {
         /// The directory.
         directory: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -96,11 +96,11 @@ pub enum StartError {
     Executor {
         /// Its binary.
         executor: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// The launcher's binary is missing from these places.
+    /// The launcher was not found at any of these paths.
     #[error("{}", nomadd_runtime::program::missing(nomadd_executor::LAUNCHER_NAME, .0))]
     NoLauncher(Vec<PathBuf>),
     /// The launcher could not be started, or died.
@@ -109,22 +109,22 @@ pub enum StartError {
     /// libcontainer rejected the container or failed to create it.
     #[error("cannot create the container: {0}")]
     Runtime(String),
-    /// systemd was not reached, or did not take the unit.
+    /// systemd was unreachable or rejected the unit.
     #[error("cannot start the task as systemd unit {unit}")]
     Systemd {
         /// The unit.
         unit: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: BusError,
     },
-    /// systemd took the unit, and it ended before the task ran.
+    /// The unit exited before the task started.
     #[error("systemd unit {unit} exited before the task started; see `journalctl -u {unit}`")]
     Unit {
         /// The unit.
         unit: String,
     },
-    /// There is such a unit, and it is not this task's.
+    /// A unit of that name exists and belongs to something else.
     #[error("systemd unit {unit} exists and belongs to another task; stop it, or rename this task")]
     UnitTaken {
         /// The unit.
@@ -133,30 +133,30 @@ pub enum StartError {
     /// The allocation's network is gone.
     #[error("cannot join the network namespace {what}")]
     Network {
-        /// Its file.
+        /// The namespace's path.
         what: String,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// The container, or the task's own mounts, cannot be made.
+    /// The container or the task's private mounts cannot be created.
     #[error("cannot {what}")]
     Container {
         /// The step.
         what: String,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
     /// The container has no such program.
     #[error("{0}")]
     NoProgram(String),
-    /// The host has no room for another process.
+    /// The host cannot create another process.
     #[error("the host cannot create another process ({what})")]
     Fork {
         /// The step.
         what: String,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -172,15 +172,15 @@ pub enum StartError {
         #[source]
         source: io::Error,
     },
-    /// A name or value holds what no process can be given.
+    /// A name or value cannot be passed to a process.
     #[error("the executor rejected the task: {0}")]
     Refused(String),
-    /// A driver's own reason (the mock driver's `start_error`).
+    /// A driver-specific error, such as the mock driver's `start_error`.
     #[error("{message}")]
     Driver {
-        /// The words.
+        /// The message.
         message: String,
-        /// Whether to try again.
+        /// Whether a restart may succeed.
         recoverable: bool,
     },
     /// The agent is shutting down.
@@ -207,7 +207,7 @@ impl StartError {
         }
     }
 
-    /// This error and its causes in one line, as a task event tells it.
+    /// Formats this error and its causes as one line for a task event.
     pub fn chain(&self) -> String {
         nomadd_text::error_chain(self)
     }

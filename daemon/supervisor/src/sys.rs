@@ -25,16 +25,16 @@ fn c_string(bytes: &[u8]) -> io::Result<CString> {
     CString::new(bytes).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))
 }
 
-/// Starts a program with an empty environment, no signal blocked or ignored, in `/`, and with the given descriptors as
-/// its 0, 1, 2 … (`None` is /dev/null). posix_spawn shares memory until the exec: its cost does not grow with the
-/// daemon's. Returns the process id, a child of this process.
+/// Starts a program in `/` with an empty environment and default signal handling, and returns the child's ID.
+/// `descriptors` become its 0, 1, 2 … (`None` is /dev/null). posix_spawn shares memory until exec, so its cost does not
+/// grow with the agent's size.
 pub fn spawn(program: &Path, arguments: &[&str], descriptors: &[Option<&OwnedFd>]) -> io::Result<i32> {
     let program = c_string(program.as_os_str().as_bytes())?;
     let arguments = arguments.iter().map(|text| c_string(text.as_bytes())).collect::<io::Result<Vec<_>>>()?;
     let mut argv: Vec<_> = arguments.iter().map(|text| text.as_ptr().cast_mut()).collect();
     argv.push(std::ptr::null_mut());
     let env = [std::ptr::null_mut()];
-    // Numbers above all targets, so that no dup2 hits a source that is still needed.
+    // Duplicate the sources above all target numbers, so that no dup2 overwrites a source that is still needed.
     let sources = descriptors
         .iter()
         .map(|fd| fd.map(|fd| duplicate_above(fd, descriptors.len() as i32)).transpose())
@@ -81,19 +81,19 @@ fn duplicate_above(fd: &OwnedFd, least: i32) -> io::Result<OwnedFd> {
     unsafe { Ok(OwnedFd::from_raw_fd(check(libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, least))?)) }
 }
 
-/// A descriptor that becomes readable when the process ends. For a child of ours the number cannot be another's.
+/// Opens a pidfd, which becomes readable when the process exits. An unreaped child's ID cannot be reused.
 pub fn process_descriptor(pid: i32) -> io::Result<OwnedFd> {
     // SAFETY: integers only; the new descriptor has no other owner.
     unsafe { Ok(OwnedFd::from_raw_fd(check(libc::syscall(libc::SYS_pidfd_open, pid, 0) as i32)?)) }
 }
 
-/// Has the reactor watch a descriptor.
+/// Registers a descriptor with the async reactor.
 pub fn watch(fd: OwnedFd) -> io::Result<AsyncFd<File>> {
     // SAFETY: a File owns its descriptor, gives the same one each time and closes it only when it is dropped.
     unsafe { AsyncFd::register(File::from(fd)) }.map_err(io::Error::from)
 }
 
-/// How a child ended: (exit code, signal or 0). `None` while it lives.
+/// Reaps a child and returns its exit code and its signal or 0. Returns `None` while it is running.
 pub fn reap(pid: i32) -> io::Result<Option<(i32, i32)>> {
     wait_for(pid, libc::WNOHANG)
 }
@@ -113,15 +113,15 @@ fn wait_for(pid: i32, flags: i32) -> io::Result<Option<(i32, i32)>> {
     }
 }
 
-/// A pseudo-terminal for a process beside that of `pid`: (the side that we hold, not blocking; the side of the process).
+/// Opens a pseudo-terminal for a command in the task `pid`. Returns the non-blocking master and the command's side.
 ///
-/// It is one of those that the task has in its `/dev/pts`, where programs look for the name of theirs; the host's, without a name,
-/// where the task has none.
+/// The terminal comes from the task's `/dev/pts`, so that programs can find its name. If the task has none, it comes
+/// from the host's.
 pub fn open_terminal(rows: u16, columns: u16, pid: i32) -> io::Result<(OwnedFd, OwnedFd)> {
     let open = |path: &Path, flags| File::options().read(true).write(true).custom_flags(flags).open(path);
     let flags = libc::O_NOCTTY | libc::O_NONBLOCK;
     let of_task = || {
-        // Looked at before it is opened: a container may have put anything there.
+        // Check the file before opening it, because a container may have put anything there.
         let found = open(Path::new(&format!("/proc/{pid}/root/dev/pts/ptmx")), libc::O_PATH | libc::O_NOFOLLOW).ok()?;
         let is_terminal = file_system(&found).ok()? == libc::DEVPTS_SUPER_MAGIC;
         is_terminal.then(|| open(Path::new(&format!("/proc/self/fd/{}", found.as_raw_fd())), flags).ok())?
@@ -138,7 +138,7 @@ pub fn open_terminal(rows: u16, columns: u16, pid: i32) -> io::Result<(OwnedFd, 
     Ok((master, slave))
 }
 
-/// What kind of file system a file is on.
+/// Returns the magic number of a file's file system.
 fn file_system(file: &File) -> io::Result<libc::c_long> {
     // SAFETY: statfs is plain data for which zero is valid; the pointer is to a live local.
     let found = unsafe {
@@ -149,7 +149,7 @@ fn file_system(file: &File) -> io::Result<libc::c_long> {
     Ok(found.f_type)
 }
 
-/// Tells a terminal its size.
+/// Sets a terminal's size.
 pub fn resize_terminal(master: impl AsFd, rows: u16, columns: u16) -> io::Result<()> {
     let size = window(rows, columns);
     // SAFETY: the pointer is to a live local of the type that this ioctl reads.
@@ -160,13 +160,13 @@ fn window(rows: u16, columns: u16) -> libc::winsize {
     libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 }
 }
 
-/// Whom this process acts as.
+/// Returns this process's effective user ID.
 pub fn user_id() -> u32 {
     // SAFETY: no arguments.
     unsafe { libc::geteuid() }
 }
 
-/// The resource limits of this process, all of them.
+/// Returns all resource limits of this process.
 pub fn resource_limits() -> Vec<Rlimit> {
     let read = |number: u32| {
         let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
@@ -177,7 +177,7 @@ pub fn resource_limits() -> Vec<Rlimit> {
     (0..16).filter_map(read).collect()
 }
 
-/// How many files a process may open; 0 is this one.
+/// Returns a process's open file limit. A `pid` of 0 means this process.
 fn open_files(pid: i32) -> Option<Rlimit> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: null sets nothing, and the other pointer is to a live local.
@@ -185,8 +185,8 @@ fn open_files(pid: i32) -> Option<Rlimit> {
     Some(Rlimit { number: libc::RLIMIT_NOFILE, soft: limit.rlim_cur, hard: limit.rlim_max })
 }
 
-/// Lets this process open as many files as it may. What held before, if that was less, is for its tasks: some programs
-/// go through all numbers that a file may have, and take long where those are many.
+/// Raises this process's open file limit to the hard limit, and returns the previous limit if it was lower. Tasks get
+/// the previous one, because some programs iterate over all possible descriptors.
 pub fn open_more_files() -> Option<Rlimit> {
     let before = open_files(0).filter(|limit| limit.soft < limit.hard)?;
     let raised = libc::rlimit { rlim_cur: before.hard, rlim_max: before.hard };
@@ -195,18 +195,18 @@ pub fn open_more_files() -> Option<Rlimit> {
     Some(before)
 }
 
-/// How many files a command beside a task may open, where this process may open more than the task.
+/// Returns the open file limit for an exec session if the task's limit is lower than this process's.
 pub fn exec_nofile_limit(task: i32) -> Option<Rlimit> {
     let (its, own) = (open_files(task)?, open_files(0)?);
     (its.soft < own.soft).then_some(Rlimit { soft: its.soft, ..own })
 }
 
-/// Gives a terminal to the user that will work in it.
+/// Changes a terminal's owner.
 pub fn chown_terminal(fd: impl AsFd, uid: u32) -> io::Result<()> {
     std::os::unix::fs::fchown(fd, Some(uid), None)
 }
 
-/// One line of the user database.
+/// An entry of the user database.
 pub struct UserEntry {
     pub name: OsString,
     pub uid: u32,
@@ -214,14 +214,14 @@ pub struct UserEntry {
     pub home: PathBuf,
 }
 
-/// The user of a name.
+/// Looks up a user by name.
 pub fn user_by_name(name: &str) -> io::Result<Option<UserEntry>> {
     let Ok(name) = CString::new(name) else { return Ok(None) };
     // SAFETY: the arguments are those that `user` passes through, valid for the call.
     user(|entry, buffer, length, result| unsafe { libc::getpwnam_r(name.as_ptr(), entry, buffer, length, result) })
 }
 
-/// The user of a number.
+/// Looks up a user by ID.
 pub fn user_by_id(uid: u32) -> io::Result<Option<UserEntry>> {
     // SAFETY: as in `user_by_name`.
     user(|entry, buffer, length, result| unsafe { libc::getpwuid_r(uid, entry, buffer, length, result) })
@@ -243,7 +243,7 @@ fn user(
     })
 }
 
-/// The number of a group's name.
+/// Looks up a group's ID by name.
 pub fn group_by_name(name: &str) -> io::Result<Option<u32>> {
     let Ok(name) = CString::new(name) else { return Ok(None) };
     // SAFETY: the arguments are those that `with_buffer` passes through, valid for the call.
@@ -253,19 +253,19 @@ pub fn group_by_name(name: &str) -> io::Result<Option<u32>> {
     with_buffer(&lookup, |entry| entry.gr_gid)
 }
 
-/// Asks the user database with a buffer that grows until the answer fits.
+/// Queries the user database, growing the buffer until the entry fits.
 fn with_buffer<T, R>(lookup: &Lookup<'_, T>, take: impl Fn(&T) -> R) -> io::Result<Option<R>> {
     let mut buffer: Vec<libc::c_char> = vec![0; 1024];
     loop {
-        // SAFETY: passwd and group are plain data for which zero is valid; `ask` gets pointers to live memory and its
-        // length, and `result` points to `entry` or is null.
+        // SAFETY: passwd and group are plain data for which zero is valid; `lookup` gets pointers to live memory and
+        // its length, and `result` points to `entry` or is null.
         unsafe {
             let mut entry: T = std::mem::zeroed();
             let mut result = std::ptr::null_mut();
             match lookup(&mut entry, buffer.as_mut_ptr(), buffer.len(), &mut result) {
                 libc::ERANGE if buffer.len() < 1 << 20 => buffer.resize(buffer.len() * 4, 0),
                 libc::EINTR => {}
-                // The C library's words for "no such user".
+                // The C library reports a missing entry with any of these.
                 0 | libc::ENOENT | libc::ESRCH if result.is_null() => return Ok(None),
                 0 => return Ok(Some(take(&entry))),
                 error => return Err(io::Error::from_raw_os_error(error)),
@@ -294,9 +294,9 @@ pub fn groups_of(name: &OsStr, gid: u32) -> io::Result<Vec<u32>> {
     }
 }
 
-/// Whether the kernel mounts by descriptors, as containers are built here.
+/// Returns whether the kernel has the descriptor-based mount API, which containers need.
 pub fn mounts_by_descriptor() -> bool {
-    // SAFETY: the kernel refuses the descriptor before it reads anything.
+    // SAFETY: the kernel rejects the descriptor before it reads anything.
     let result = unsafe {
         let none = std::ptr::null::<libc::c_void>();
         libc::syscall(libc::SYS_mount_setattr, -1, none, 0, none, 0_usize)
@@ -304,9 +304,9 @@ pub fn mounts_by_descriptor() -> bool {
     result >= 0 || io::Error::last_os_error().raw_os_error() != Some(libc::ENOSYS)
 }
 
-/// The version of the kernel's Landlock interface; `None` where the kernel has none or it is switched off.
+/// Returns the kernel's Landlock ABI version, or `None` if Landlock is missing or disabled.
 pub fn landlock_version() -> Option<u32> {
-    /// Asks for the version instead of making a ruleset.
+    /// `LANDLOCK_CREATE_RULESET_VERSION`, which queries the version instead of creating a ruleset.
     const VERSION: libc::c_ulong = 1;
     // SAFETY: with this flag the kernel reads no attribute and makes no descriptor.
     let version =

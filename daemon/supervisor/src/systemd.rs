@@ -1,9 +1,9 @@
-//! The supervisor whose tasks are systemd's units: a transient service per task, whose main process is the executor, in
-//! a slice per allocation. systemd makes the cgroups and writes the limits; the executor does the rest as it does under
-//! `direct`, and the daemon talks to it, not to the bus: a running task needs neither D-Bus nor the daemon.
+//! The systemd supervisor. Each task is a transient service whose main process is the executor, in one slice per
+//! allocation. systemd creates the cgroups and writes the limits, and the executor works as under `direct`. The agent
+//! talks to the executor directly, so a running task needs neither D-Bus nor the agent.
 //!
-//! The bus is asked to start a task and, in a slice that is there already, to weigh that; for leftovers which units are
-//! there, and to kill them. What became of a task is in the executor's files.
+//! D-Bus is only used to start units, to set the weight of an existing slice, and to list and kill leftover units. A
+//! task's exit status is in the executor's files.
 
 mod bus;
 mod manager;
@@ -40,50 +40,50 @@ pub use bus::BusError;
 
 /// The file in the state directory that names the task's unit.
 const UNIT_FILE: &str = "executor.unit";
-/// How long a unit may take until its executor speaks: the host may be starting hundreds.
+/// The timeout for a new unit's executor to respond. The host may be starting hundreds of units.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
-/// How long a unit that was killed may take to go.
+/// The timeout for a killed unit to disappear.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Why tasks cannot be systemd's units here.
+/// A reason that the systemd supervisor is unavailable.
 #[derive(Debug, thiserror::Error)]
 pub enum SystemdError {
-    /// Another init.
+    /// The host uses another init system.
     #[error("this host was not booted with systemd (/run/systemd/system does not exist)")]
     NotBooted,
-    /// Units of the host are root's, and those of a user need that user's manager.
+    /// The agent is not root, and its user has no service manager.
     #[error("the agent is not root, and user {0} has no running service manager (`loginctl enable-linger` starts it)")]
     NoManager(u32),
     /// The parent is not a slice.
     #[error("the cgroup parent {0:?} is not a slice: a name like nomad.slice, or a.slice/a-b.slice, is expected")]
     Parent(String),
-    /// No bus.
+    /// D-Bus is unreachable.
     #[error(
         "systemd cannot be reached over D-Bus (install the package dbus, or dbus-user-session if the agent is not \
          root)"
     )]
     Bus(#[from] BusError),
-    /// The bus does not pass on what each start of a task sends.
+    /// D-Bus cannot pass the socket that each task start needs.
     #[error(
         "D-Bus cannot pass a socket to systemd; older SELinux policies forbid that (update the package \
          selinux-policy)"
     )]
     Sockets(#[source] BusError),
-    /// The settings of slices.
+    /// The slices' drop-in files cannot be written.
     #[error("cannot write {}", path.display())]
     Settings {
         /// The file.
         path: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// Nothing could be run by any supervisor.
+    /// The setup common to both supervisors failed.
     #[error(transparent)]
     Setup(#[from] SetupError),
 }
 
-/// The supervisor; share it by `Arc`.
+/// The systemd supervisor. Share it through an `Arc`.
 pub struct Systemd {
     executors: ExecutorManager,
     manager: Manager,
@@ -92,20 +92,21 @@ pub struct Systemd {
     hierarchies: Hierarchies,
     version: Version,
     enforcement: Enforcement,
-    /// Whether slices of allocations can be made with their share of the processors.
+    /// Whether an allocation's slice can be created with its CPU weight.
     supports_slice_weights: bool,
-    /// The version 1 hierarchy of processors, which systemd leaves alone.
+    /// The v1 cpuset hierarchy, which systemd does not manage.
     cores: Option<Cgroups>,
-    /// What tasks may use as they would if the agent started them.
+    /// The resource limits that tasks would inherit if the agent spawned them.
     rlimits: Vec<Rlimit>,
-    /// The agent's own service, if it is one.
+    /// The agent's own service unit, if it runs as one.
     agent: Option<String>,
-    /// Whether that service is being stopped: systemd would start a unit that stands before it only afterwards.
+    /// Whether the agent's service is stopping. systemd would delay a unit ordered before it until the stop has
+    /// finished.
     agent_ends: AtomicBool,
 }
 
 impl Systemd {
-    /// Finds out whether tasks can be units here, and prepares for them.
+    /// Checks that tasks can run as units on this host, and prepares their slices.
     pub async fn connect(config: &Config, runtime: Runtime) -> Result<Self, SystemdError> {
         let manager = Manager::own()?;
         let parent = &config.cgroup_parent;
@@ -116,7 +117,7 @@ impl Systemd {
             bus.probe_fd_passing(&theirs).await.map_err(SystemdError::Sockets)?;
         }
         if write_settings(&manager, &slice)? && bus.unit(&slice.unit()).await.is_ok() {
-            // The slice is loaded, by tasks that an earlier release started, and does not know of its settings.
+            // Tasks of an earlier release keep the slice loaded, so it needs a reload to pick up its drop-ins.
             drop(bus.manager("Reload", &()).await);
         }
         manager.warn();
@@ -125,7 +126,7 @@ impl Systemd {
             Some(Place::V1(_)) => Version::One,
             _ => Version::Two,
         };
-        let cores = hierarchies.processors().map(|processors| Cgroups::prepare(processors, parent));
+        let cores = hierarchies.cpuset_only().map(|processors| Cgroups::prepare(processors, parent));
         let enforcement = enforcement(&hierarchies, cores.as_ref());
         for (controller, reason) in enforcement.missing() {
             tracing::warn!(%controller, reason, "limits of this cgroup controller are not enforced on this host");
@@ -150,7 +151,7 @@ impl Systemd {
         })
     }
 
-    /// What the executor is told of its cgroups.
+    /// Plans the cgroups for the executor's specification.
     fn cgroups(&self, spec: &ProcessSpec, unit: &str) -> Result<executor_manager::Cgroups, StartError> {
         if let Some(instead) = &spec.cgroup_override {
             return Ok(executor_manager::Cgroups { own: cgroup::named(&self.hierarchies, instead)?, unit: None });
@@ -170,7 +171,7 @@ impl Systemd {
         Ok(executor_manager::Cgroups { own, unit: Some(unit) })
     }
 
-    /// Starts the task under this name; `None` if that is another's.
+    /// Starts the task under this unit name. Returns `None` if the name belongs to something else.
     async fn start_as(&self, unit: &str, spec: &ProcessSpec) -> Result<Option<Handle>, StartError> {
         let cgroups = self.cgroups(spec, unit)?;
         let own = cgroups.own.clone();
@@ -204,7 +205,7 @@ impl Systemd {
         loop {
             let properties =
                 properties::of(spec, &self.manager, &self.executors.executor, placement, self.version, &theirs);
-            // Replace: the slice may be on its way out, because its last task has just ended.
+            // Use mode `replace`, because the slice may be stopping after its last task has exited.
             let body = (unit, "replace", properties, &auxiliary);
             let (result, attempts) = self.bus.manager("StartTransientUnit", &body).await;
             match result {
@@ -212,22 +213,23 @@ impl Systemd {
                 // Another task of the allocation runs, or has just ended.
                 Err(error) if error.is("UnitExists") && error.to_string().contains(&slice) => auxiliary.clear(),
                 Err(error) if error.is("UnitExists") => match (self.is_ours(unit, &spec.id).await, attempts) {
-                    // The answer to an earlier try was lost, and it speaks on our connection.
+                    // An earlier attempt succeeded but its response was lost. That unit has this connection's socket.
                     (Some(true), Attempts::Several) => break,
                     (Some(true) | None, _) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
                     _ => return Ok(None),
                 },
-                // It would undo the shutdown of the host if it were as other units.
+                // The host is shutting down, and a unit with default dependencies would cancel the shutdown.
                 Err(error) if error.is("TransactionIsDestructive") && placement.host == Host::Up => {
                     placement.host = Host::ShuttingDown;
                 }
                 Err(source) => return Err(StartError::Systemd { unit: unit.to_owned(), source }),
             }
         }
-        // Only the unit's end is left: when it closes, the executor is gone.
+        // Only the unit holds the other end now, so end of file means that the executor is gone.
         drop(theirs);
         if auxiliary.is_empty() {
-            // The slice was there before, or was made without its share. It stays meanwhile: the executor waits for our word.
+            // The slice already existed or was created without its weight. It cannot disappear now, because the
+            // executor is waiting for its specification.
             let share = (slice.as_str(), true, properties::of_slice(&spec.limits));
             if let Err(error) = self.bus.manager("SetUnitProperties", &share).await.0 {
                 tracing::warn!(%slice, %error, "cannot set the CPU weight of an allocation's slice");
@@ -243,14 +245,14 @@ impl Systemd {
         }
     }
 
-    /// Whether a unit is this task's; `None` if it is not there any more, or nobody can say.
+    /// Returns whether a unit belongs to this task, or `None` if it is gone or cannot be queried.
     async fn is_ours(&self, unit: &str, id: &TaskHandleId) -> Option<bool> {
         let fields = self.fields(unit).await.ok()?;
         let has = |name: &str, value: &str| fields.get(name).is_some_and(|found| found == value);
         Some(has("NOMAD_ALLOC_ID", &id.allocation) && has("NOMAD_TASK", &id.task))
     }
 
-    /// The fields that the unit was given for the journal.
+    /// Returns the unit's extra journal fields.
     async fn fields(&self, unit: &str) -> Result<BTreeMap<String, String>, BusError> {
         let property = "LogExtraFields";
         let answer = self.bus.property(unit, "org.freedesktop.systemd1.Service", property).await?;
@@ -264,7 +266,7 @@ impl Systemd {
         Ok(fields.iter().filter_map(split).collect())
     }
 
-    /// Kills all of a unit and waits until it is gone.
+    /// Kills all of a unit's processes and waits until the unit is gone.
     async fn kill(&self, unit: &str) {
         let (killed, _) = self.bus.manager("KillUnit", &(unit, "all", libc::SIGKILL)).await;
         match killed {
@@ -278,7 +280,7 @@ impl Systemd {
             match self.bus.unit(unit).await {
                 Err(error) if error.is("NoSuchUnit") => return,
                 _ => {
-                    // What died of a signal stays as failed, unless it was made otherwise.
+                    // A unit killed by a signal stays loaded as failed, unless its `CollectMode` says otherwise.
                     drop(self.bus.manager("ResetFailedUnit", &(unit,)).await);
                     sleep(Duration::from_millis(20)).await;
                 }
@@ -288,7 +290,7 @@ impl Systemd {
         tracing::warn!(unit, error, "a killed unit is still loaded");
     }
 
-    /// The loaded units whose names match.
+    /// Lists the loaded units that match a pattern.
     async fn units(&self, pattern: &str) -> Result<Vec<String>, BusError> {
         type Unit = (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
         let method = "ListUnitsByPatterns";
@@ -297,13 +299,13 @@ impl Systemd {
         Ok(units.into_iter().map(|(unit, ..)| unit).collect())
     }
 
-    /// Whether another task of the same allocation has a unit; also where nobody can say.
+    /// Returns whether another task of the allocation has a unit, or true if that cannot be determined.
     async fn has_sibling_units(&self, id: &TaskHandleId) -> bool {
         let Ok(units) = self.units(&name::pattern(&id.allocation)).await else { return true };
         for unit in units {
             match self.fields(&unit).await {
                 Ok(fields) if !is_sibling(&fields, id) => {}
-                // It is gone by now.
+                // The unit has disappeared meanwhile.
                 Err(BusError::Refused { .. }) => {}
                 _ => return true,
             }
@@ -311,10 +313,11 @@ impl Systemd {
         false
     }
 
-    /// Units of tasks whose allocation is none of these: those of this node, and those of others.
+    /// Lists the task units of unknown allocations: first this node's, then those of other nodes.
     async fn orphaned_units(&self, node: &str, known: &BTreeSet<String>) -> Result<[Vec<String>; 2], BusError> {
         let (mut own, mut others) = (Vec::new(), Vec::new());
-        // Asking for the fields of each of hundreds would be a good part of the time that the agent takes to start.
+        // Filter by name first, because querying the fields of hundreds of units would noticeably slow the agent's
+        // start.
         let named: BTreeSet<String> = known.iter().map(|id| name::short(id)).collect();
         let units = self.units(name::PATTERN).await?;
         for unit in units.into_iter().filter(|unit| !name::allocation(unit).is_some_and(|short| named.contains(short)))
@@ -369,7 +372,7 @@ impl Supervisor for Systemd {
             self.kill(&unit).await;
         }
         let kept = self.manager.control_directory(&self.slice.of_allocation(&id.allocation));
-        // Mostly there is nothing. systemd takes the slice's share of the processors from there when it is reloaded.
+        // The directory rarely exists. systemd restores the slice's CPU weight from it on a reload.
         if kept.exists() && !self.has_sibling_units(id).await {
             drop(self.executors.pool.run(move || fs::remove_dir_all(kept)).await);
         }
@@ -381,7 +384,7 @@ impl Supervisor for Systemd {
     async fn remove_strangers(&self, node: &str, known: &BTreeSet<String>) {
         match self.orphaned_units(node, known).await {
             Ok([own, others]) => {
-                // A node without allocations may be a new one in the place of another.
+                // A node without allocations may be a new node that replaces an earlier one on this host.
                 if known.is_empty() && !others.is_empty() {
                     let units = others.join(" ");
                     tracing::warn!(
@@ -407,30 +410,30 @@ impl Supervisor for Systemd {
     }
 }
 
-/// The agent's own service, if that has mounts of its own: its tasks' units see nothing of what it mounts for them, and the next agent
-/// does not find it.
+/// Returns the agent's service if it has a private mount namespace. Task units and later agents would not see the
+/// mounts that it creates.
 pub(crate) fn service_with_private_mounts() -> Option<String> {
     let manager = Manager::own().ok().filter(|manager| *manager == Manager::System)?;
     let mounts = |process: &str| fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
-    // Who may not look at process 1 is taken to have the same.
+    // If PID 1 cannot be inspected, assume the same namespace.
     let has_private_mounts = mounts("self")? != mounts("1")?;
     let cgroups = fs::read_to_string("/proc/self/cgroup").ok()?;
     name::own_service(&cgroups, &manager).filter(|_| has_private_mounts).map(str::to_owned)
 }
 
-/// Whether this release of systemd makes a slice with properties that has settings in files, as ours have: 252 is the first.
+/// Returns whether this systemd release (252 or later) can create a transient slice that also has drop-in files.
 fn supports_slice_weights(release: &str) -> bool {
     let number = release.trim_start_matches('v').split(|letter: char| !letter.is_ascii_digit()).next();
     number.and_then(|number| number.parse::<u32>().ok()).is_some_and(|number| number >= 252)
 }
 
-/// Whether a unit with these fields for the journal is another task's of the same allocation.
+/// Returns whether these journal fields belong to another task of the same allocation.
 fn is_sibling(fields: &BTreeMap<String, String>, id: &TaskHandleId) -> bool {
     let has = |name: &str, value: &str| fields.get(name).is_some_and(|found| found == value);
     has("NOMAD_ALLOC_ID", &id.allocation) && !has("NOMAD_TASK", &id.task)
 }
 
-/// Which limits hold: those whose controller the host has, by whoever writes them.
+/// Returns the enforced limits: those whose controller the host has, whether or not systemd manages it.
 fn enforcement(hierarchies: &Hierarchies, cores: Option<&Cgroups>) -> Enforcement {
     let mut missing = BTreeMap::new();
     for controller in Controller::ALL {
@@ -445,8 +448,9 @@ fn enforcement(hierarchies: &Hierarchies, cores: Option<&Cgroups>) -> Enforcemen
     Enforcement::without(missing, hierarchies.disks())
 }
 
-/// Has the slice of an allocation end with its last task, for systemd keeps empty ones for ever; and has no slice of tasks end
-/// with the host by itself: poststop tasks begin while it shuts down. Whether anything is new.
+/// Writes the slices' drop-in files and returns whether any changed. An allocation's slice must stop with its last
+/// task, because systemd keeps empty slices forever. No slice may stop by itself at shutdown, because poststop tasks
+/// start then.
 fn write_settings(manager: &Manager, slice: &ParentSlice) -> Result<bool, SystemdError> {
     const BEGIN: &str = "# Written by nomadd at each start.\n[Unit]\nDefaultDependencies=no\n";
     const ALLOCATION: &str = "Description=nomadd: tasks of allocation %j\nStopWhenUnneeded=yes\n";

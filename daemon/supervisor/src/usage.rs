@@ -1,4 +1,4 @@
-//! What a task uses at this moment: read from its cgroups with cgroups-rs, or from its processes where there are none.
+//! Reads a task's current resource usage from its cgroups with cgroups-rs, or from its processes if it has no cgroups.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,20 +11,20 @@ use cgroups_rs::fs::memory::MemController;
 
 use crate::cgroup::Controller;
 
-/// One reading. Counters run from the task's start; two readings give a percentage.
+/// One usage sample. Counters are cumulative since the task's start, so a percentage needs two samples.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Usage {
     /// When it was read.
     pub at: Instant,
-    /// Processor time, in nanoseconds.
+    /// The total CPU time, in nanoseconds.
     pub cpu_total_ns: u64,
-    /// Of that in user mode, in nanoseconds.
+    /// The user CPU time, in nanoseconds.
     pub cpu_user_ns: u64,
-    /// Of that in the kernel, in nanoseconds.
+    /// The system CPU time, in nanoseconds.
     pub cpu_system_ns: u64,
-    /// How often a bandwidth limit stopped it.
+    /// The number of periods in which the CPU quota throttled the task.
     pub throttled_periods: u64,
-    /// For how long, in nanoseconds.
+    /// The total throttled time, in nanoseconds.
     pub throttled_ns: u64,
     /// Anonymous memory, in bytes.
     pub rss: u64,
@@ -32,20 +32,21 @@ pub struct Usage {
     pub cache: u64,
     /// Swapped out, in bytes.
     pub swap: u64,
-    /// All that counts against its limit, in bytes.
+    /// All memory that counts against the limit, in bytes.
     pub usage: u64,
-    /// The most of that so far, in bytes.
+    /// The peak of `usage`, in bytes.
     pub max_usage: u64,
-    /// Kernel memory for it, in bytes.
+    /// Kernel memory, in bytes.
     pub kernel: u64,
     /// Its processes.
     pub pids: Vec<i32>,
-    /// Which of these were counted: without the memory controller, memory is the sum of the processes' resident pages.
+    /// The controllers that provided data. Without the memory controller, memory is the sum of the processes' resident
+    /// pages.
     pub measured: Vec<Controller>,
 }
 
 impl Usage {
-    /// A reading of something that uses nothing, such as the mock driver's tasks.
+    /// Returns an all-zero sample, as for mock tasks.
     pub fn none(at: Instant) -> Self {
         Self {
             at,
@@ -65,7 +66,7 @@ impl Usage {
         }
     }
 
-    /// The processor time between two readings, 100 for one core fully used: (total, user, system).
+    /// Returns the total, user and system CPU use since an earlier sample, where 100 is one full core.
     pub fn cpu_percent_since(&self, earlier: &Self) -> (f64, f64, f64) {
         let span = self.at.saturating_duration_since(earlier.at).as_nanos() as f64;
         let percent = |now: u64, then: u64| {
@@ -79,26 +80,26 @@ impl Usage {
     }
 }
 
-/// Why there is no reading.
+/// An error in sampling usage.
 #[derive(Debug, thiserror::Error)]
 pub enum StatsError {
-    /// Nothing runs any more.
+    /// The task has exited.
     #[error("the task has ended")]
     Ended,
-    /// The reading itself was cut off by the agent's shutdown.
+    /// The agent is shutting down.
     #[error("the agent is shutting down")]
     ShuttingDown,
 }
 
-/// Reads a task's usage. A few small files; `pid` is the task's main process.
+/// Samples a task's usage from a few small files. `pid` is the task's main process.
 pub fn read(cgroups: &[PathBuf], pid: i32, at: Instant) -> Usage {
     let mut usage = Usage::none(at);
-    // The first that counts is the task's own. In its unit's is the executor, too, with the pages of the log files.
+    // Prefer the task's own cgroup. The unit's also includes the executor and the log files' page cache.
     for cgroup in cgroups {
         read_cpu(&mut usage, cgroup);
         read_memory(&mut usage, cgroup);
         if usage.pids.is_empty() {
-            // Every controller lists the processes alike.
+            // Any controller can list the processes.
             let members = CpuAcctController::new(cgroup.clone(), PathBuf::new()).procs().into_iter();
             usage.pids = members.filter_map(|it| i32::try_from(it.pid).ok()).filter(|pid| *pid > 0).collect();
         }
@@ -122,7 +123,7 @@ pub fn read(cgroups: &[PathBuf], pid: i32, at: Instant) -> Usage {
 }
 
 fn read_cpu(usage: &mut Usage, cgroup: &Path) {
-    // Version 1 without version 2 beside it.
+    // This applies to hosts with only cgroup v1.
     let is_missing = !usage.measured.contains(&Controller::Cpu);
     if is_missing && cgroup.join("cpuacct.usage").exists() {
         let account = CpuAcctController::new(cgroup.to_owned(), PathBuf::new()).cpuacct();
@@ -170,7 +171,7 @@ fn read_memory(usage: &mut Usage, cgroup: &Path) {
     usage.measured.push(Controller::Memory);
 }
 
-/// A process and its descendants, as far as they are still its children's children.
+/// Lists a process and those descendants that have not been reparented.
 pub(crate) fn process_tree(pid: i32) -> Vec<i32> {
     let mut pids = vec![pid];
     let mut next = 0;
@@ -190,7 +191,7 @@ struct Sums {
 }
 
 fn processes(pids: &[i32]) -> Sums {
-    // USER_HZ is 100 and a page 4 KiB on every platform that Debian runs this on; wrong ones would scale, not fail.
+    // Assumes a USER_HZ of 100 and 4 KiB pages. Other values would scale the result but cause no failure.
     const TICK_NS: u64 = 10_000_000;
     const PAGE: u64 = 4096;
     let mut sums = Sums::default();

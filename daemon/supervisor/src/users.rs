@@ -1,4 +1,4 @@
-//! Users and groups of this host by name or number, resolved in the daemon: an executor then needs no name service.
+//! Looks up the host's users and groups. The agent resolves them, so that the executor needs no name service.
 
 use std::ffi::OsString;
 use std::io;
@@ -33,43 +33,43 @@ impl User {
         [("HOME", home), ("USER", name.clone()), ("LOGNAME", name)]
     }
 
-    /// The numbers a process takes on.
+    /// Returns the numeric credentials for a process.
     pub fn credentials(&self) -> Credentials {
         Credentials { uid: self.uid, gid: self.gid, groups: self.groups.clone() }
     }
 }
 
-/// Why a user cannot be used.
+/// An error in resolving a user.
 #[derive(Debug, thiserror::Error)]
 pub enum UserError {
-    /// Nobody has that name or number.
+    /// No user has that name or ID.
     #[error("user {0:?} does not exist on this host")]
     UnknownUser(String),
     /// No group has that name.
     #[error("group {0:?} does not exist on this host")]
     UnknownGroup(String),
-    /// All of them run something.
+    /// All dynamic user IDs are in use.
     #[error("all user IDs of the dynamic range are in use")]
     NoneFree,
-    /// Reserving one needs root.
+    /// A dynamic user ID cannot be reserved, which requires root.
     #[error("cannot reserve a user ID")]
     Reserve(#[source] io::Error),
-    /// The user database could not be asked.
+    /// The user database query failed.
     #[error("cannot look up {name:?} in the user database")]
     Lookup {
-        /// What was looked up.
+        /// The queried name.
         name: String,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
 }
 
-/// A user that no other process of this host runs as, without name, home or files; the same for the same task as long as
-/// nobody else has taken it meanwhile. The executor reserves it for the time that the task runs.
+/// Picks a dynamic user: an unused ID without a name or home directory. A task gets the same ID again if it is still
+/// free. The executor reserves it while the task runs.
 pub fn dynamic(task: &TaskHandleId) -> Result<User, UserError> {
     let (first, count) = (*dynamic_user::IDS.start(), dynamic_user::IDS.count() as u32);
-    // FNV-1a: equal on every release, so that a task that is restarted finds its files to be its own.
+    // FNV-1a is stable across releases, so a restarted task still owns its files.
     let hash =
         task.to_string().bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     for step in 0..count {
@@ -87,7 +87,7 @@ pub fn dynamic(task: &TaskHandleId) -> Result<User, UserError> {
     Err(UserError::NoneFree)
 }
 
-/// Looks up `name`, `number`, `name:group` or `number:number`. Blocks: the name service may ask a network.
+/// Looks up `name`, `uid`, `name:group` or `uid:gid`. Blocks, because the name service may use the network.
 pub fn lookup(text: &str) -> Result<User, UserError> {
     let (user_text, group_text) = match text.split_once(':') {
         Some((user, group)) => (user, Some(group)),
@@ -104,7 +104,7 @@ pub fn lookup(text: &str) -> Result<User, UserError> {
             let groups = sys::groups_of(&entry.name, entry.gid).map_err(failed)?;
             User { name: Some(entry.name), uid: entry.uid, gid: entry.gid, groups, home: Some(entry.home) }
         }
-        // A number without a name is a user all the same, if its group is said.
+        // An ID without a database entry is valid if a group is given.
         (None, Some(uid)) if group_text.is_some() => User { name: None, uid, gid: uid, groups: Vec::new(), home: None },
         (None, _) => return Err(UserError::UnknownUser(user_text.to_owned())),
     };

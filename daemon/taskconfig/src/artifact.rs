@@ -23,7 +23,7 @@ const GIT_OPTIONS: [&str; 3] = ["ref", "depth", "sshkey"];
 const S3_OPTIONS: [&str; 6] =
     ["aws_access_key_id", "aws_access_key_secret", "aws_access_token", "aws_profile", "region", "version"];
 
-/// What the destination is.
+/// The kind of an artifact's destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
     /// A directory, in which a single file keeps its name.
@@ -34,20 +34,20 @@ pub enum Mode {
     Directory,
 }
 
-/// A checked source. It holds credentials, so it is not `Debug`.
+/// A validated source. It holds credentials, so it is not `Debug`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Source {
     /// How it is fetched.
     pub getter: Getter,
-    /// The URL to ask. Only one for HTTP has a query.
+    /// The URL to request. Only an HTTP URL has a query.
     pub url: String,
-    /// The part of an archive or repository that is wanted; its components may hold `*` and `?`.
+    /// The selected part of an archive or repository. Its components may contain `*` and `?`.
     pub subdirectory: Vec<String>,
-    /// What the destination is.
+    /// The kind of destination.
     pub mode: Mode,
     /// How the download is unpacked.
     pub format: Option<Format>,
-    /// What the download is checked against.
+    /// The expected checksum.
     pub checksum: Option<Checksum>,
     /// The last component of the URL's path, which may be empty.
     pub basename: String,
@@ -57,24 +57,24 @@ pub struct Source {
     pub options: BTreeMap<String, String>,
 }
 
-/// What is wrong with an `artifact` block.
+/// An invalid `artifact` block.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SourceError {
     /// There is no source.
     #[error("source must be specified")]
     Missing,
-    /// The source is no URL.
+    /// The source is not a URL.
     #[error(
         "the source is not a URL; write it like https://HOST/FILE, git::https://HOST/REPOSITORY or \
          s3::https://HOST/BUCKET/KEY"
     )]
     Malformed,
-    /// There is no getter for it.
+    /// No getter supports the scheme.
     #[error("download not supported for scheme '{scheme}'; {advice}")]
     Scheme {
         /// The scheme or the forced getter.
         scheme: String,
-        /// What to use instead.
+        /// The suggested alternative.
         advice: &'static str,
     },
     /// The mode is unknown.
@@ -97,7 +97,7 @@ fn option_error(name: &str, reason: impl Into<String>) -> SourceError {
     SourceError::Option { name: name.chars().take(60).collect(), reason: reason.into() }
 }
 
-/// Checks a block at registration. What is still to be interpolated is checked when the task starts.
+/// Validates a block at registration. Values that need interpolation are checked when the task starts.
 pub fn validate(artifact: &TaskArtifact) -> Result<(), SourceError> {
     let TaskArtifact { getter_source: source, getter_options: options, getter_mode: mode, .. } = artifact;
     if !is_unresolved(source) && !options.values().any(|value| is_unresolved(value)) {

@@ -47,10 +47,11 @@ pub const ALL: [&str; 41] = [
     "CAP_CHECKPOINT_RESTORE",
 ];
 
-/// The full names of capabilities written in any letter case, with or without `CAP_`; `all` is each of them.
+/// Returns the canonical names of capabilities. Names are case-insensitive, `CAP_` is optional, and `all` means every
+/// capability.
 ///
 /// # Errors
-/// A clause that follows the key, for a name that is no capability.
+/// For an unknown name, returns a message that continues a sentence about the key.
 pub fn read(names: &[String]) -> Result<BTreeSet<&'static str>, String> {
     let mut found = BTreeSet::new();
     for name in names.iter().filter(|name| !name.is_empty()) {

@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 #[serde(try_from = "String", into = "String")]
 pub struct Digest([u8; 32]);
 
-/// A text is no digest of a known kind.
+/// A string that is not a supported digest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not sha256: and 64 hexadecimal digits")]
 pub struct DigestError(String);
@@ -33,12 +33,12 @@ impl Digest {
         Ok(Self(bytes))
     }
 
-    /// Of some bytes.
+    /// Computes the digest of some bytes.
     pub fn of(bytes: &[u8]) -> Self {
         Self(Sha256::digest(bytes).into())
     }
 
-    /// The 64 digits: what its file is called.
+    /// Returns the 64 hexadecimal digits, which are also the blob's file name.
     pub fn hex(&self) -> String {
         self.0.iter().map(|byte| format!("{byte:02x}")).collect()
     }

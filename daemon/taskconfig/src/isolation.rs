@@ -1,4 +1,4 @@
-//! The keys of the `exec` and `java` drivers: their programs' and those that say how a task is isolated.
+//! The `config` keys of the `exec` and `java` drivers, including their isolation settings.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
@@ -7,13 +7,13 @@ use crate::capability;
 use crate::resources::{self, ResourceOptions};
 use crate::schema::{ConfigError, Key, Kind, Presence, Reader, key};
 
-/// What the `config` of an exec task may hold.
+/// The `config` keys of an exec task.
 pub const EXEC_KEYS: [Key; 19] = concat_keys::<2, 10, 19>([
     Key { name: "command", kind: Kind::Text, need: Presence::Required },
     key("args", Kind::Texts),
 ]);
 
-/// What the `config` of a java task may hold.
+/// The `config` keys of a java task.
 pub const JAVA_KEYS: [Key; 22] = concat_keys::<5, 13, 22>([
     key("class", Kind::Text),
     key("class_path", Kind::Text),
@@ -25,9 +25,9 @@ pub const JAVA_KEYS: [Key; 22] = concat_keys::<5, 13, 22>([
 /// Whether a namespace is the task's own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// The task has its own.
+    /// The task has a private namespace.
     Private,
-    /// It shares the host's.
+    /// The task shares the host's namespace.
     Host,
 }
 
@@ -42,7 +42,7 @@ impl Mode {
     }
 }
 
-/// The keys that isolated tasks have beside their program's.
+/// The isolation keys that both drivers share.
 const COMMON_KEYS: [Key; 8] = [
     key("pid_mode", Kind::Text),
     key("ipc_mode", Kind::Text),
@@ -54,7 +54,7 @@ const COMMON_KEYS: [Key; 8] = [
     key("seccomp", Kind::Text),
 ];
 
-/// A program's keys with those of every isolated task.
+/// Concatenates a driver's own keys with the shared ones.
 const fn concat_keys<const PROGRAM: usize, const HERE: usize, const ALL: usize>(program: [Key; PROGRAM]) -> [Key; ALL] {
     assert!(HERE == PROGRAM + COMMON_KEYS.len(), "the result must have room for both key lists");
     let mut all = [COMMON_KEYS[0]; HERE];
@@ -66,7 +66,7 @@ const fn concat_keys<const PROGRAM: usize, const HERE: usize, const ALL: usize>(
     resources::concat_keys(all)
 }
 
-/// Checks what nothing of the host and the agent is needed for.
+/// Validates everything that does not depend on the host or the agent.
 pub fn check(config: &Reader<'_>) -> Result<ResourceOptions, ConfigError> {
     let seccomp = config.text("seccomp");
     if !matches!(seccomp.as_str(), "" | "default" | "unconfined") {
@@ -91,7 +91,7 @@ pub fn java_warning(config: &Reader<'_>) -> Option<ConfigError> {
     is_ignored.then(|| config.error("class_path", "has no effect with jar_path: the JVM uses the JAR's Class-Path"))
 }
 
-/// Whose namespace of a kind the task asks for, if it says so.
+/// Reads an optional namespace mode such as `pid_mode`.
 pub fn mode(config: &Reader<'_>, key: &str) -> Result<Option<Mode>, ConfigError> {
     let word = config.text(key);
     let mode = Mode::of(&word);
@@ -106,7 +106,7 @@ pub fn named_capabilities(config: &Reader<'_>, key: &str) -> Result<BTreeSet<&'s
     capability::read(&config.texts(key)).map_err(|reason| config.error(key, &reason))
 }
 
-/// Where the task starts, inside.
+/// Reads the working directory inside the task's root.
 pub fn work_dir(config: &Reader<'_>) -> Result<PathBuf, ConfigError> {
     match config.text("work_dir") {
         path if path.is_empty() => Ok("/".into()),
@@ -118,8 +118,8 @@ pub fn work_dir(config: &Reader<'_>) -> Result<PathBuf, ConfigError> {
     }
 }
 
-/// Whether a path is absolute, below `/`, without `..` and without a zero byte: the executor is told mounts as fields with one in
-/// between, so that such a path would say where the mount comes from as well.
+/// Returns whether a path is absolute, below `/`, and free of `..` and NUL. NUL separates the fields of a mount sent to
+/// the executor, so it would let a target override the mount's source.
 pub fn is_normal_absolute(path: &Path) -> bool {
     let mut parts = path.components();
     parts.next() == Some(Component::RootDir)

@@ -1,7 +1,7 @@
-//! Reads and checks what a task says to its driver (`config`) and where its artifacts come from, without I/O.
+//! Parses and validates a task's driver `config` and artifact sources, without I/O.
 //!
-//! The same readers serve `job validate` without an agent, registration, and the start of a task, so that a mistake is found
-//! before it replaces a version that works. `nomadd-driver` adds what needs the host and the agent's settings.
+//! The same code serves `job validate` without an agent, registration and task start, so a mistake is found before it
+//! replaces a working job version. `nomadd-driver` adds the checks that need the host or the agent's settings.
 
 pub mod artifact;
 pub mod capability;
@@ -25,24 +25,24 @@ const PROCESS_DRIVERS: [&str; 5] = ["exec", "java", "mock_driver", "qemu", "raw_
 /// Plugins of Nomad whose names look like a misspelling of a built-in driver.
 const SIMILAR_PLUGINS: [&str; 1] = ["exec2"];
 
-/// Why a task is refused at its registration.
+/// A reason to reject a task at registration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ValidateError {
-    /// There is no such driver, but one whose name is nearly the same.
+    /// The driver is unknown, but its name is close to a known one.
     #[error("driver {driver:?} is not known; did you mean {hint:?}?")]
     Driver {
-        /// As the job wrote it.
+        /// The driver as written in the job.
         driver: String,
-        /// What was likely meant.
+        /// The suggested driver.
         hint: String,
     },
-    /// The configuration is wrong.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
 }
 
-/// Checks a task's configuration as it was written, before interpolation, and returns warnings about keys that have
-/// no effect or another one than in Nomad. An unknown driver passes, unless its name looks misspelt.
+/// Validates a task's configuration before interpolation. Returns warnings about keys that have no effect or behave
+/// differently than in Nomad. An unknown driver is accepted unless its name looks misspelt.
 pub fn check(driver: &str, config: &Value) -> Result<Vec<String>, ValidateError> {
     let read = |keys: &[Key]| Reader::as_written(driver, keys, config);
     match driver {

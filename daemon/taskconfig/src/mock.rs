@@ -2,7 +2,7 @@
 
 use crate::schema::{Key, Kind, key};
 
-/// What a task's `config` may hold.
+/// The driver's `config` keys.
 pub const KEYS: [Key; 16] = [
     key("start_error", Kind::Text),
     key("start_error_recoverable", Kind::Bool),

@@ -2,7 +2,7 @@
 
 use crate::schema::{ConfigError, Key, Kind, Presence, Reader, key};
 
-/// What a task's `config` may hold.
+/// The driver's `config` keys.
 pub const KEYS: [Key; 9] = [
     Key { name: "image_path", kind: Kind::Text, need: Presence::Required },
     key("emulator", Kind::Text),
@@ -15,10 +15,10 @@ pub const KEYS: [Key; 9] = [
     key("port_map", Kind::Map),
 ];
 
-/// How a disk may hang on the machine.
+/// The valid drive interfaces.
 const INTERFACES: [&str; 8] = ["ide", "scsi", "sd", "mtd", "floppy", "pflash", "virtio", "none"];
 
-/// What a machine is made of, in the emulator's words.
+/// The virtual machine's hardware, in QEMU's terms.
 pub struct Hardware {
     /// Such as `kvm`.
     pub accelerator: String,
@@ -28,7 +28,7 @@ pub struct Hardware {
     pub interface: String,
 }
 
-/// Checks what nothing of the host and the agent is needed for.
+/// Validates everything that does not depend on the host or the agent.
 pub fn check(config: &Reader<'_>) -> Result<Hardware, ConfigError> {
     let or = |key: &str, default_value: &str| match config.text(key) {
         text if text.is_empty() => default_value.to_owned(),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::resources::{self, ResourceOptions};
 use crate::schema::{ConfigError, Key, Kind, Presence, Reader};
 
-/// What a task's `config` may hold.
+/// The driver's `config` keys.
 pub const KEYS: [Key; 17] = resources::concat_keys([
     Key { name: "command", kind: Kind::Text, need: Presence::Required },
     Key { name: "args", kind: Kind::Texts, need: Presence::Optional },
@@ -14,11 +14,11 @@ pub const KEYS: [Key; 17] = resources::concat_keys([
     Key { name: "oom_score_adj", kind: Kind::Number, need: Presence::Optional },
     Key { name: "work_dir", kind: Kind::Text, need: Presence::Optional },
     Key { name: "denied_envvars", kind: Kind::Texts, need: Presence::Optional },
-    // Known, so that it can be said where it belongs.
+    // Listed so that the error can name the drivers that support it.
     Key { name: "dynamic_user", kind: Kind::Bool, need: Presence::Optional },
 ]);
 
-/// Checks what nothing of the host is needed for.
+/// Validates everything that does not depend on the host.
 pub fn check(config: &Reader<'_>) -> Result<ResourceOptions, ConfigError> {
     if config.is_true("dynamic_user") {
         let reason = "is not supported by raw_exec, whose files on the host would pass to the user ID's next owner: use the \
@@ -36,7 +36,7 @@ pub fn check(config: &Reader<'_>) -> Result<ResourceOptions, ConfigError> {
     Ok(wanted)
 }
 
-/// Where the task starts, if it says so.
+/// Reads the working directory, if it is set.
 pub fn work_dir(config: &Reader<'_>) -> Result<Option<PathBuf>, ConfigError> {
     let path = config.text("work_dir");
     match path.is_empty() || Path::new(&path).is_absolute() {
@@ -45,7 +45,7 @@ pub fn work_dir(config: &Reader<'_>) -> Result<Option<PathBuf>, ConfigError> {
     }
 }
 
-/// Nomad allows no negative ones: a task shall not outlive the system's own processes.
+/// Reads `oom_score_adj`. Like Nomad, rejects negative values, so that a task is not favoured over system processes.
 pub fn oom_score_adj(config: &Reader<'_>) -> Result<i32, ConfigError> {
     let score = config.number("oom_score_adj").unwrap_or(0);
     let fits = i32::try_from(score).ok().filter(|score| (0..=1000).contains(score));

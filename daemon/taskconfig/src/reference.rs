@@ -1,17 +1,17 @@
-//! What an image is called: registry, repository, tag, digest, with the defaults that people leave out.
+//! Image references: registry, repository, tag and digest.
 //!
-//! Pure. Follows what Docker's users are used to: no registry is docker.io, no folder there is `library/`, no tag is
+//! Parsing is pure and follows Docker's defaults: the registry `docker.io`, the prefix `library/` there, and the tag
 //! `latest`.
 
 use std::fmt;
 
 use crate::digest::Digest;
 
-/// The registry of names without one.
+/// The default registry.
 const DEFAULT_REGISTRY: &str = "docker.io";
-/// The folder of its official images.
+/// The repository prefix of Docker Hub's official images.
 const OFFICIAL_PREFIX: &str = "library/";
-/// The tag of names without one.
+/// The default tag.
 pub const LATEST: &str = "latest";
 /// The longest name, in bytes.
 const MAX_BYTES: usize = 1024;
@@ -25,19 +25,19 @@ pub struct Reference {
     digest: Option<Digest>,
 }
 
-/// Why a text is not the name of an image.
+/// An invalid image reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a valid image reference: {reason}")]
 pub struct ReferenceError {
-    /// As it was written, cut off when it is long.
+    /// The input, truncated if it is long.
     pub text: String,
-    /// What is wrong with it.
+    /// The reason that it is invalid.
     pub reason: &'static str,
 }
 
 impl Reference {
-    /// Reads a name such as `redis:7`, `ghcr.io/owner/name@sha256:…` or `127.0.0.1:5000/x`; `https://` and `docker://`
-    /// before it are left out, as Nomad does.
+    /// Parses a reference such as `redis:7`, `ghcr.io/owner/name@sha256:…` or `127.0.0.1:5000/x`. Like Nomad, ignores a
+    /// leading `https://` or `docker://`.
     pub fn parse(text: &str) -> Result<Self, ReferenceError> {
         let fail = |reason| ReferenceError { text: text.chars().take(120).collect(), reason };
         let rest = text.trim();
@@ -82,7 +82,7 @@ impl Reference {
             true => path.to_owned(),
             false => format!("{OFFICIAL_PREFIX}{path}"),
         };
-        // With a digest the tag says nothing more; without either it is the newest.
+        // The default tag applies only without a digest.
         let tag = if digest.is_some() { tag } else { Some(tag.unwrap_or_else(|| LATEST.to_owned())) };
         Ok(Self { registry, repository, tag, digest })
     }
@@ -102,22 +102,22 @@ impl Reference {
         self.tag.as_deref()
     }
 
-    /// The digest, if there is one: then the tag is not looked at.
+    /// The digest, if there is one. It takes precedence over the tag.
     pub fn digest(&self) -> Option<&Digest> {
         self.digest.as_ref()
     }
 
-    /// Whether the name may mean another image tomorrow as a matter of course: its tag is `latest`.
+    /// Returns whether the tag is `latest`, which is expected to move.
     pub fn is_latest(&self) -> bool {
         self.digest.is_none() && self.tag.as_deref() == Some(LATEST)
     }
 
-    /// The name of one image of the same repository, whatever its tags mean.
+    /// Returns a reference to the image with this digest in the same repository.
     pub fn pinned(&self, digest: Digest) -> Self {
         Self { tag: None, digest: Some(digest), ..self.clone() }
     }
 
-    /// As people write it: without what is understood.
+    /// Returns the short form, without default parts.
     pub fn familiar(&self) -> String {
         let repository = match self.registry == DEFAULT_REGISTRY {
             true => self.repository.strip_prefix(OFFICIAL_PREFIX).unwrap_or(&self.repository).to_owned(),

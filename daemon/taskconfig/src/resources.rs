@@ -1,14 +1,15 @@
-//! The keys of a task's `config` that say what it may use beyond the job's `resources`: in Docker's words where Docker has
-//! them, else in systemd's. The same for `exec`, `java` and `raw_exec`.
+//! The `config` keys for resource limits beyond the `resources` block, shared by `exec`, `java` and `raw_exec`. They
+//! use Docker's names where Docker has them, and otherwise systemd's.
 //!
-//! Read twice: at registration, where nothing of the host is looked at, and at the start, where paths become disks.
+//! They are read at registration without consulting the host, and again at task start, when paths are resolved to
+//! disks.
 
 use std::path::{Path, PathBuf};
 
 use crate::isolation::is_normal_absolute;
 use crate::schema::{ConfigError, Key, Kind, Reader, key};
 
-/// The keys.
+/// The resource keys.
 const COMMON_KEYS: [Key; 9] = [
     key("cpu_hard_limit", Kind::Bool),
     key("pids_limit", Kind::Number),
@@ -21,7 +22,7 @@ const COMMON_KEYS: [Key; 9] = [
     key("io_write_iops_max", Kind::Map),
 ];
 
-/// The keys that limit the use of disks, with what they limit.
+/// The disk limit keys, with the quantity that each limits.
 const DISKS: [(&str, DiskOperation); 4] = [
     ("io_read_bandwidth_max", DiskOperation::ReadBytes),
     ("io_write_bandwidth_max", DiskOperation::WriteBytes),
@@ -29,7 +30,7 @@ const DISKS: [(&str, DiskOperation); 4] = [
     ("io_write_iops_max", DiskOperation::Writes),
 ];
 
-/// The limits of single processes in the order of the kernel's numbers, which x86, Arm, RISC-V, POWER and s390 share.
+/// The per-process limits in `RLIMIT_*` order, which x86, Arm, RISC-V, POWER and s390 share.
 const RLIMITS: [&str; 16] = [
     "cpu",
     "fsize",
@@ -49,7 +50,7 @@ const RLIMITS: [&str; 16] = [
     "rttime",
 ];
 
-/// A driver's keys and these.
+/// Concatenates a driver's keys with the resource keys.
 pub const fn concat_keys<const OTHERS: usize, const ALL: usize>(others: [Key; OTHERS]) -> [Key; ALL] {
     assert!(ALL == OTHERS + COMMON_KEYS.len(), "the result must have room for both key lists");
     let mut all = [COMMON_KEYS[0]; ALL];
@@ -61,24 +62,24 @@ pub const fn concat_keys<const OTHERS: usize, const ALL: usize>(others: [Key; OT
     all
 }
 
-/// What a configuration says, with nothing of the host looked at.
+/// The parsed resource keys, independent of any host.
 #[derive(Debug, Default)]
 pub struct ResourceOptions {
-    /// Whether the task never gets more CPU than it asks for.
+    /// Whether the task's CPU use is capped at its `cpu` resource.
     pub cpu_hard_limit: bool,
-    /// The most processes.
+    /// The maximum number of processes.
     pub pids: Option<u64>,
     /// The niceness of its processes.
     pub nice: i32,
-    /// Its share of the disks.
+    /// The task's I/O weight.
     pub io_weight: Option<u64>,
-    /// Limits of disks, each with its key, a path on the disk, and the most per second.
+    /// The disk limits: key, a path on the disk, limited quantity and rate per second.
     pub disks: Vec<(&'static str, PathBuf, DiskOperation, u64)>,
-    /// Limits of single processes.
+    /// The per-process limits.
     pub ulimit: Vec<Ulimit>,
 }
 
-/// What a limit of a disk counts.
+/// The quantity that a disk limit applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskOperation {
     /// Bytes read.
@@ -91,19 +92,19 @@ pub enum DiskOperation {
     Writes,
 }
 
-/// A limit of single processes.
+/// A per-process resource limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ulimit {
     /// The kernel's number, `RLIMIT_*`.
     pub number: u32,
-    /// The limit in force.
+    /// The soft limit.
     pub soft: u64,
-    /// How far a process may raise it.
+    /// The hard limit.
     pub hard: u64,
 }
 
 impl ResourceOptions {
-    /// Reads and checks it.
+    /// Reads and validates the resource keys.
     pub fn read(config: &Reader<'_>) -> Result<Self, ConfigError> {
         let mut disks = Vec::new();
         for (key, kind) in DISKS {
@@ -120,7 +121,7 @@ impl ResourceOptions {
         }
         Ok(Self {
             cpu_hard_limit: config.is_true("cpu_hard_limit"),
-            // As Docker has it, 0 is none.
+            // As in Docker, 0 means unlimited.
             pids: within(config, "pids_limit", 0, 4_194_304)?.filter(|max| *max > 0).map(i64::unsigned_abs),
             nice: within(config, "nice", -20, 19)?.and_then(|nice| i32::try_from(nice).ok()).unwrap_or(0),
             io_weight: within(config, "io_weight", 1, 10_000)?.map(i64::unsigned_abs),
@@ -129,7 +130,7 @@ impl ResourceOptions {
         })
     }
 
-    /// Whether it says anything that a cgroup does; the key.
+    /// Returns a configured key that needs a cgroup, if any.
     pub fn cgroup_key(&self) -> Option<&'static str> {
         let Self { cpu_hard_limit, pids, nice: _, io_weight, disks, ulimit: _ } = self;
         let all =
@@ -138,9 +139,9 @@ impl ResourceOptions {
         all.into_iter().find_map(|(is, key)| is.then_some(key)).or(disk)
     }
 
-    /// The key by which the task wants more of the processors than others, and a clause that says so.
+    /// Returns a key that raises the task's CPU priority, with a description for the error message.
     pub fn cpu_priority_key(&self) -> Option<(&'static str, &'static str)> {
-        let by_limit = self.ulimit.iter().any(outranks).then_some(("ulimit", RAISES_PRIORITY));
+        let by_limit = self.ulimit.iter().any(raises_priority).then_some(("ulimit", RAISES_PRIORITY));
         if self.nice < 0 { Some(("nice", "is below 0")) } else { by_limit }
     }
 }
@@ -154,7 +155,7 @@ fn within(config: &Reader<'_>, key: &str, least: i64, max: i64) -> Result<Option
     }
 }
 
-/// A number, also with K, M, G or T of thousands behind it, as systemd has them for disks.
+/// Parses a number with an optional decimal suffix K, M, G or T, as in systemd's disk limits.
 fn amount(text: &str) -> Option<u64> {
     let text = text.trim();
     let (digits, scale) = match text.char_indices().last()? {
@@ -189,22 +190,22 @@ pub fn ulimit(config: &Reader<'_>) -> Result<Vec<Ulimit>, ConfigError> {
     Ok(limits)
 }
 
-/// The clause about a limit that `outranks`.
+/// The description of a limit for which [`raises_priority`] is true.
 pub const RAISES_PRIORITY: &str = "lets the task preempt all other processes";
 
-/// Whether by a limit a process may go before all others of the host, whatever its cgroup's share is.
+/// Returns whether a limit lets a process preempt all others on the host, regardless of its cgroup's share.
 pub fn raises_priority(limit: &Ulimit) -> bool {
     match RLIMITS.get(limit.number as usize) {
         Some(&"rtprio") => limit.hard > 0,
-        // The kernel counts from 20, which is the usual niceness of 0, upwards.
+        // `RLIMIT_NICE` is 20 minus the lowest allowed niceness.
         Some(&"nice") => limit.hard > 20,
         _ => false,
     }
 }
 
-/// The kernel's number of a limit, by Docker's name.
+/// Returns the `RLIMIT_*` number for Docker's name of a limit.
 fn rlimit(name: &str) -> Option<u32> {
-    // Docker does not offer the limit of the address space, under which runtimes fail to start.
+    // Docker does not offer the address space limit, because language runtimes fail to start under it.
     (0..).zip(RLIMITS).find(|(_, known)| *known == name && name != "as").map(|(number, _)| number)
 }
 

@@ -1,8 +1,8 @@
-//! What a driver's configuration may hold: keys with their types, checked with the word that was likely meant.
+//! The schema of a driver's configuration: typed keys, validated with spelling suggestions.
 //!
-//! Lenient where job files are: a number or truth value may be text, one value may stand for a list of it, and text
-//! that is still to be interpolated (`${…}`) passes for anything until it is: who reads a configuration as it was written
-//! finds it without those texts, so that the same readers serve registration and start.
+//! It is as lenient as job files are: a number or boolean may be a string, and a single value may stand for a list.
+//! Before interpolation, a string with `${…}` matches any type and reads as absent, so the same code serves
+//! registration and task start.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use serde_json::Value;
 pub struct Key {
     /// Its name.
     pub name: &'static str,
-    /// What it holds.
+    /// The type of its value.
     pub kind: Kind,
-    /// Whether it must be there.
+    /// Whether it is required.
     pub need: Presence,
 }
 
@@ -26,35 +26,35 @@ pub const fn key(name: &'static str, kind: Kind) -> Key {
     Key { name, kind, need: Presence::Optional }
 }
 
-/// Whether a key must be there.
+/// Whether a key is required.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
-    /// Without it the configuration is refused.
+    /// A configuration without the key is rejected.
     Required,
     /// It may be left out.
     Optional,
 }
 
-/// What a key holds.
+/// The type of a key's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Text.
+    /// A string.
     Text,
     /// A whole number.
     Number,
     /// `true` or `false`.
     Bool,
-    /// A time such as `10s`.
+    /// A duration such as `10s`.
     Time,
-    /// A list of texts.
+    /// A list of strings.
     Texts,
-    /// Names with texts, also as a list of such.
+    /// A map of strings, or a list of such maps.
     Map,
     /// A block with keys of its own, or several.
     Blocks(&'static [Key]),
-    /// A list in which each item is a block, as Docker's driver has it, or a text, as Podman's has it.
+    /// A list of blocks, as in the docker driver, or strings, as in the podman driver.
     BlocksOrTexts(&'static [Key]),
-    /// A number of bytes, also as a text with a unit such as `64m`.
+    /// A number of bytes, or a string with a unit such as `64m`.
     Size,
 }
 
@@ -74,17 +74,17 @@ impl Kind {
     }
 }
 
-/// What is wrong with a driver's configuration.
+/// An error in a driver's configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("config key {key:?} of driver {driver:?} {reason}{}", suggest(.suggestion.as_deref()))]
 pub struct ConfigError {
     /// The driver.
     pub driver: String,
-    /// The key it is about; `config` for the whole.
+    /// The affected key, or `config` for the whole block.
     pub key: String,
-    /// What is wrong, a clause that follows the key.
+    /// The message, which continues a sentence that begins with the key.
     pub reason: String,
-    /// The key or value that was likely meant.
+    /// The suggested key or value.
     pub suggestion: Option<String>,
 }
 
@@ -92,7 +92,7 @@ fn suggest(word: Option<&str>) -> String {
     word.map(|word| format!("; did you mean {word:?}?")).unwrap_or_default()
 }
 
-/// Checks a configuration against its driver's keys; values that are still to be interpolated are let pass.
+/// Validates a configuration against its driver's keys, accepting values that need interpolation.
 pub fn check(driver: &str, keys: &[Key], config: &Value) -> Result<(), ConfigError> {
     Reader::new(driver, keys, config, Phase::AsWritten).map(drop)
 }
@@ -112,12 +112,12 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Checks a configuration whose values are final and gives access to it.
+    /// Validates an interpolated configuration and returns a reader for it.
     pub fn of(driver: &str, keys: &[Key], config: &'a Value) -> Result<Self, ConfigError> {
         Self::new(driver, keys, config, Phase::Final)
     }
 
-    /// The same for one as it was written: texts that are still to be interpolated may stand for anything, and are left out.
+    /// Like [`Self::of`], before interpolation. Strings that need interpolation match any type and read as absent.
     pub fn as_written(driver: &str, keys: &[Key], config: &'a Value) -> Result<Self, ConfigError> {
         Self::new(driver, keys, config, Phase::AsWritten)
     }
@@ -133,7 +133,7 @@ impl<'a> Reader<'a> {
                 [Value::Object(object)] => Some(object),
                 _ => return Err(empty.error("config", "must be one block")),
             },
-            // What stands for a block that is still to be made of it.
+            // Interpolation may turn this string into a block.
             Value::String(text) if phase == Phase::AsWritten && is_unresolved(text) => None,
             _ => return Err(empty.error("config", "must be a block")),
         };
@@ -156,7 +156,7 @@ impl<'a> Reader<'a> {
                     {
                         continue;
                     }
-                    // Its errors name the key within the block, and this key before it.
+                    // Prefix the nested key in an error with this block's key.
                     Reader::new(driver, keys, block, phase).map_err(|mut error| {
                         error.key = format!("{name}.{}", error.key);
                         error
@@ -186,12 +186,12 @@ impl<'a> Reader<'a> {
         ConfigError { driver, key, reason, suggestion: None }
     }
 
-    /// Whether something is still to be interpolated, so that nothing can be said of it yet.
+    /// Returns whether a value still needs interpolation and so cannot be checked yet.
     fn is_unresolved(&self, value: &Value) -> bool {
         self.phase == Phase::AsWritten && contains_unresolved(value)
     }
 
-    /// Text; empty if absent.
+    /// Returns a string, which is empty if the key is absent.
     pub fn text(&self, key: &str) -> String {
         let value = self.values.get(key).filter(|value| !self.is_unresolved(value));
         value.map(|value| text(value)).unwrap_or_default()
@@ -207,7 +207,7 @@ impl<'a> Reader<'a> {
         self.values.get(key).and_then(|value| size(value))
     }
 
-    /// Whether it is written and false.
+    /// Returns whether the key is explicitly false.
     pub fn is_false(&self, key: &str) -> bool {
         self.values.get(key).and_then(|value| boolean(value)) == Some(false)
     }
@@ -217,12 +217,12 @@ impl<'a> Reader<'a> {
         self.values.get(key).and_then(|value| boolean(value)).unwrap_or(false)
     }
 
-    /// A time, if it is there and not empty.
+    /// Returns a duration, unless the key is absent or empty.
     pub fn time(&self, key: &str) -> Option<Duration> {
         self.values.get(key).and_then(|value| time(value))
     }
 
-    /// A list of texts.
+    /// Returns a list of strings.
     pub fn texts(&self, key: &str) -> Vec<String> {
         let all = self.values.get(key).into_iter().flat_map(|value| items(value));
         all.filter(|item| !item.is_object() && !self.is_unresolved(item)).map(text).collect()
@@ -231,7 +231,7 @@ impl<'a> Reader<'a> {
     /// Blocks with keys of their own, which must be those that the schema names.
     pub fn blocks(&self, key: &str, keys: &[Key]) -> Result<Vec<Reader<'a>>, ConfigError> {
         let all = self.values.get(key).into_iter().flat_map(|value| items(value));
-        // What a block means hangs on all of its keys.
+        // Skip a block with any unresolved value, because its meaning depends on all its keys.
         let known = all.filter(|block| block.is_object() && !self.is_unresolved(block));
         known.map(|block| Reader::new(&self.driver, keys, block, self.phase)).collect()
     }
@@ -241,7 +241,7 @@ impl<'a> Reader<'a> {
         self.values.contains_key(key)
     }
 
-    /// Names with texts.
+    /// Returns a map of strings.
     pub fn map(&self, key: &str) -> BTreeMap<String, String> {
         let objects = self.values.get(key).into_iter().flat_map(|value| items(value));
         let pairs = objects.filter_map(Value::as_object).flatten();
@@ -252,23 +252,23 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether a text is still to be interpolated.
+/// Returns whether a string needs interpolation.
 pub(crate) fn is_unresolved(text: &str) -> bool {
     text.contains("${")
 }
 
-/// Whether any text of a value is.
+/// Returns whether any string in a value needs interpolation.
 fn contains_unresolved(value: &Value) -> bool {
     match value {
         Value::String(text) => is_unresolved(text),
-        Value::Array(items) => items.iter().any(holds_open),
+        Value::Array(items) => items.iter().any(contains_unresolved),
         Value::Object(object) => object.iter().any(|(name, value)| is_unresolved(name) || contains_unresolved(value)),
         _ => false,
     }
 }
 
 fn matches_kind(kind: Kind, value: &Value, phase: Phase) -> bool {
-    if phase == Phase::AsWritten && value.as_str().is_some_and(is_open) {
+    if phase == Phase::AsWritten && value.as_str().is_some_and(is_unresolved) {
         return true;
     }
     let plain = |value: &Value| value.is_string() || value.is_number() || value.is_boolean();
@@ -286,7 +286,7 @@ fn matches_kind(kind: Kind, value: &Value, phase: Phase) -> bool {
     }
 }
 
-/// A list's items, or the one value that stands for a list of it.
+/// Returns a list's items, or a single value as one item.
 fn items(value: &Value) -> impl Iterator<Item = &Value> {
     match value {
         Value::Array(list) => list.iter(),
@@ -304,7 +304,7 @@ fn text(value: &Value) -> String {
 fn number(value: &Value) -> Option<i64> {
     match value {
         Value::String(text) => text.trim().parse().ok(),
-        // JSON writers differ in whether 3 is 3.0.
+        // Some JSON encoders write 3 as 3.0.
         other => other.as_i64().or_else(|| {
             let float = other.as_f64()?;
             (float.fract() == 0.0 && float.abs() < 9e15).then_some(float as i64)

@@ -1,7 +1,7 @@
-//! What is done to a task's cgroups: make with their settings, join, kill all within, read what was used, remove.
+//! Operations on a task's cgroups: create, configure, join, kill, read usage and remove.
 //!
-//! The executor does it for its task; the supervisor kills and removes what an executor that died left behind. Which
-//! hierarchies and values these are the supervisor decides (`nomadd-supervisor`, `cgroup.rs`).
+//! The executor performs them for its task, and the supervisor cleans up after an executor that died. The supervisor
+//! chooses the hierarchies and values (`nomadd-supervisor`, `cgroup.rs`).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, Write};
@@ -14,26 +14,27 @@ use crate::process;
 use crate::report::{Failed, Stage};
 use crate::spec::{Cgroup, Need, Owner};
 
-/// Makes the task's own cgroups and writes their settings. What an earlier run left of the same name is killed first:
-/// its memory counters and processes are not this run's.
+/// Creates the task's own cgroups and writes their settings. Cgroups of the same name from an earlier run are killed
+/// and removed first, so that their processes and memory counters do not carry over.
 pub fn make(cgroups: &[Cgroup]) -> Result<(), Failed> {
     for cgroup in cgroups {
         let directory = &cgroup.directory;
         if cgroup.owner == Owner::Task {
             match fs::create_dir(directory) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                    // What was killed may need seconds to end, and the executor of the earlier run kills all that is in there.
+                    // Killed processes may take seconds to exit, and the earlier run's executor kills everything in the
+                    // cgroup.
                     for _ in 0..3 {
                         remove(std::slice::from_ref(cgroup));
                         match fs::create_dir(directory) {
                             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                                 return Err(Failed::path(Stage::Cgroup, &error, directory));
                             }
-                            // What is in there cannot be killed.
+                            // The remaining processes cannot be killed.
                             Err(_) => break,
                             Ok(()) => std::thread::sleep(Duration::from_millis(5)),
                         }
-                        // That executor may be about to remove the same path.
+                        // The earlier executor may be removing the same path concurrently.
                         if directory.exists() {
                             break;
                         }
@@ -54,23 +55,24 @@ pub fn make(cgroups: &[Cgroup]) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Which cgroups a task's own are, beyond their paths: a later run of the same task removes them and makes its own there.
+/// The inode numbers of a task's cgroups. A path is not enough, because a later run of the task recreates its cgroups
+/// there.
 #[derive(Debug, Default)]
 pub struct Identity(Vec<(PathBuf, u64)>);
 
 impl Identity {
-    /// Of what has just been made.
+    /// Records the identity of newly created cgroups.
     pub fn of(cgroups: &[Cgroup]) -> Self {
         let inode = |cgroup: &Cgroup| Some((cgroup.directory.clone(), inode(&cgroup.directory)?));
         Self(owned(cgroups).filter_map(inode).collect())
     }
 
-    /// Leaves out what is another run's by now, or gone.
+    /// Drops the cgroups that are gone or now belong to another run.
     pub fn retain(&self, cgroups: &mut Vec<Cgroup>) {
         cgroups.retain(|cgroup| cgroup.owner != Owner::Task || self.is_same(&cgroup.directory));
     }
 
-    /// As `remove`, but nothing that another run has made meanwhile.
+    /// Like `remove`, but skips cgroups that another run has recreated.
     pub fn remove(&self, cgroups: &[Cgroup]) {
         remove_while(cgroups, |directory| self.is_same(directory));
     }
@@ -85,7 +87,7 @@ fn inode(directory: &Path) -> Option<u64> {
     fs::metadata(directory).ok().map(|metadata| metadata.ino())
 }
 
-/// The version 2 cgroup, for a child to be born in, with a descriptor of it.
+/// Returns the path and a descriptor of the v2 cgroup to clone a child into.
 pub fn clone_target(cgroups: &[Cgroup]) -> Option<(&Path, OwnedFd)> {
     let mut joined = cgroups.iter().filter(|cgroup| cgroup.owner != Owner::Unit);
     let cgroup = joined.find(|cgroup| cgroup.directory.join("cgroup.events").exists())?;
@@ -93,16 +95,16 @@ pub fn clone_target(cgroups: &[Cgroup]) -> Option<(&Path, OwnedFd)> {
     Some((&cgroup.directory, OwnedFd::from(descriptor)))
 }
 
-/// Where a process joins the task: each of its cgroups, but none that another of them is in.
+/// Returns the cgroups that a process must join, omitting any that is an ancestor of another.
 pub fn places(cgroups: &[Cgroup]) -> Vec<PathBuf> {
     let within = |outer: &Path| cgroups.iter().any(|inner| inner.directory.parent() == Some(outer));
     cgroups.iter().map(|cgroup| &cgroup.directory).filter(|directory| !within(directory)).cloned().collect()
 }
 
-/// Moves the calling process, which must have one thread, into each cgroup.
+/// Moves the calling process, which must be single-threaded, into each cgroup.
 ///
-/// On version 1 by the file `tasks`: moving oneself as a thread needs no lock against all forks of the host, which
-/// `cgroup.procs` takes and for which it waits ten milliseconds and more (measured on 6.18, two loaded cores).
+/// On cgroup v1 this writes to `tasks`. Writing to `cgroup.procs` takes a lock against all forks on the host, which
+/// costs 10 ms or more (measured on Linux 6.18 with two loaded cores).
 pub fn join<'a>(directories: impl Iterator<Item = &'a Path>) -> Result<(), Failed> {
     for directory in directories {
         let mut path = directory.join("tasks");
@@ -133,12 +135,12 @@ pub fn join_task(directories: &[PathBuf], pid: i32) -> Result<(), Failed> {
     Ok(())
 }
 
-/// The processes in a cgroup and in those below it.
+/// Lists the processes in a cgroup and its descendants.
 pub fn processes(directory: &Path) -> Vec<i32> {
     tree(directory).iter().flat_map(|directory| members(directory)).collect()
 }
 
-/// Process limits that are raised while a container is created, which takes more processes than the task may need.
+/// Process limits that are raised during container creation, which can need more processes than the task is allowed.
 pub struct RaisedLimits(Vec<(PathBuf, u64)>);
 
 impl RaisedLimits {
@@ -152,7 +154,7 @@ impl RaisedLimits {
         Self(files.filter_map(raise).collect())
     }
 
-    /// Puts the limits back.
+    /// Restores the original limits.
     pub fn restore(self) -> Result<(), Failed> {
         for (file, limit) in self.0 {
             write(&file, &limit.to_string()).map_err(|error| Failed::path(Stage::Cgroup, &error, file))?;
@@ -161,7 +163,7 @@ impl RaisedLimits {
     }
 }
 
-/// Kills every process in the task's own cgroups; says what was there.
+/// Kills every process in the task's own cgroups and reports whether there were any.
 pub fn kill(cgroups: &[Cgroup]) -> Found {
     let mut found = Found::None;
     for cgroup in owned(cgroups) {
@@ -178,7 +180,7 @@ pub fn kill(cgroups: &[Cgroup]) -> Found {
     found
 }
 
-/// Kills processes one by one; says what they were.
+/// Kills the given processes and reports whether there were any.
 pub fn kill_all(pids: Vec<i32>) -> Found {
     let kill = |pid| match process::kill(pid, libc::SIGKILL) {
         Err(error) if error.raw_os_error() == Some(libc::EPERM) => Found::Others,
@@ -187,13 +189,13 @@ pub fn kill_all(pids: Vec<i32>) -> Found {
     pids.into_iter().map(kill).max().unwrap_or(Found::None)
 }
 
-/// Where the kernel counts what it refused to start because the task has as many processes as it may; `None` where nothing limits them.
+/// Opens `pids.events`, which counts forks denied by the task's process limit. Returns `None` without such a limit.
 pub fn pids_events(cgroups: &[Cgroup]) -> Option<File> {
     let mut own = cgroups.iter().filter(|cgroup| cgroup.owner != Owner::Others);
     own.find_map(|cgroup| File::open(cgroup.directory.join("pids.events")).ok())
 }
 
-/// Whether the kernel has refused anything. Reading it makes the file quiet until the next time.
+/// Returns whether the kernel has denied a fork. Reading the file also resets its poll notification.
 pub fn has_hit_limit(mut pids_events: &File) -> io::Result<bool> {
     let mut text = String::new();
     pids_events.rewind()?;
@@ -201,29 +203,30 @@ pub fn has_hit_limit(mut pids_events: &File) -> io::Result<bool> {
     Ok(text.lines().any(|line| line.strip_prefix("max ").is_some_and(|count| count.trim() != "0")))
 }
 
-/// What a search for processes found.
+/// The result of looking for processes to kill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Found {
-    /// Nothing.
+    /// No processes.
     None,
-    /// Only such as we may not kill: they have become another user's, as by sudo.
+    /// Only processes that the executor may not kill because they changed user, for example through sudo.
     Others,
-    /// Something that ends.
+    /// Processes that are being killed.
     Some,
 }
 
-/// What the cgroups' counters say at the end.
+/// The final values of the cgroups' counters.
 #[derive(Debug, Default)]
 pub struct Totals {
-    /// Processes that the kernel killed for memory.
+    /// The number of processes killed by the OOM killer.
     pub oom_kills: u64,
-    /// The most memory used, in bytes; 0 if not counted.
+    /// The peak memory use in bytes, or 0 if it is not measured.
     pub memory_peak: u64,
-    /// Processor time; `None` if not counted.
+    /// The CPU time, if it is measured.
     pub cpu: Option<Duration>,
 }
 
-/// Reads the counters, of the task's own cgroups and its unit's only: others' count others too.
+/// Reads the counters of the task's own cgroups and its unit's. Shared cgroups are skipped, because they include other
+/// processes.
 pub fn totals(cgroups: &[Cgroup]) -> Totals {
     let mut totals = Totals::default();
     for cgroup in cgroups.iter().filter(|cgroup| cgroup.owner != Owner::Others) {
@@ -233,7 +236,7 @@ pub fn totals(cgroups: &[Cgroup]) -> Totals {
             let text = read(file)?;
             text.lines().find_map(|line| line.strip_prefix(key)?.trim().parse::<u64>().ok())
         };
-        // v2, else v1.
+        // Try cgroup v2, then v1.
         if let Some(kills) = field("memory.events", "oom_kill ").or_else(|| field("memory.oom_control", "oom_kill ")) {
             totals.oom_kills = kills;
         }
@@ -242,20 +245,20 @@ pub fn totals(cgroups: &[Cgroup]) -> Totals {
         }
         let cpu = field("cpu.stat", "usage_usec ").map(Duration::from_micros);
         if let Some(cpu) = cpu.or_else(|| number("cpuacct.usage").map(Duration::from_nanos)) {
-            // The task's own comes first; the unit's has the executor's in it.
+            // Prefer the task's own cgroup, because the unit's includes the executor.
             totals.cpu.get_or_insert(cpu);
         }
     }
     totals
 }
 
-/// Kills what is in the task's own cgroups and removes them, with a bounded wait; what stays the daemon removes later.
+/// Kills and removes the task's own cgroups, with a bounded wait. The agent removes any leftovers later.
 pub fn remove(cgroups: &[Cgroup]) {
     remove_while(cgroups, |_| true);
 }
 
 fn remove_while(cgroups: &[Cgroup], is_own: impl Fn(&Path) -> bool) {
-    // The kernel keeps a cgroup for as long as a killed process of several gigabytes takes to end.
+    // A cgroup stays busy while a killed process frees gigabytes of memory.
     for attempt in 0..200 {
         let mut left: Vec<Cgroup> = owned(cgroups).filter(|cgroup| is_own(&cgroup.directory)).cloned().collect();
         left.retain(|cgroup| {
@@ -273,7 +276,7 @@ fn owned(cgroups: &[Cgroup]) -> impl Iterator<Item = &Cgroup> {
     cgroups.iter().filter(|cgroup| cgroup.owner == Owner::Task)
 }
 
-/// A cgroup and those that the task has made below it, each before what is in it.
+/// Lists a cgroup and its descendants, parents first.
 fn tree(directory: &Path) -> Vec<PathBuf> {
     let mut found = vec![directory.to_owned()];
     let mut next = 0;
@@ -287,11 +290,11 @@ fn tree(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Removes a cgroup after all that are below it.
+/// Removes a cgroup and its descendants, children first.
 fn remove_tree(directory: &Path) -> io::Result<()> {
     let mut removed = Ok(());
     for next in tree(directory).iter().rev() {
-        // If one of them is left, the last step says so.
+        // If a descendant remains, removing the top cgroup fails and reports it.
         removed = fs::remove_dir(next);
     }
     removed

@@ -1,108 +1,108 @@
-//! What makes a process a container: its root, mounts, namespaces, user and rights. Pure data, with every name resolved:
-//! a driver says what it wants, the launcher carries it out.
+//! The specification of a container: root, mounts, namespaces, user and privileges. It is plain data with all names
+//! resolved; a driver builds it and the launcher applies it.
 //!
-//! All paths are absolute. Those of sources are the host's; targets, the program and the working directory are meant
-//! inside the root, and no link in there leads out of it.
+//! All paths are absolute. Sources are host paths. Targets, the program and the working directory are resolved inside
+//! the root, and symlinks cannot escape it.
 
 mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// A container to run one process in, and all that it starts.
+/// A container for one process and its descendants.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerSpec {
     /// The host's directory that becomes `/`.
     pub root: PathBuf,
-    /// Whether `/` itself may be written; mounts below it say so for themselves.
+    /// Whether `/` is writable. Mounts below it have their own setting.
     pub root_access: Access,
-    /// What is mounted below the root, in this order. A target that is not there is made.
+    /// The mounts, in order. Missing mount points are created.
     pub mounts: Vec<Mount>,
-    /// What it shares with the host.
+    /// The namespaces, private or shared.
     pub namespaces: Namespaces,
-    /// Its name for itself; needs a UTS namespace of its own.
+    /// The hostname, which requires a private UTS namespace.
     pub hostname: Option<String>,
-    /// Who runs in it.
+    /// The user that runs the process.
     pub user: ContainerUser,
-    /// The most it can ever do, as `CAP_CHOWN`; root has all of them from the start.
+    /// The capability bounding set, by names such as `CAP_CHOWN`. Root starts with all of them.
     pub capabilities: BTreeSet<String>,
-    /// Those that a user other than root has from the start.
+    /// The capabilities that a non-root user starts with.
     pub ambient: BTreeSet<String>,
-    /// Whether set-user-id programs raise rights.
+    /// Whether set-user-ID programs can gain privileges.
     pub new_privileges: NewPrivileges,
-    /// The filter of system calls.
+    /// The seccomp filter.
     pub seccomp: Seccomp,
-    /// Paths that are hidden; those that are not there are passed over. Below `/sys`, `NAME*/` stands for each numbered directory.
+    /// Paths to hide; missing ones are skipped. Below `/sys`, `NAME*/` matches each numbered directory.
     pub masked_paths: Vec<PathBuf>,
-    /// Paths that may only be read; those that are not there are passed over.
+    /// Paths to make read-only; missing ones are skipped.
     pub readonly_paths: Vec<PathBuf>,
-    /// Kernel parameters of its namespaces, `net.core.somaxconn` with its value.
+    /// Namespaced sysctls such as `net.core.somaxconn`, with their values.
     pub sysctl: BTreeMap<String, String>,
-    /// What is in `/dev`.
+    /// How `/dev` is populated.
     pub dev: Dev,
-    /// The host's devices that it gets, besides the usual harmless ones.
+    /// Host devices to add to the standard ones.
     pub devices: Vec<Device>,
-    /// The size of `/dev/shm` in bytes, where IPC is not the host's.
+    /// The size of `/dev/shm` in bytes, unless the IPC namespace is the host's.
     pub shm_size: u64,
-    /// Whether nothing keeps it from the host's devices.
+    /// Whether access to the host's devices is unrestricted.
     pub privileged: Privileged,
-    /// What is process 1.
+    /// Which process is PID 1.
     pub init: Init,
-    /// What its program reads, and whether it writes to a terminal.
+    /// The setup of the standard streams.
     pub streams: Streams,
-    /// Directories in which a program is looked for before the environment's `PATH`; also for one with slashes in it.
+    /// Directories searched for the program before `PATH`, even if its name contains slashes.
     pub search: Vec<PathBuf>,
-    /// How its root takes the place of the host's.
+    /// How the container switches to its root.
     pub pivot: Pivot,
     /// The AppArmor profile of its processes, which must be loaded; `None` leaves them unconfined.
     pub apparmor: Option<String>,
 }
 
-/// Whether something may be written.
+/// Write access to a mount.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Access {
-    /// It may.
+    /// Writable.
     #[default]
     ReadWrite,
-    /// It may only be read.
+    /// Read-only.
     ReadOnly,
 }
 
 /// One mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {
-    /// Where, inside the root.
+    /// The mount point inside the root.
     pub target: PathBuf,
-    /// What.
+    /// The source of the mount.
     pub source: Source,
-    /// Whether it may be written; a read-only one is so with all that is mounted below it.
+    /// Write access. Read-only applies to submounts too.
     pub access: Access,
-    /// Whether later mounts pass between it and the host.
+    /// The propagation of later mounts to and from the host.
     pub propagation: Propagation,
-    /// What does not work on it.
+    /// The `nosuid` and `noexec` flags.
     pub flags: MountFlags,
 }
 
-/// What is mounted.
+/// The source of a mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
-    /// A directory or file of the host; links in the path are followed, so the path is one that the operator wrote.
+    /// A host directory or file. Symlinks are followed, so the path must come from the operator.
     Bind {
         /// The host's path.
         path: PathBuf,
-        /// Whether what is mounted below it comes along.
+        /// Whether submounts are included.
         recursion: Recursion,
     },
-    /// A directory or file below a directory of the host that a job writes in: a link on the way is refused.
+    /// A path below a host directory that a job can write to. Symlinks in it are rejected.
     BindBeneath {
         /// The host's directory.
         directory: PathBuf,
-        /// The path in it, relative.
+        /// The path relative to that directory.
         path: PathBuf,
     },
-    /// An empty file system in memory.
+    /// An empty tmpfs.
     Tmpfs {
-        /// The most it holds, in bytes.
+        /// The size limit in bytes.
         size: Option<u64>,
         /// The mode of its root.
         mode: u32,
@@ -111,37 +111,37 @@ pub enum Source {
         /// The group of its root.
         gid: u32,
     },
-    /// The processes of its namespace.
+    /// The procfs of the container's PID namespace.
     Proc,
-    /// The kernel's objects, of its network namespace.
+    /// The sysfs of the container's network namespace.
     Sysfs,
-    /// Its cgroups: version 2 as one tree, version 1 as a directory for each hierarchy.
+    /// The container's cgroups: one tree for v2, or a directory per hierarchy for v1.
     Cgroup,
 }
 
-/// Whether what is mounted below a directory comes along.
+/// Whether a bind mount includes submounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recursion {
-    /// The directory alone.
+    /// Without submounts.
     Only,
-    /// With all below it.
+    /// With submounts.
     Below,
 }
 
-/// Whether mounts that are made later pass between a mount and its source.
+/// The propagation of later mounts between a mount and its source.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Propagation {
-    /// Neither way.
+    /// No propagation.
     #[default]
     Private,
-    /// The host's appear in it.
+    /// The host's mounts appear in the task.
     HostToTask,
-    /// Each other's appear.
+    /// Mounts propagate in both directions.
     Bidirectional,
 }
 
 impl Propagation {
-    /// Nomad's words; the empty word is the default.
+    /// Parses Nomad's `propagation_mode`. An empty string selects the default.
     pub fn from_word(word: &str) -> Option<Self> {
         match word {
             "" | "private" => Some(Self::Private),
@@ -152,53 +152,53 @@ impl Propagation {
     }
 }
 
-/// What does not work on a mount. Devices never work on any, but in a privileged container.
+/// Mount flags. `nodev` always applies, except in a privileged container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MountFlags {
-    /// Programs there do not raise rights.
+    /// Set-user-ID bits are ignored.
     pub nosuid: bool,
-    /// Nothing there can be executed.
+    /// Files cannot be executed.
     pub noexec: bool,
 }
 
-/// What a container shares with the host.
+/// A container's namespaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Namespaces {
-    /// Which processes it sees.
+    /// The PID namespace.
     pub pid: Share,
-    /// Shared memory and message queues.
+    /// The IPC namespace.
     pub ipc: Share,
-    /// The host's name.
+    /// The UTS namespace.
     pub uts: Share,
-    /// Which cgroups it sees.
+    /// The cgroup namespace.
     pub cgroup: Share,
-    /// Network devices and addresses.
+    /// The network namespace.
     pub network: Network,
 }
 
-/// One namespace.
+/// The source of one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Share {
-    /// A new one.
+    /// A new namespace.
     Own,
-    /// The host's.
+    /// The host's namespace.
     Host,
-    /// Another's, by a file like `/proc/12/ns/ipc`.
+    /// An existing namespace, given by a path such as `/proc/12/ns/ipc`.
     Path(PathBuf),
 }
 
 /// The network namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Network {
-    /// The host's.
+    /// The host's namespace.
     Host,
-    /// A new one with nothing but `lo`.
+    /// A new namespace with only `lo`.
     None,
-    /// One that was prepared, by a file like `/run/netns/x`.
+    /// An existing namespace, given by a path such as `/run/netns/x`.
     Path(PathBuf),
 }
 
-/// A user in numbers, as the root's own user database has them.
+/// A numeric user, resolved from the container's own user database.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ContainerUser {
     /// User id.
@@ -207,101 +207,101 @@ pub struct ContainerUser {
     pub gid: u32,
     /// Supplementary group ids.
     pub groups: Vec<u32>,
-    /// Whether the user is made for this task alone (`reserve`).
+    /// Whether this is a dynamic user reserved for the task (see `dynamic_user`).
     pub is_own: bool,
 }
 
-/// Whether programs may raise rights.
+/// Whether programs can gain privileges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NewPrivileges {
-    /// Set-user-id programs do.
+    /// Set-user-ID programs can.
     Allow,
-    /// Nothing does.
+    /// No program can (`no_new_privs`).
     Deny,
 }
 
-/// The filter of system calls.
+/// A container's seccomp filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Seccomp {
-    /// None.
+    /// No filter.
     Off,
-    /// The calls that ordinary programs need, and those that the capabilities are for.
+    /// Allows the system calls of ordinary programs and those that the container's capabilities are for.
     Default,
-    /// A program of its own.
+    /// A custom BPF program.
     Program(Vec<Instruction>),
 }
 
-/// One instruction of a filter's program, as the kernel's `struct sock_filter` has it.
+/// One BPF instruction, laid out like the kernel's `struct sock_filter`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Instruction {
-    /// What is done.
+    /// The opcode.
     pub code: u16,
-    /// How many instructions a jump passes over when it is so.
+    /// The jump offset if the condition is true.
     pub yes: u8,
-    /// And when it is not.
+    /// The jump offset if the condition is false.
     pub no: u8,
-    /// With which value.
+    /// The operand.
     pub value: u32,
 }
 
-/// What a program finds as its standard streams.
+/// The setup of a program's standard streams.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Streams {
-    /// Nothing to read; its output goes to the log files.
+    /// Standard input is empty, and output goes to the log files.
     #[default]
     Logged,
-    /// The same, but there is no end of what it reads: it waits.
+    /// Like `Logged`, but standard input stays open, so reads block.
     Open,
-    /// A terminal, which is `/dev/console` too; what is written there goes to the first of the log files.
+    /// A terminal, which is also `/dev/console`. Its output goes to the stdout log.
     Terminal,
 }
 
-/// What is in `/dev`.
+/// How `/dev` is populated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dev {
-    /// `null`, `zero`, `full`, `random`, `urandom`, `tty`, terminals, `shm`, `mqueue` and the devices of its own.
+    /// `null`, `zero`, `full`, `random`, `urandom`, `tty`, terminals, `shm`, `mqueue` and the configured devices.
     Own,
-    /// What the root and the mounts have there.
+    /// `/dev` is left as the root and the mounts provide it.
     Mounted,
 }
 
-/// One of the host's devices. The kernel lets who may open it read, write and make it alike.
+/// A host device. Access to it includes reading, writing and `mknod`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Device {
     /// The host's path.
     pub host: PathBuf,
-    /// The path inside.
+    /// The path in the container.
     pub target: PathBuf,
 }
 
-/// Whether devices work on the container's mounts.
+/// Whether device nodes work on the container's mounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Privileged {
-    /// Only those that it was given.
+    /// Only the configured devices work.
     No,
-    /// All. Capabilities, masks and the filter are what the other fields say.
+    /// All devices work. Capabilities, masked paths and seccomp are set by their own fields.
     Yes,
 }
 
-/// What is process 1 of the container's process namespace.
+/// Which process is PID 1 of the container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Init {
     /// The task.
     Task,
-    /// A small one of ours, which reaps and passes signals on.
+    /// A minimal init that reaps children and forwards signals.
     Small,
 }
 
-/// How a root takes the place of the host's.
+/// How a container switches to its root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pivot {
-    /// The host's is gone afterwards.
+    /// `pivot_root`, which detaches the host's root.
     Root,
-    /// The host's stays hidden below: for hosts that run from an initial ramdisk.
+    /// `chroot`, which only hides the host's root. For hosts that run from an initial ramdisk.
     Chroot,
 }
 
-/// The capabilities that containers have where nobody says otherwise.
+/// The default capabilities of a container.
 pub const DEFAULT_CAPABILITIES: [&str; 13] = [
     "CAP_AUDIT_WRITE",
     "CAP_CHOWN",
@@ -363,7 +363,7 @@ pub const CAPABILITIES: [&str; 41] = [
     "CAP_CHECKPOINT_RESTORE",
 ];
 
-/// What containers do not see of the kernel.
+/// The kernel paths that are hidden from containers.
 pub const MASKED_PATHS: [&str; 13] = [
     "/proc/acpi",
     "/proc/asound",
@@ -381,24 +381,24 @@ pub const MASKED_PATHS: [&str; 13] = [
     "/sys/devices/system/cpu/cpu*/thermal_throttle",
 ];
 
-/// Where a container finds its terminal.
+/// The path of a container's terminal.
 pub const CONSOLE: &str = "/dev/console";
 
-/// What containers cannot change of the kernel.
+/// The kernel paths that are read-only in containers.
 pub const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// The size of `/dev/shm` where nobody says otherwise, in bytes.
+/// The default size of `/dev/shm`, in bytes.
 pub const DEFAULT_SHM_SIZE: u64 = 64 << 20;
 
 impl Namespaces {
-    /// All of its own but the network, which is the host's.
+    /// Private namespaces, except for the host's network.
     pub fn own() -> Self {
         Self { pid: Share::Own, ipc: Share::Own, uts: Share::Own, cgroup: Share::Own, network: Network::Host }
     }
 }
 
 impl Mount {
-    /// A directory or file of the host with all that is mounted below it.
+    /// Binds a host directory or file, including submounts.
     pub fn bind(path: impl Into<PathBuf>, target: impl Into<PathBuf>, access: Access) -> Self {
         let source = Source::Bind { path: path.into(), recursion: Recursion::Below };
         Self {
@@ -410,8 +410,8 @@ impl Mount {
         }
     }
 
-    /// A path below a directory of the host that a job writes in. Programs there raise no rights: another task, which may be
-    /// root where this one must not, can have left them.
+    /// Binds a path below a host directory that a job can write to. The mount is `nosuid`, because another task that
+    /// runs as root could have left set-user-ID programs there.
     pub fn beneath(directory: &Path, path: &Path, target: impl Into<PathBuf>) -> Self {
         let path = path.strip_prefix(directory).unwrap_or(path).to_owned();
         let source = Source::BindBeneath { directory: directory.to_owned(), path };
@@ -419,7 +419,7 @@ impl Mount {
         Self { source, flags, ..Self::bind("", target, Access::ReadWrite) }
     }
 
-    /// One of the kernel's file systems, where it is expected.
+    /// Mounts a kernel file system.
     pub fn kernel(source: Source, target: impl Into<PathBuf>, access: Access) -> Self {
         let flags = MountFlags { nosuid: true, noexec: true };
         Self { target: target.into(), source, access, propagation: Propagation::default(), flags }
@@ -427,8 +427,8 @@ impl Mount {
 }
 
 impl ContainerSpec {
-    /// The usual container around a root: own namespaces, the kernel's file systems with the usual paths hidden, the
-    /// usual devices and capabilities, root as its user, no filter. A driver changes from here what it does otherwise.
+    /// Returns the default container for a root: private namespaces, the kernel file systems with the standard masks,
+    /// default devices and capabilities, user root and no seccomp filter. Drivers adjust it from there.
     pub fn new(root: impl Into<PathBuf>) -> Self {
         let paths = |paths: &[&str]| paths.iter().map(PathBuf::from).collect();
         Self {
@@ -462,8 +462,7 @@ impl ContainerSpec {
     }
 }
 
-/// The directories of a task as every container has them: `/local`, `/secrets` and `/alloc`. All are below that of the
-/// allocation.
+/// Returns the mounts of `/local`, `/secrets` and `/alloc`, whose sources are all below the allocation directory.
 pub fn task_mounts(allocation: &Path, task_directory: &Path, alloc_directory: &Path) -> Vec<Mount> {
     vec![
         Mount::beneath(allocation, alloc_directory, "/alloc"),
@@ -472,13 +471,13 @@ pub fn task_mounts(allocation: &Path, task_directory: &Path, alloc_directory: &P
     ]
 }
 
-/// The kernel's number of a capability, by its name in any letter case, with or without `CAP_`.
+/// Returns a capability's number. The name is case-insensitive, and `CAP_` is optional.
 pub fn capability_number(name: &str) -> Option<u32> {
     let name = capability_name(name)?;
     CAPABILITIES.iter().position(|known| *known == name).map(|place| place as u32)
 }
 
-/// The full name of a capability that is written in any letter case, with or without `CAP_`.
+/// Returns a capability's canonical name. The input is case-insensitive, and `CAP_` is optional.
 pub fn capability_name(text: &str) -> Option<&'static str> {
     let upper = text.trim().to_ascii_uppercase();
     let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);

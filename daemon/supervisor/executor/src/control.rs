@@ -1,5 +1,4 @@
-//! The executor's side of the connection to the daemon: the socket in the state directory, its connections and the
-//! requests that come in. What a request does is decided in `run.rs`.
+//! The executor's control socket: its connections from the agent and their requests. `run.rs` acts on the requests.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -12,15 +11,15 @@ use nomadd_executor::record::{Record, RecordError};
 use nomadd_executor::sys;
 use nomadd_executor::{EXIT_FILE, SOCKET_FILE, STATE_FILE};
 
-/// No daemon needs more connections to one executor; a stuck one is dropped for a new one.
+/// The connection limit. At the limit, a new connection replaces an old one, which is probably stuck.
 const MAX_CONNECTIONS: usize = 8;
 
-/// What the daemon may ask for. Each request carries an `id` that comes back in its `ok` or `error`.
+/// A request from the agent. Its `id` is echoed in the `ok` or `error` response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// Send a signal to the task.
     Signal(i32),
-    /// Send a signal, and kill the task if it still runs after so many milliseconds.
+    /// Send a signal, and kill the task if it still runs after `timeout_ms`.
     Stop { signal: i32, timeout_ms: u64 },
     /// Kill the task and all its processes.
     Kill,
@@ -40,7 +39,7 @@ impl Request {
     }
 }
 
-/// One daemon's connection.
+/// A connection from the agent.
 pub struct Connection {
     stream: UnixStream,
     buffer: Vec<u8>,
@@ -52,12 +51,12 @@ impl Connection {
         Ok(Self { stream, buffer: Vec::new() })
     }
 
-    /// Sends a record; a daemon that does not read loses its connection (the files tell it all the same).
+    /// Sends a record. An agent that does not read is disconnected; the state files hold the same information.
     pub fn send(&mut self, record: &Record) -> io::Result<()> {
         self.stream.write_all(&record.frame())
     }
 
-    /// Reads what came and takes the whole records out of it; an error ends the connection.
+    /// Reads available data and returns the complete records. An error ends the connection.
     pub fn receive(&mut self) -> io::Result<Vec<Record>> {
         let mut chunk = [0; 4096];
         loop {
@@ -85,14 +84,14 @@ impl AsFd for Connection {
     }
 }
 
-/// The state directory: the socket and the two files.
+/// The state directory, with the socket, the state file and the exit file.
 pub struct StateDirectory {
     directory: File,
     listener: UnixListener,
 }
 
 impl StateDirectory {
-    /// Opens the directory, removes what an earlier run left and listens.
+    /// Opens the directory, removes an earlier run's files and starts listening.
     pub fn open(path: &Path) -> io::Result<Self> {
         let directory = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)?;
         for name in [EXIT_FILE, STATE_FILE, SOCKET_FILE] {
@@ -101,7 +100,7 @@ impl StateDirectory {
                 _ => {}
             }
         }
-        // Blocks for the exit file are taken now: a full disk must not hide how the task ended.
+        // Allocate the exit file's blocks now, so that a full disk cannot lose the exit status.
         let reserved = fresh_file(&directory, EXIT_FILE)?;
         reserved.write_all_at(&[b'\n'; 1024], 0)?;
         let listener = UnixListener::bind(in_directory(&directory, SOCKET_FILE))?;
@@ -109,7 +108,7 @@ impl StateDirectory {
         Ok(Self { directory, listener })
     }
 
-    /// Writes a file so that a reader sees all of it or nothing.
+    /// Writes a file atomically.
     pub fn write(&self, name: &str, record: &Record) -> io::Result<()> {
         let bytes = record.encode();
         let file = fresh_file(&self.directory, name)?;
@@ -118,7 +117,7 @@ impl StateDirectory {
         fs::rename(in_directory(&self.directory, &format!("{name}.new")), in_directory(&self.directory, name))
     }
 
-    /// Takes the waiting connections, of this user's processes only.
+    /// Accepts pending connections from processes of the same user.
     pub fn accept(&self, connections: &mut Vec<Connection>, greeting: &Record) {
         while let Ok((stream, _)) = self.listener.accept() {
             if sys::peer_uid(&stream).ok() != Some(sys::user_id()) {
@@ -135,7 +134,7 @@ impl StateDirectory {
         }
     }
 
-    /// Removes the socket: whoever comes now reads the exit file.
+    /// Removes the socket, so that the agent reads the exit file instead.
     pub fn close(&self) {
         drop(fs::remove_file(in_directory(&self.directory, SOCKET_FILE)));
     }
@@ -147,7 +146,7 @@ impl AsFd for StateDirectory {
     }
 }
 
-/// Opens the file that will be renamed to `name`, keeping what it holds.
+/// Opens the temporary file for `name` without truncating it.
 fn fresh_file(directory: &File, name: &str) -> io::Result<File> {
     OpenOptions::new()
         .write(true)
@@ -158,7 +157,7 @@ fn fresh_file(directory: &File, name: &str) -> io::Result<File> {
         .open(in_directory(directory, &format!("{name}.new")))
 }
 
-/// A name in an open directory. By way of /proc, because a socket's address holds no more than 107 bytes.
+/// Returns a short /proc path to a name in an open directory, because a socket address is limited to 107 bytes.
 fn in_directory(directory: &File, name: &str) -> String {
     format!("/proc/self/fd/{}/{name}", directory.as_raw_fd())
 }

@@ -1,7 +1,8 @@
-//! User ids that are one task's alone while it runs. They are of the range that systemd keeps for its dynamic users, and
-//! reserved as it reserves them, by a locked file for each: neither takes one that the other has given out.
+//! Dynamic users: user IDs reserved for one running task. They use systemd's dynamic user range and its lock files, so
+//! neither side hands out an ID that the other uses.
 //!
-//! The daemon looks for a free one; the executor holds the lock, so it ends with the task, whatever becomes of the daemon.
+//! The agent picks a free ID and the executor holds the lock, so the reservation lasts as long as the task,
+//! independently of the agent.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
@@ -9,28 +10,28 @@ use std::ops::RangeInclusive;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// The ids.
+/// The range of dynamic user IDs.
 pub const IDS: RangeInclusive<u32> = 61_184..=65_519;
 
-/// Where systemd has a file for each id that is in use.
+/// The directory of systemd's lock file for each ID in use.
 const LOCK_DIRECTORY: &str = "/run/systemd/dynamic-uid";
 
-/// An id that nobody else gets until this is dropped.
+/// A user ID that stays reserved until this is dropped.
 #[derive(Debug)]
 pub struct Reserved {
     path: PathBuf,
-    /// The kernel forgets the lock with the last descriptor.
+    /// Closing the last descriptor releases the lock.
     _lock: File,
 }
 
 impl Drop for Reserved {
     fn drop(&mut self) {
-        // While it is locked: who waits for the old file sees that it has no name any more.
+        // Unlink while still locked, so that a waiter on the old file sees that it is unlinked.
         drop(fs::remove_file(&self.path));
     }
 }
 
-/// Reserves an id; an error of kind `ResourceBusy` if it is another's.
+/// Reserves an ID. Fails with `ResourceBusy` if it is taken.
 pub fn reserve(id: u32) -> io::Result<Reserved> {
     reserve_in(Path::new(LOCK_DIRECTORY), id)
 }

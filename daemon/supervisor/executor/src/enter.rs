@@ -1,5 +1,5 @@
-//! `alloc exec` in a task that has namespaces of its own: the helper joins them, a child of it becomes the command, and
-//! the helper stands for that child: it passes signals on and ends as the child ended.
+//! `alloc exec` in a task with private namespaces. The exec helper joins them and forks the command, then forwards
+//! signals to it and exits with its status.
 
 use std::fs;
 
@@ -11,15 +11,15 @@ use nomadd_executor::spec::{ExecSpec, Inside, Terminal};
 use nomadd_executor::sys::{self, security};
 use nomadd_executor::{cgroup, privileges};
 
-/// Which side of the fork this is, when all is over.
+/// The result on each side of the fork.
 pub enum Outcome {
-    /// The helper, with the command's exit code.
+    /// In the helper: the command's exit code.
     Ended(i32),
-    /// The child, with why it did not become the command.
+    /// In the child: the reason that the command could not be executed.
     Child(Failed),
 }
 
-/// Runs the command; in the helper it returns at the command's end, in the child only with an error.
+/// Runs the command. Returns in the helper when the command exits, and in the child only on an error.
 pub fn exec(spec: &ExecSpec, inside: &Inside) -> Result<Outcome, Failed> {
     let Inside { pid, start_ticks: ticks, container } = inside;
     let failed = |error| Failed::system(Stage::Container, &error, "enter the task's namespaces");
@@ -27,12 +27,12 @@ pub fn exec(spec: &ExecSpec, inside: &Inside) -> Result<Outcome, Failed> {
     sys::set_session();
     cgroup::join_task(&spec.cgroups, *pid)?;
     if let Some(profile) = container.as_ref().and_then(|container| container.apparmor.as_ref()) {
-        // It takes effect at the next exec, and is asked for while /proc is still the host's.
+        // The profile applies at the next exec. Request it while /proc is still the host's.
         fs::write("/proc/self/attr/apparmor/exec", format!("exec {profile}"))
             .map_err(Failed::step(format_args!("apply the AppArmor profile {profile:?}")))?;
     }
     let process = security::process(*pid).map_err(failed)?;
-    // The descriptor holds the process, so what is its start now stays so.
+    // The descriptor pins the process, so this check cannot race with PID reuse.
     if start_ticks(*pid).map_err(failed)? != *ticks {
         return Err(failed(std::io::Error::from_raw_os_error(libc::ESRCH)));
     }
@@ -53,8 +53,8 @@ pub fn exec(spec: &ExecSpec, inside: &Inside) -> Result<Outcome, Failed> {
     sys::block_signals();
     match sys::fork(None).map_err(|error| Failed::system(Stage::Fork, &error, "fork"))? {
         sys::Fork::Parent(child) => {
-            // The daemon waits for the child's word alone, and nothing of ours is left open beside the command. Main does
-            // not come back to what is closed here: it exits.
+            // Close everything, so that the agent waits only for the child's report. `main` exits without using these
+            // descriptors again.
             sys::close_from(0);
             Ok(Outcome::Ended(forward_signals_until_exit(child, SignalTarget::Group)))
         }

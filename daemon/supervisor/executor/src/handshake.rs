@@ -1,8 +1,8 @@
-//! The exchange between the executor and the process that becomes its task, over a socket that closes at exec.
+//! The handshake between the executor and the task's process, over a close-on-exec socket.
 //!
 //! 1. The executor sends the launcher the task's specification.
-//! 2. The launcher answers `created` with the task's process id, or `failed`.
-//! 3. The executor sends `start` once the launcher is gone, so a launcher that dies half-way never leaves a running task.
+//! 2. The launcher answers `created` with the task's process ID, or `failed`.
+//! 3. The executor sends `start` once the launcher has exited, so a launcher that crashes never leaves a running task.
 //! 4. The task's process executes the program, which closes the socket, or answers `failed`.
 //!
 //! A task that needs no launcher takes only the last step.
@@ -17,7 +17,7 @@ use crate::sys;
 const CREATED: &str = "created";
 const START: &str = "start";
 
-/// Reports the process that will be the task.
+/// Reports the ID of the task's process.
 pub fn send_created(socket: &UnixStream, pid: i32) -> Result<(), Failed> {
     let mut record = Record::new(CREATED);
     record.push("pid", pid);
@@ -33,14 +33,14 @@ pub fn receive_created(socket: &UnixStream) -> Result<Option<i32>, Failed> {
     }
 }
 
-/// Lets the task's process go on.
+/// Tells the task's process to continue.
 pub fn send_start(socket: &UnixStream) -> Result<(), Failed> {
     Record::new(START)
         .send(socket)
         .map_err(|_| Failed::message(Stage::Launcher, "the new process died before it started the task"))
 }
 
-/// Waits until the executor lets this process go on.
+/// Waits for the executor's `start` message.
 pub fn await_start(socket: &UnixStream) -> Result<(), Failed> {
     Record::receive(socket).map(drop).map_err(broken)
 }
@@ -63,7 +63,7 @@ pub fn die_with_executor(socket: &UnixStream) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Reports why this process does not become the task, and exits.
+/// Reports a start failure and exits.
 pub fn abort(socket: &UnixStream, failed: &Failed) -> ! {
     drop(failed.to_record().send(socket));
     sys::exit_now(127)

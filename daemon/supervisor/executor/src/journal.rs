@@ -1,9 +1,9 @@
-//! A copy of the task's output in the system's journal: a datagram per line, by the journal's native protocol. The files
-//! are the truth: nothing here waits while the task runs. Lines that the journal does not take within a tenth of a second, or that
-//! are too many to keep so long, are counted, and the journal is told how many are only in the files.
+//! Copies the task's output to the systemd journal, one datagram per line, in the journal's native protocol. The log
+//! files are authoritative, so nothing here blocks while the task runs. Lines that the journal does not accept within
+//! 100 ms, or that overflow the queue, are dropped, and their count is reported to the journal.
 //!
-//! Each line has its own datagram, as dear as that is for the journal: of several entries in one, systemd from 253 on
-//! keeps only the first. Its socket for streams drops empty lines, and blanks at the end of the others.
+//! One datagram per line is expensive, but systemd 253 and later keep only the first entry of a datagram, and the
+//! journal's stream socket drops empty lines and trailing whitespace.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -17,28 +17,28 @@ use nomadd_executor::sys;
 
 /// How long a line waits for the journal.
 const SEND_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long the rest of the lines may take when the task has ended.
+/// The time allowed for flushing queued lines after the task has exited.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many bytes may wait: what a task writes in that time at 100,000 lines of a hundred bytes a second.
+/// The queue limit in bytes: 100 ms of output at 100,000 lines of 100 bytes per second.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
-/// The longest line of the journal, as it cuts them itself; longer ones become several.
+/// The journal's own line length limit. Longer lines are split.
 const MAX_LINE_BYTES: usize = 48 << 10;
 /// How many datagrams one system call sends.
 const BATCH: usize = 64;
-/// How long a journal that refused connections is left alone.
+/// The delay before reconnecting to a journal that refused a connection.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
-/// The copy of both streams of a task.
+/// The journal writer for both streams of a task.
 pub struct Journal {
     spec: JournalSpec,
     socket: Option<UnixDatagram>,
-    /// When the journal may be looked for again.
+    /// The earliest time for the next connection attempt.
     reconnect_at: Option<Instant>,
-    /// What precedes the text of a line, by stream.
+    /// The fields that precede each line, by stream.
     prefixes: [Vec<u8>; 2],
-    /// The beginning of a line that has not ended yet, by stream.
+    /// The unterminated last line, by stream.
     open: [Vec<u8>; 2],
-    /// Lines that wait: the stream, the length, the bytes.
+    /// The queued lines, each encoded as stream, length and bytes.
     waiting: Vec<u8>,
     /// How much of `waiting` was sent.
     sent: usize,
@@ -47,7 +47,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Connects; `None` on a host without journal.
+    /// Connects to the journal. Returns `None` on a host without one.
     pub fn open(spec: &JournalSpec) -> Option<Self> {
         let socket = connect(spec).ok()?;
         let prefix = |priority: u8| {
@@ -63,7 +63,7 @@ impl Journal {
             spec: spec.clone(),
             socket: Some(socket),
             reconnect_at: None,
-            // Informational, and an error.
+            // The syslog priorities `info` and `err`.
             prefixes: [prefix(6), prefix(3)],
             open: [Vec::new(), Vec::new()],
             waiting: Vec::new(),
@@ -73,7 +73,7 @@ impl Journal {
         })
     }
 
-    /// Copies what the task wrote.
+    /// Queues the task's output.
     pub fn write(&mut self, stream: Stream, mut data: &[u8]) {
         let place = place(stream);
         while !data.is_empty() {
@@ -102,7 +102,7 @@ impl Journal {
         self.send();
     }
 
-    /// A stream has ended: what it wrote without a line feed is a line.
+    /// Ends a stream and queues its unterminated last line.
     pub fn end(&mut self, stream: Stream) {
         let place = place(stream);
         if !self.open[place].is_empty() {
@@ -111,8 +111,8 @@ impl Journal {
         }
     }
 
-    /// What becomes writable when there is something to do, if there is: lines wait, or the journal is to be told what it lacks. A
-    /// task may say nothing more for years.
+    /// Returns the descriptor and timeout to poll if lines or a report of dropped lines are pending. Sending cannot
+    /// wait for more output, which may never come.
     pub fn blocked(&self) -> Option<(BorrowedFd<'_>, Duration)> {
         let timeout = match self.since {
             Some(since) => SEND_TIMEOUT.saturating_sub(since.elapsed()),
@@ -122,7 +122,7 @@ impl Journal {
         Some((self.socket.as_ref()?.as_fd(), timeout))
     }
 
-    /// Sends what waits, gives up what waits for too long.
+    /// Sends queued lines and drops those that have timed out.
     pub fn send(&mut self) {
         if self.sent < self.waiting.len()
             && let Err(error) = self.send_waiting()
@@ -137,7 +137,7 @@ impl Journal {
         if self.sent == self.waiting.len() {
             (self.sent, self.since) = (0, None);
             self.waiting.clear();
-            // What one burst needed is not kept for the years that the task runs.
+            // Release the memory of a burst, since the task may run for years.
             if self.waiting.capacity() > MAX_LINE_BYTES {
                 self.waiting = Vec::new();
             }
@@ -147,8 +147,8 @@ impl Journal {
         }
     }
 
-    /// The last words, when nobody waits for this process any more: goes on as long as the journal takes lines, and until
-    /// it has read them. It looks up whose lines they are only then, and finds no unit of a process that is gone.
+    /// Flushes the queue after the exit has been reported, and waits until the journal has read it. The journal
+    /// resolves the sender's unit only on reading, which fails once this process is gone.
     pub fn finish(&mut self) {
         for stream in [Stream::Stdout, Stream::Stderr] {
             self.end(stream);
@@ -163,7 +163,7 @@ impl Journal {
         }
         self.drop_queued();
         self.report_dropped();
-        // A journal that is this busy has no room for that line either at first, and without it nobody knows what is missing.
+        // Allow extra time for the report of dropped lines, because a busy journal does not accept it at once either.
         let report_deadline = deadline + FLUSH_TIMEOUT;
         while let Some((socket, timeout)) = self.blocked()
             && Instant::now() < report_deadline
@@ -181,9 +181,9 @@ impl Journal {
         self.enqueue(place, &line);
     }
 
-    /// Puts a line behind those that wait.
+    /// Appends a line to the queue.
     fn enqueue(&mut self, place: usize, line: &[u8]) {
-        // Room is made for many lines at a time: to move what waits takes about as long as the journal needs for a line.
+        // Compact in large steps, because moving the queue costs about as much as sending a line.
         if self.waiting.len() + line.len() > MAX_QUEUED_BYTES && self.sent >= MAX_QUEUED_BYTES / 8 {
             self.waiting.drain(..self.sent);
             self.sent = 0;
@@ -198,7 +198,7 @@ impl Journal {
     }
 
     fn send_waiting(&mut self) -> io::Result<()> {
-        // No error: that would begin the pause before the next connection anew with every line.
+        // Returning an error would restart the reconnect delay with every line.
         let Some(socket) = &self.socket else { return Ok(()) };
         loop {
             let lines = Lines(&self.waiting[self.sent..]).take(BATCH);
@@ -213,7 +213,7 @@ impl Journal {
         }
     }
 
-    /// The journal was restarted in another place, or is gone.
+    /// Drops the connection to a journal that has restarted or stopped.
     fn disconnect(&mut self) {
         self.socket = None;
         self.reconnect_at = Some(Instant::now() + RECONNECT_DELAY);
@@ -225,7 +225,7 @@ impl Journal {
         (self.sent, self.since) = (0, None);
     }
 
-    /// Tells the journal what it lacks.
+    /// Reports the number of dropped lines to the journal.
     fn report_dropped(&mut self) {
         let Some(socket) = self.socket.as_ref().filter(|_| self.dropped > 0) else { return };
         let text = logs::dropped_lines_message(self.dropped);
@@ -239,10 +239,10 @@ impl Journal {
     }
 }
 
-/// The bytes before each line that waits.
+/// The size of a queued line's header.
 const HEADER_BYTES: usize = 5;
 
-/// The lines that wait.
+/// An iterator over queued lines.
 struct Lines<'a>(&'a [u8]);
 
 impl<'a> Iterator for Lines<'a> {
@@ -264,11 +264,11 @@ fn place(stream: Stream) -> usize {
     }
 }
 
-/// Waits until everything that was sent is read and done with. The journal takes one datagram after the other and passes
-/// over an empty one: once that is read, all before it are in the journal.
+/// Waits until the journal has processed everything sent. It handles datagrams in order and ignores empty ones, so an
+/// empty datagram serves as a barrier.
 fn wait_for_reader(socket: &UnixDatagram, deadline: Instant) {
     let mut is_marked = false;
-    // The kernel wakes nobody when a queue becomes empty.
+    // There is no notification for an empty send queue, so poll.
     let mut pause = Duration::from_micros(100);
     while Instant::now() < deadline {
         if !is_marked {
@@ -312,7 +312,7 @@ mod tests {
             let length = self.0.recv(&mut buffer).ok()?;
             Some(String::from_utf8(buffer[..length].to_vec()).unwrap())
         }
-        /// Reads to the end of a journal, slowly.
+        /// Flushes the journal while reading from it slowly.
         fn finish(&self, journal: &mut Journal) -> Vec<String> {
             std::thread::scope(|scope| {
                 let reader = scope.spawn(|| {
@@ -393,7 +393,7 @@ mod tests {
         let lines = |numbers: Range<usize>| numbers.map(|number| format!("{number:01000}")).collect::<Vec<_>>();
         let text = |numbers| lines(numbers).join("\n") + "\n";
         let mut received = Vec::new();
-        // Almost as much as may wait.
+        // This almost fills the queue.
         journal.write(Stream::Stdout, text(0..1000).as_bytes());
         while received.len() < 140 {
             received.extend(receiver.texts());
@@ -417,7 +417,7 @@ mod tests {
         journal.write(Stream::Stdout, b"one\n");
         let receiver = Receiver(UnixDatagram::bind(&path).unwrap(), path);
         receiver.0.set_nonblocking(true).unwrap();
-        // It is time to look for it again.
+        // Skip the reconnect delay.
         journal.reconnect_at = Some(Instant::now());
         journal.write(Stream::Stdout, b"two\n");
         journal.send();

@@ -1,6 +1,6 @@
-//! From a specification to a running process: fork into the task's cgroups, then execute the program or the launcher.
+//! Starts a process from a specification: forks into the task's cgroups, then executes the program or the launcher.
 //!
-//! Called once per executor for its task, and by the exec helper, which becomes the process itself.
+//! The executor calls this once for its task. The exec helper calls it to replace itself with the command.
 
 use std::convert::Infallible;
 use std::os::fd::{AsFd, OwnedFd};
@@ -20,7 +20,7 @@ pub fn start(spec: &TaskSpec, streams: [Option<OwnedFd>; 3]) -> Result<i32, Fail
     let birth_place = cgroup::clone_target(&spec.cgroups);
     let (fork, born_in) = match &birth_place {
         Some((directory, descriptor)) => match sys::fork(Some(descriptor.as_fd())) {
-            // An old kernel, a filter of system calls, a cgroup that takes nobody directly: the child moves itself.
+            // An old kernel, a seccomp filter or a cgroup may reject `CLONE_INTO_CGROUP`. The child then moves itself.
             Err(_) => (sys::fork(None), None),
             forked => (forked, Some(*directory)),
         },
@@ -35,7 +35,7 @@ pub fn start(spec: &TaskSpec, streams: [Option<OwnedFd>; 3]) -> Result<i32, Fail
             }
         }
         sys::Fork::Child => {
-            // The other end is the executor's alone, so that its death is seen here.
+            // Only the executor may hold the other end, so that the child notices its death.
             drop(ours);
             let Err(failed) = become_task(spec, launcher.as_ref(), born_in, &streams, &theirs);
             handshake::abort(&theirs, &failed)
@@ -43,7 +43,7 @@ pub fn start(spec: &TaskSpec, streams: [Option<OwnedFd>; 3]) -> Result<i32, Fail
     }
 }
 
-/// Becomes the process of an exec session; returns only why it could not.
+/// Executes an exec session's command. Returns only on an error.
 pub fn exec(spec: &ExecSpec) -> Failed {
     let prepare = || {
         sys::set_session();
@@ -69,17 +69,17 @@ fn become_task(
     socket: &UnixStream,
 ) -> Result<Infallible, Failed> {
     sys::set_session();
-    // A child is where its unit is without joining.
+    // A child inherits the unit's cgroups.
     let joined = spec.cgroups.iter().filter(|cgroup| cgroup.owner != Owner::Unit).map(|cgroup| &*cgroup.directory);
     cgroup::join(joined.filter(|directory| Some(*directory) != born_in))?;
-    // Standard streams are /dev/null in the executor: what has no pipe keeps that.
+    // The executor's standard streams are /dev/null, which streams without a pipe inherit.
     for (place, stream) in (0..).zip(streams) {
         if let Some(stream) = stream {
             sys::duplicate_to(stream, place)
                 .map_err(|error| Failed::system(Stage::Fork, &error, "standard streams"))?;
         }
     }
-    // The executor's directories are open here: by /proc/self/fd the task's working directory could be one of them.
+    // Close the executor's directories, or the task's working directory could reach them through /proc/self/fd.
     sys::close_all_but(socket);
     if let Some(launcher) = launcher {
         // The launcher must not keep the executor's protection from the OOM killer.

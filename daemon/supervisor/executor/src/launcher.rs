@@ -14,7 +14,8 @@ use nomadd_executor::{CONTROL_FD, LAUNCHER_NAME, handshake, sys};
 
 use crate::seal;
 
-/// The executor, the launcher, libcontainer's intermediate process and the container's first process.
+/// The number of processes during a start: the executor, the launcher, libcontainer's intermediate process and the
+/// container's first process.
 const PROCESSES_DURING_START: u64 = 4;
 
 /// The launcher of one task.
@@ -35,9 +36,9 @@ impl Launcher {
         Ok(Some(Self { binary: own.with_file_name(LAUNCHER_NAME), limits }))
     }
 
-    /// In the child: becomes the launcher; returns only why it could not.
+    /// Executes the launcher in the forked child. Returns only on an error.
     pub fn execute(&self, socket: &UnixStream) -> Failed {
-        // The executor's own connection has this number, so `socket` has another.
+        // The executor's own connection occupies this descriptor, so `socket` cannot.
         let error = match sys::duplicate_to(socket, CONTROL_FD) {
             Ok(()) => seal::execute_read_only(&self.binary, &[c"nomadd-launcher".to_owned()], &[]),
             Err(error) => error,
@@ -45,7 +46,7 @@ impl Launcher {
         Failed::message(Stage::Launcher, format_args!("cannot execute {}: {error}", self.binary.display()))
     }
 
-    /// In the executor: sees the start through and returns the task's process id. After a failure no process is left.
+    /// Completes the handshake in the executor and returns the task's process ID. A failure leaves no process behind.
     pub fn supervise(self, launcher: i32, spec: &TaskSpec, socket: &UnixStream) -> Result<i32, Failed> {
         let started = created(launcher, spec, socket).and_then(|pid| {
             self.limits.restore()?;
@@ -67,7 +68,7 @@ fn created(launcher: i32, spec: &TaskSpec, socket: &UnixStream) -> Result<i32, F
         // The launcher itself becomes the task.
         return handshake::receive_created(socket)?.ok_or_else(|| died(sys::wait_for(launcher)));
     }
-    // A half-made container keeps the socket open, so only the launcher's exit shows that no answer will come.
+    // A partly created container keeps the socket open, so only the launcher's exit shows that no answer will come.
     let exit = sys::wait_for(launcher);
     let broken = |error| Failed::system(Stage::Fork, &error, "start report");
     socket.set_nonblocking(true).map_err(broken)?;
@@ -89,7 +90,7 @@ fn died(exit: Option<sys::Reaped>) -> Failed {
     Failed::message(Stage::Launcher, how)
 }
 
-/// Kills and reaps every child, also those that a dying one adds. The container's mounts go with its last process.
+/// Kills and reaps all children, including newly orphaned ones. The container's mounts disappear with its last process.
 fn kill_children() {
     loop {
         let children = own_children();

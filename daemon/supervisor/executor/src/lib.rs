@@ -1,9 +1,9 @@
-//! What the daemon and the executor have in common: the record format, the specification of a task's process, the
-//! reports and files about it, and the rotated log files. Also the last steps before a program runs (`program`,
-//! `privileges`), which the executor and the launcher share so that a task and its exec sessions get the same privileges.
+//! Code shared by the agent and the executor: the record format, task specifications, reports, state files and rotated
+//! log files. It also holds the last steps before exec (`program`, `privileges`), which the executor and the launcher
+//! share so that a task and its exec sessions get the same privileges.
 //!
-//! Only the standard library and libc: the `nomadd-executor` binary runs once beside each task, so its size counts a
-//! thousandfold. The supervisor uses this library to talk to it; the mock driver uses the log files.
+//! It depends only on the standard library and libc, because one `nomadd-executor` runs per task and its footprint is
+//! multiplied. The supervisor uses this library to talk to executors, and the mock driver uses its log files.
 
 pub mod cgroup;
 pub mod container;
@@ -22,31 +22,32 @@ mod seccomp;
 pub mod spec;
 pub mod sys;
 
-/// The version of the records between daemon and executor and of the executor's files.
+/// The version of the protocol between agent and executor, and of the executor's files.
 ///
-/// Unknown keys are ignored by both sides, so an addition keeps the version; a change of meaning raises it.
+/// Both sides ignore unknown keys, so adding a key keeps the version. Changing a key's meaning raises it.
 pub const VERSION: u32 = 1;
 
-/// The descriptor at which an executor or exec helper finds its connection to the daemon.
+/// The descriptor of an executor's or exec helper's connection to the agent.
 pub const CONTROL_FD: i32 = 3;
 
-/// The first argument of an executor that systemd starts; its connection to the daemon is then its standard input.
+/// The first argument of an executor started by systemd, which gets its connection to the agent as standard input.
 pub const UNIT_ARGUMENT: &str = "unit";
 
-/// What a process that will be in a container is called at first; it then becomes itself again, read-only.
+/// The `argv[0]` of a process that will enter a container. It makes the process re-execute itself from a read-only
+/// mount.
 pub const SEALED_NAME: &str = "nomadd-container";
 
 /// The program that creates containers and mounts volumes; it is installed beside the executor.
 pub const LAUNCHER_NAME: &str = "nomadd-launcher";
 
-/// The version 2 controllers that systemd delegates to a task's unit, and the executor to the task.
+/// The cgroup v2 controllers that systemd delegates to a task's unit, and the executor to the task.
 pub const DELEGATED_CONTROLLERS: [&str; 5] = ["cpu", "cpuset", "io", "memory", "pids"];
 
 /// The unix socket in the state directory at which a running executor takes requests.
 pub const SOCKET_FILE: &str = "executor.sock";
-/// The file in the state directory that says what runs; written once, at the start.
+/// The file in the state directory that describes the running task. It is written once, at the start.
 pub const STATE_FILE: &str = "executor.state";
-/// The file in the state directory with the namespaces of a task that has its own; the daemon writes it before the start.
+/// The file in the state directory that describes the task's private namespaces. The agent writes it before the start.
 pub const CONTAINER_FILE: &str = "executor.container";
-/// The file in the state directory that says how it ended; written once, at the end.
+/// The file in the state directory with the task's exit status. It is written once, at the end.
 pub const EXIT_FILE: &str = "executor.exit";

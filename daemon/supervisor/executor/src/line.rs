@@ -1,11 +1,11 @@
-//! Finds the ends of lines in what tasks write, by libc: a loop over bytes takes longer than writing them to a file does.
+//! Finds newlines in task output with libc, because a byte loop is slower than writing the output to a file.
 
-/// Where the first line feed is.
+/// Returns the index of the first newline.
 pub fn first_newline(data: &[u8]) -> Option<usize> {
     find(data, libc::memchr)
 }
 
-/// Where the last line feed is.
+/// Returns the index of the last newline.
 pub fn last_newline(data: &[u8]) -> Option<usize> {
     find(data, libc::memrchr)
 }
@@ -16,7 +16,7 @@ fn find(data: &[u8], search: Search) -> Option<usize> {
     if data.is_empty() {
         return None;
     }
-    // SAFETY: both searches read no more than the bytes of the slice, and answer null or the address of one of them.
+    // SAFETY: both functions read only within the slice and return null or a pointer into it.
     let found = unsafe { search(data.as_ptr().cast(), b'\n'.into(), data.len()) };
     (!found.is_null()).then(|| found.addr() - data.as_ptr().addr())
 }

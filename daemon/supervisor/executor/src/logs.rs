@@ -1,7 +1,7 @@
-//! A task's log files: their names (`<task>.<stream>.N`), which of them exist, and the writer that rotates them.
+//! A task's log files (`<task>.<stream>.N`): naming, listing and rotation.
 //!
-//! Written by the executor (real tasks) and the mock driver, listed by the client, which reads and follows them. A new
-//! file begins when the current one is full, between two lines where possible; a restart appends to the newest file.
+//! The executor and the mock driver write them, and the client reads and follows them. A full file is rotated at a line
+//! boundary where possible. A restarted task appends to the newest file.
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -22,7 +22,7 @@ pub enum Stream {
 }
 
 impl Stream {
-    /// The word in file names and in the API.
+    /// Returns the stream's name in file names and in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Stdout => "stdout",
@@ -42,7 +42,7 @@ impl fmt::Display for Stream {
 pub struct LogFile {
     /// The number at the end of its name; newer files have higher ones.
     pub index: u64,
-    /// Where it is.
+    /// The file's path.
     pub path: PathBuf,
     /// Its length in bytes when it was listed.
     pub size: u64,
@@ -84,12 +84,12 @@ pub fn list(directory: &Path, task: &str, stream: Stream) -> io::Result<Vec<LogF
     Ok(files)
 }
 
-/// What the journal is told of lines that only the files have.
+/// Returns the journal message that reports dropped lines.
 pub fn dropped_lines_message(lines: u64) -> String {
     format!("nomadd: {lines} lines only in the file")
 }
 
-/// How many lines a text of the journal says are only in the files; `None` for any other text.
+/// Parses the count from a message about dropped lines. Returns `None` for any other text.
 pub fn missing_lines(text: &str) -> Option<u64> {
     text.strip_prefix("nomadd: ")?.strip_suffix(" lines only in the file")?.parse().ok()
 }
@@ -103,12 +103,12 @@ pub struct Rotation {
     pub max_file_size: u64,
 }
 
-/// Output that no log file has, because the disk was full or the directory gone.
+/// Output that could not be logged because the disk was full or the directory was gone.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Loss {
-    /// Lines; one that was cut counts.
+    /// The number of lines, including truncated ones.
     pub lines: u64,
-    /// Their bytes.
+    /// The number of bytes.
     pub bytes: u64,
 }
 
@@ -125,12 +125,12 @@ impl fmt::Display for Loss {
     }
 }
 
-/// The most that is thrown away of a line whose beginning was lost, in bytes.
+/// The maximum number of bytes discarded from a line whose start was lost.
 const MAX_DISCARD_BYTES: u64 = 64 << 10;
 /// How far a file may grow beyond its size so that the line at its end stays whole, in bytes.
 const MAX_OVERSHOOT_BYTES: u64 = 64 << 10;
 
-/// The folder of log files, held open. Tasks may write to the folder above it, so that a link could stand at its path.
+/// The log directory, held open because a task can write to its parent and replace it with a symlink.
 #[derive(Debug)]
 struct LogDirectory(File);
 
@@ -139,13 +139,13 @@ impl LogDirectory {
         let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW | libc::O_CLOEXEC;
         OpenOptions::new().read(true).custom_flags(flags).open(path).map(Self)
     }
-    /// A way to it that nobody can bend.
+    /// Returns a /proc path to the directory that a task cannot redirect.
     fn path(&self) -> PathBuf {
         PathBuf::from(format!("/proc/self/fd/{}", self.0.as_raw_fd()))
     }
 }
 
-/// The writer of one stream's files. It never fails the task: what cannot be written is counted and marked in the log.
+/// The writer of one stream's files. A write error never fails the task; lost output is counted and marked in the log.
 #[derive(Debug)]
 pub struct Writer {
     directory: PathBuf,
@@ -156,17 +156,17 @@ pub struct Writer {
     index: u64,
     size: u64,
     at_line_start: bool,
-    /// Where in the file the last line begins, as far as that is known.
+    /// The offset of the last line in the file, if known.
     line_begins: u64,
     /// What was lost since the last successful write, not yet marked in the log.
     unmarked: Loss,
     lost: Loss,
-    /// How much of a line was lost, in bytes, when what comes next is the rest of it: that goes, too.
+    /// The lost length of the current line, if its remainder must be discarded too.
     lost_line: Option<u64>,
 }
 
 impl Writer {
-    /// Opens the stream's newest file to append to, or begins with number 0.
+    /// Opens the stream's newest file for appending, or creates file 0.
     pub fn open(directory: &Path, task: &str, stream: Stream, rotation: Rotation) -> io::Result<Self> {
         let rotation = Rotation { max_files: rotation.max_files.max(1), max_file_size: rotation.max_file_size.max(1) };
         let log_directory = LogDirectory::open(directory)?;
@@ -202,7 +202,7 @@ impl Writer {
             self.lose(&data[..end]);
             data = &data[end..];
         } else {
-            // What has no lines, such as a progress bar, is not thrown away for ever.
+            // Do not discard output without newlines, such as a progress bar, forever.
             self.lost_line = None;
         }
         while !data.is_empty() {
@@ -223,13 +223,14 @@ impl Writer {
             self.put(&data[..cut]);
             data = &data[cut..];
             if self.rotate().is_err() {
-                // No new file: the bytes are lost, the next write tries again.
+                // Rotation failed, so these bytes are lost. The next write retries.
                 return self.lose(data);
             }
         }
     }
 
-    /// How much of the data still goes into this file, which is full within a line; `None`: everything, and more may follow.
+    /// For a file that filled up mid-line, returns how much of `data` still belongs in it. `None` means all of it, and
+    /// possibly more.
     fn rest_of_line(&self, data: &[u8]) -> Option<usize> {
         let max = (self.rotation.max_file_size + MAX_OVERSHOOT_BYTES).saturating_sub(self.size);
         let max = usize::try_from(max).unwrap_or(usize::MAX);
@@ -237,12 +238,12 @@ impl Writer {
         end.or((data.len() >= max).then_some(max))
     }
 
-    /// Which stream it writes.
+    /// Returns the stream.
     pub fn stream(&self) -> Stream {
         self.stream
     }
 
-    /// What could not be written.
+    /// Returns the amount of lost output.
     pub fn lost(&self) -> Loss {
         self.lost
     }
@@ -252,7 +253,7 @@ impl Writer {
             return;
         }
         let lines = data.iter().filter(|byte| **byte == b'\n').count() as u64;
-        // The beginning of a line is counted when its end is lost, which it will be.
+        // A partial line is counted later, when its end is discarded.
         let loss = Loss { lines, bytes: data.len() as u64 };
         self.lost += loss;
         self.unmarked += loss;
@@ -263,12 +264,12 @@ impl Writer {
         };
     }
 
-    /// Whether the log does not yet say what it lacks.
+    /// Returns whether a loss has not been marked in the log yet.
     pub fn is_unmarked(&self) -> bool {
         self.unmarked != Loss::default()
     }
 
-    /// Has the log say what it lacks, if there is room again.
+    /// Writes the loss marker if there is space again.
     pub fn mark(&mut self) {
         if self.is_unmarked() {
             let newline = if self.at_line_start { "" } else { "\n" };
@@ -282,7 +283,7 @@ impl Writer {
     fn put(&mut self, data: &[u8]) {
         self.mark();
         if self.is_unmarked() {
-            // What follows a gap would be taken for the end of what is before it.
+            // Without a marker, output after the gap would look like a continuation of the output before it.
             return self.lose(data);
         }
         let (written, result) = self.append(data);
@@ -332,8 +333,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes room on a full disk: removes the oldest file of the task, of either stream, that nothing is written to any
-    /// more. False if there is none.
+    /// Frees space by removing the task's oldest rotated file of either stream. Returns false if there is none.
     fn remove_oldest(&self) -> bool {
         let Ok(log_directory) = LogDirectory::open(&self.directory) else { return false };
         let rotated = [Stream::Stdout, Stream::Stderr].into_iter().flat_map(|stream| {
@@ -346,20 +346,20 @@ impl Writer {
     }
 }
 
-/// Whether a file cannot be written for want of space, the disk's or its owner's share.
+/// Returns whether the disk is full or the quota is exceeded.
 fn is_full(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
 }
 
-/// Opens a log file to append to. Tasks may write to the directory, so a link, a FIFO or a second name of another file
-/// that stands in its place is replaced, never followed.
+/// Opens a log file for appending. Tasks can write to the directory, so a symlink, FIFO or hard link at the path is
+/// replaced instead of opened.
 fn open_log(path: &Path) -> io::Result<File> {
     let make = || OpenOptions::new().append(true).read(true).mode(0o644).create_new(true).open(path);
     match make() {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         made => return made,
     }
-    // Not opened before it is known to be a file: a device may do what it is for by that alone, as a watchdog resets the host.
+    // Check the file type first, because merely opening a device can have effects, such as arming a watchdog.
     if let Ok(found) = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path) {
         let metadata = found.metadata()?;
         if metadata.is_file() && metadata.nlink() == 1 {

@@ -1,11 +1,13 @@
-//! `nomadd-executor`: one process beside each task. Started by the supervisor with its connection to the daemon as
-//! descriptor 3 (by systemd: as standard input), it reads a specification from there, starts the task, keeps its logs, forwards signals, and writes how
-//! it ended. It outlives the daemon; see `run.rs`. As `exec` it joins a task's cgroup and becomes the asked command. With the
-//! word `netns` it makes a network namespace and ends.
+//! `nomadd-executor`: one process per task. The supervisor starts it with a connection to the agent on descriptor 3, or
+//! on standard input under systemd. It reads a specification from there, starts the task, writes its logs, forwards
+//! signals and records the exit status. It outlives the agent; see `run.rs`.
 //!
-//! Containers are created by `nomadd-launcher` (see `launcher.rs`); `enter.rs` joins them for exec sessions.
+//! As an exec helper, it joins a task's cgroups and executes a command. With the argument `netns`, it creates a network
+//! namespace and exits. `nomadd-launcher` creates containers (see `launcher.rs`), and `enter.rs` joins them for exec
+//! sessions.
 //!
-//! Own binary instead of a re-exec of nomadd, as measured: see `nomadd-supervisor`, `direct.rs`.
+//! `direct.rs` in `nomadd-supervisor` has the measurements behind using a separate binary instead of re-executing
+//! nomadd.
 
 mod control;
 mod enter;
@@ -32,7 +34,7 @@ fn main() -> ExitCode {
     if argument.as_ref().is_some_and(|word| word == netns::ARGUMENT) {
         return make_namespace();
     }
-    // Before anything else: nothing has been touched yet that the same program again would miss.
+    // Seal first, because it re-executes the binary and nothing may have been consumed yet.
     let sealed = seal::seal();
     let as_unit = argument.is_some_and(|word| word == UNIT_ARGUMENT);
     let control = if as_unit { sys::take_standard_input().ok() } else { sys::inherited(CONTROL_FD) };
@@ -43,7 +45,7 @@ fn main() -> ExitCode {
     sys::close_from(CONTROL_FD + 1);
     let record = match Record::receive(&control) {
         Ok(record) => record,
-        // The daemon died before it said what to run.
+        // The agent died before sending a specification.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return ExitCode::SUCCESS,
         Err(error) => return reject(&control, &error.to_string()),
     };
@@ -73,7 +75,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Not a task: what the daemon cannot do in its own process.
+/// Creates a network namespace, which the multi-threaded agent cannot do itself.
 fn make_namespace() -> ExitCode {
     let made = match std::env::args_os().nth(2) {
         Some(path) => netns::make(path.as_ref()),

@@ -1,6 +1,7 @@
-//! `nomadd-executor netns PATH`: makes a network namespace whose loopback device is up and leaves it mounted at a new file.
+//! `nomadd-executor netns PATH`: creates a network namespace with loopback up and bind-mounts it at a new file.
 //!
-//! The daemon has threads and must never change its own namespaces. This process ends at once: the mount holds the namespace.
+//! The agent is multi-threaded and must never change its own namespaces. This process exits at once, and the mount
+//! keeps the namespace alive.
 
 use std::ffi::CString;
 use std::fs::{self, File};
@@ -10,22 +11,22 @@ use std::path::Path;
 
 use crate::sys::{mount, security};
 
-/// The word after which the path stands.
+/// The subcommand's name.
 pub const ARGUMENT: &str = "netns";
 
-/// What every private network namespace lets its users do, as Docker's do: all ports are theirs, and they may ping.
+/// Sysctls for every private network namespace. As in Docker, any user may bind any port and ping.
 const DEFAULT_SYSCTLS: [(&str, &str); 2] = [("ip_unprivileged_port_start", "0"), ("ping_group_range", "0 2147483647")];
 
-/// Gives the users of this process's network namespace, a new one, these freedoms, except where `is_set` says that the job
-/// has a value for the sysctl. A kernel may not know one, and a host that is a container itself may not be able to write it:
-/// there it stays root's right.
+/// Applies the default sysctls to this process's new network namespace, except those for which `is_set` reports a value
+/// from the job. Errors are ignored, because a kernel may lack a sysctl and a containerized host may not allow the
+/// write.
 pub fn set_default_sysctls(proc: &Path, is_set: impl Fn(&str) -> bool) {
     for (name, value) in DEFAULT_SYSCTLS.into_iter().filter(|(name, _)| !is_set(&format!("net.ipv4.{name}"))) {
         drop(fs::write(proc.join("sys/net/ipv4").join(name), value));
     }
 }
 
-/// Makes it; the step that failed, in words.
+/// Creates the namespace. The error names the failed step.
 pub fn make(path: &Path) -> Result<(), String> {
     let step = |what: &'static str| move |error: io::Error| format!("{what}: {error}");
     let target = CString::new(path.as_os_str().as_bytes()).map_err(|_| "the path contains a NUL byte".to_owned())?;

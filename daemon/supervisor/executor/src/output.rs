@@ -1,4 +1,4 @@
-//! One stream of the task: the pipe or terminal it writes to and the log files that the bytes go to.
+//! One output stream of the task: its pipe or terminal, and its log files.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -8,7 +8,7 @@ use nomadd_executor::logs::{Loss, Stream, Writer};
 
 use crate::journal::Journal;
 
-/// A pipe of this size rides out a pause of the disk.
+/// The pipe's capacity, which absorbs short disk stalls.
 pub const PIPE_BYTES: i32 = 256 << 10;
 
 /// A stream that is being read.
@@ -18,24 +18,24 @@ pub struct Output {
     log: Option<Writer>,
 }
 
-/// Whether more may come.
+/// The state of a stream after a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flow {
-    /// All that was there is written.
+    /// No more data is available for now.
     Drained,
-    /// There may be more at once.
+    /// More data may be available immediately.
     More,
-    /// Every writer is gone.
+    /// All writers have closed the stream.
     Ended,
 }
 
 impl Output {
-    /// Joins our end, whose reads must not block, to its log; without one all is thrown away.
+    /// Connects a non-blocking source to its log. Without a log, the output is discarded.
     pub fn new(source: impl Into<OwnedFd>, stream: Stream, log: Option<Writer>) -> Self {
         Self { source: File::from(source.into()), stream, log }
     }
 
-    /// Writes one buffer's worth of what the task wrote: to the files, then to the journal.
+    /// Copies one buffer of output to the log files and then to the journal.
     pub fn pump(&mut self, buffer: &mut [u8], journal: Option<&mut Journal>) -> Flow {
         match self.source.read(buffer) {
             Ok(count) if count > 0 => {
@@ -49,7 +49,7 @@ impl Output {
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Flow::More,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Flow::Drained,
-            // A terminal says its end as an error.
+            // A terminal reports end of file as an error.
             Ok(_) | Err(_) => {
                 if let Some(journal) = journal {
                     journal.end(self.stream);
@@ -59,12 +59,12 @@ impl Output {
         }
     }
 
-    /// The log, while it does not yet say what it lacks.
+    /// Returns the log writer if it has an unmarked loss.
     pub fn unmarked(&mut self) -> Option<&mut Writer> {
         self.log.as_mut().filter(|log| log.is_unmarked())
     }
 
-    /// What could not be written so far.
+    /// Returns the amount of output lost so far.
     pub fn lost(&self) -> Loss {
         self.log.as_ref().map(Writer::lost).unwrap_or_default()
     }

@@ -1,7 +1,8 @@
-//! From root to the container's user: capabilities, user, working directory, in the order that each leaves the rights for
-//! the next. The filter of system calls is for the program alone and comes when everything else is done.
+//! Drops from root to the container's user: capabilities, user and working directory, ordered so that each step keeps
+//! the privileges that the next needs. The seccomp filter is installed last, just before exec.
 //!
-//! A container's first process and its exec sessions both take these steps, so a session never gets more than the task.
+//! A container's first process and its exec sessions take the same steps, so a session never has more privileges than
+//! the task.
 
 use std::collections::BTreeSet;
 
@@ -14,18 +15,17 @@ use crate::spec::Command;
 use crate::seccomp;
 use crate::sys::{self, security as kernel};
 
-/// Becomes the container's user with the container's rights, in the working directory.
+/// Switches to the container's user, capabilities and working directory.
 pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), Failed> {
     let ContainerUser { uid, gid, groups, is_own: _ } = &container.user;
     let mut all = numbers(&container.capabilities)?;
     if container.privileged == Privileged::Yes {
-        // All that there are: root itself may lack some, in a container or under a unit that bounds it.
+        // Root may itself lack capabilities, in a container or under a restricted unit.
         let there = kernel::permitted().map_err(Failed::step("read capabilities"))?;
         all.retain(|number| there >> number & 1 == 1);
     }
     let ambient = if *uid == 0 { BTreeSet::new() } else { numbers(&container.ambient)? };
-    // A filter that programs with raised rights run under needs this one. The program does not keep it, since its bounds are
-    // set before.
+    // Installing a filter without `no_new_privs` needs `CAP_SYS_ADMIN`. The bounding set removes it at exec.
     let is_loose = container.new_privileges == NewPrivileges::Allow && container.seccomp != Seccomp::Off;
     let for_filter = if is_loose { 1_u64 << seccomp::CAP_SYS_ADMIN } else { 0 };
     for number in (0..CAPABILITIES.len() as u32).filter(|number| !all.contains(number)) {
@@ -43,7 +43,7 @@ pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), F
     for number in ambient {
         kernel::raise_ambient(number).map_err(Failed::step(format_args!("keep {}", CAPABILITIES[number as usize])))?;
     }
-    // Links of /proc may lead out of the root; what is outside has no path here.
+    // A /proc symlink can lead outside the root, where the working directory has no valid path.
     std::env::set_current_dir(&command.working_directory)
         .and_then(|()| std::env::current_dir())
         .map_err(|error| Failed::path(Stage::WorkingDirectory, &error, &command.working_directory))?;
@@ -54,8 +54,8 @@ pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), F
     Ok(())
 }
 
-/// Puts this process under the container's filter. Only the program's own start may follow: under a filter that the job brings
-/// any other step could fail, or seem to succeed.
+/// Installs the container's seccomp filter. Only exec may follow, because a job's filter could make any other step fail
+/// or falsely succeed.
 pub fn restrict(container: &ContainerSpec) -> Result<(), Failed> {
     let program = match &container.seccomp {
         Seccomp::Off => return Ok(()),
@@ -65,7 +65,8 @@ pub fn restrict(container: &ContainerSpec) -> Result<(), Failed> {
     kernel::filter(&program).map_err(Failed::step("install the seccomp filter"))
 }
 
-/// Puts process 1 of a container with a filter under the usual one: a job's own may lack the calls that it lives by.
+/// Installs the default filter for the init of a filtered container, because a job's filter may block calls that init
+/// needs.
 pub fn restrict_init(container: &ContainerSpec) -> Result<(), Failed> {
     match container.seccomp {
         Seccomp::Off => Ok(()),

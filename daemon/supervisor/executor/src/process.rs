@@ -1,4 +1,4 @@
-//! Processes by number: send them signals, tell one from a later one of the same number.
+//! Signals processes by ID and detects PID reuse.
 
 use std::fs;
 use std::io;
@@ -9,17 +9,17 @@ pub fn kill(pid: i32, signal: i32) -> io::Result<()> {
     if unsafe { libc::kill(pid, signal) } < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// When a process started, in clock ticks since boot. Number and start together name a process of one boot.
+/// Returns a process's start time in clock ticks since boot. With its ID, this identifies the process within one boot.
 pub fn start_ticks(pid: i32) -> io::Result<u64> {
     stat(pid).map(|stat| stat.start_ticks)
 }
 
-/// Whether the process of that number and start runs; one that only waits to be reaped does not.
+/// Returns whether the process with this ID and start time is running. A zombie is not.
 pub fn is_running(pid: i32, start_ticks: u64) -> bool {
     stat(pid).is_ok_and(|stat| stat.start_ticks == start_ticks && stat.runs())
 }
 
-/// The same, but yes where nobody can tell, as when too many files are open.
+/// Like [`is_running`], but returns true if the state cannot be read, for example with too many open files.
 pub fn may_run(pid: i32, start_ticks: u64) -> bool {
     match stat(pid) {
         Ok(stat) => stat.start_ticks == start_ticks && stat.runs(),
@@ -27,13 +27,13 @@ pub fn may_run(pid: i32, start_ticks: u64) -> bool {
     }
 }
 
-/// The direct children of this process; orphans of the task become that, one generation after another.
+/// Lists this process's direct children. The task's orphans are reparented here, one generation at a time.
 pub fn own_children() -> Vec<i32> {
     let own = std::process::id();
     if let Ok(text) = fs::read_to_string(format!("/proc/self/task/{own}/children")) {
         return text.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).filter(|pid| *pid > 1).collect();
     }
-    // A kernel without that file: look at everyone's parent.
+    // The kernel lacks the `children` file, so check the parent of every process.
     let Ok(processes) = fs::read_dir("/proc") else { return Vec::new() };
     let pids = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok());
     pids.filter(|pid| {
@@ -44,9 +44,9 @@ pub fn own_children() -> Vec<i32> {
     .collect()
 }
 
-/// What the kernel says of a process.
+/// Fields of `/proc/PID/stat`.
 struct Stat {
-    /// Of its first thread.
+    /// The state of the main thread.
     state: char,
     threads: u64,
     start_ticks: u64,
@@ -54,7 +54,7 @@ struct Stat {
 
 impl Stat {
     fn parse(text: &str) -> Option<Self> {
-        // The name in parentheses may hold anything; the fields from 3 on are counted from behind it.
+        // The command name can contain any character, so count fields from its closing parenthesis.
         let mut fields = text.rsplit_once(')')?.1.split_ascii_whitespace();
         let state = fields.next()?.chars().next()?;
         let threads = fields.nth(16)?.parse().ok()?;
@@ -63,7 +63,7 @@ impl Stat {
     }
 
     fn runs(&self) -> bool {
-        // Of a process that was killed another thread may hang in the kernel, as a database's that writes to a disk.
+        // Another thread of a killed process may still be blocked in the kernel, for example on a disk write.
         self.threads > 1 || !matches!(self.state, 'Z' | 'X')
     }
 }

@@ -1,4 +1,4 @@
-//! The last steps of a process that becomes a task's program or an exec session's: limits, user, lookup, exec.
+//! The last steps before a task's or exec session's program runs: limits, user, program lookup and exec.
 
 use std::ffi::{CString, OsStr, OsString};
 use std::fs::{self, File};
@@ -15,12 +15,12 @@ use crate::rlimit;
 use crate::spec::{Command, Credentials};
 use crate::sys::{self, security};
 
-/// Where a container without a `PATH` looks.
+/// The search path of a container without `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// What only root may do for the program.
+/// Applies the limits that may need root.
 pub fn limit(command: &Command) -> Result<(), Failed> {
-    // Raising is always allowed; lowering needs a capability the task may not need.
+    // Raising the score is always allowed. Lowering it needs a capability, and a failure is harmless.
     drop(set_oom_score(command.oom_score_adj));
     if let Some(path) = &command.network {
         let joined = File::open(path).and_then(|file| security::join(file, libc::CLONE_NEWNET));
@@ -35,7 +35,7 @@ pub fn limit(command: &Command) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Becomes the command's user, in its directory.
+/// Switches to the command's user and working directory.
 pub fn switch_user(command: &Command) -> Result<(), Failed> {
     if let Some(Credentials { uid, gid, groups }) = &command.user {
         sys::set_user(*uid, *gid, groups)
@@ -47,7 +47,8 @@ pub fn switch_user(command: &Command) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Becomes the program; returns only why it could not. In a container its file is looked for here, where the root is there.
+/// Executes the program and returns only on an error. A container's program is looked up here, after the root is in
+/// place.
 pub fn execute(command: &Command, container: Option<&ContainerSpec>) -> Failed {
     let strings = |list: &[OsString]| -> Result<Vec<CString>, Failed> {
         list.iter().map(|string| c_string(string.as_bytes().to_vec())).collect()
@@ -73,7 +74,7 @@ pub fn execute(command: &Command, container: Option<&ContainerSpec>) -> Failed {
     }
 }
 
-/// The file that a program's name means in a container.
+/// Resolves a program name inside a container.
 fn find(command: &Command, container: &ContainerSpec) -> Result<PathBuf, Failed> {
     let name = &command.program;
     let no_program = |errno, what: String| Failed { stage: Stage::Program, errno, what };
@@ -125,12 +126,12 @@ fn c_string(bytes: Vec<u8>) -> Result<CString, Failed> {
     })
 }
 
-/// Sets how soon the kernel kills this process when memory runs out.
+/// Sets this process's `oom_score_adj`.
 pub fn set_oom_score(value: i32) -> io::Result<()> {
     File::options().write(true).open("/proc/self/oom_score_adj")?.write_all(value.to_string().as_bytes())
 }
 
-/// Whom a signal is passed on to.
+/// The recipient of forwarded signals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SignalTarget {
     /// The child's process group, as from a terminal.
@@ -139,7 +140,7 @@ pub enum SignalTarget {
     Child,
 }
 
-/// Waits for a child, passing on every signal; also reaps what the child leaves. All signals are blocked.
+/// Forwards signals to a child until it exits, and reaps its orphans. All signals must be blocked.
 pub fn forward_signals_until_exit(child: i32, reach: SignalTarget) -> i32 {
     loop {
         while let sys::Children::Ended(ended) = sys::reap() {
@@ -149,7 +150,7 @@ pub fn forward_signals_until_exit(child: i32, reach: SignalTarget) -> i32 {
         }
         match sys::wait_for_signal() {
             Ok(libc::SIGCHLD) | Err(_) => {}
-            // It may have made no group yet.
+            // The child may not have created its process group yet.
             Ok(signal) if reach == SignalTarget::Group && kill(-child, signal).is_ok() => {}
             Ok(signal) => drop(kill(child, signal)),
         }

@@ -1,27 +1,27 @@
-//! The one format of everything that passes between daemon and executor: lines of `key value`, in frames on a socket
-//! and alone in a file. Values are bytes (an environment need not be UTF-8); a line feed and a backslash are escaped.
+//! The format of all data between agent and executor: `key value` lines, framed on a socket and unframed in a file.
+//! Values are bytes, since an environment need not be UTF-8. Newline and backslash are escaped.
 //!
-//! Readers take what they know and ignore the rest, which is what lets a daemon adopt the executors of another release.
+//! Readers ignore unknown keys, which lets an agent adopt the executors of another release.
 
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::str::FromStr;
 
-/// The longest record that is read, in bytes; the kernel takes no larger argument list and environment than 2 MiB.
+/// The size limit of a record, in bytes. The kernel limits arguments and environment to 2 MiB.
 pub const MAX_BYTES: usize = 4 << 20;
 
-/// A list of keys and values; a key may stand several times.
+/// A list of keys and values. Keys may repeat.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Record(Vec<(String, Vec<u8>)>);
 
-/// Why bytes are not a record, or a record lacks something.
+/// A malformed or incomplete record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecordError {
     /// A line without a key, or longer than allowed.
     Malformed,
     /// The record has no such key.
     Missing(&'static str),
-    /// The key's value is not of its type.
+    /// The key's value cannot be parsed.
     Invalid(&'static str, String),
     /// The record was written in a version that this build does not read.
     Version(u32),
@@ -43,7 +43,7 @@ impl fmt::Display for RecordError {
 impl std::error::Error for RecordError {}
 
 impl Record {
-    /// An empty record of this version and kind.
+    /// Creates an empty record of the given kind and the current version.
     pub fn new(kind: &str) -> Self {
         let mut record = Self::default();
         record.push("version", crate::VERSION);
@@ -95,12 +95,12 @@ impl Record {
         self.get(key)?.ok_or(RecordError::Missing(key))
     }
 
-    /// What this record is about.
+    /// Returns the record's kind.
     pub fn kind(&self) -> String {
         self.text("kind").unwrap_or_default()
     }
 
-    /// Refuses a record of a version above this build's.
+    /// Rejects a record whose version is newer than this build's.
     pub fn check_version(&self) -> Result<(), RecordError> {
         match self.require("version")? {
             version if version > crate::VERSION => Err(RecordError::Version(version)),
@@ -108,7 +108,7 @@ impl Record {
         }
     }
 
-    /// The bytes of the record, as a file holds them.
+    /// Encodes the record for a file.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.0.iter().map(|(key, value)| key.len() + value.len() + 2).sum());
         for (key, value) in &self.0 {
@@ -156,7 +156,7 @@ impl Record {
         Ok(record)
     }
 
-    /// The record with its length before it (4 bytes, little endian), as it goes over a socket.
+    /// Encodes the record for a socket, with a 4-byte little-endian length prefix.
     pub fn frame(&self) -> Vec<u8> {
         let body = self.encode();
         let mut out = Vec::with_capacity(body.len() + 4);
@@ -183,7 +183,7 @@ impl Record {
         Self::decode(&body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 
-    /// Takes the first whole frame out of a buffer of received bytes; `None` while it is not whole yet.
+    /// Removes the first complete frame from a buffer. Returns `None` if there is none yet.
     pub fn take_frame(buffer: &mut Vec<u8>) -> Result<Option<Self>, RecordError> {
         let Some(length) = buffer.first_chunk::<4>() else { return Ok(None) };
         let length = u32::from_le_bytes(*length) as usize;

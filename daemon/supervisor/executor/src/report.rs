@@ -1,5 +1,5 @@
-//! What an executor says about its task: that it started, why it did not, how it ended. The same records go over the
-//! socket and into the state directory, so a daemon that was away reads what it missed.
+//! The executor's reports on its task: started, failed to start, and exited. The same records go to the socket and the
+//! state directory, so a restarted agent can read those it missed.
 
 use std::path::PathBuf;
 
@@ -7,12 +7,12 @@ use crate::logs::Loss;
 use crate::record::{Record, RecordError};
 use crate::spec::Cgroup;
 
-/// A task runs. Kind `started`; also the content of the state file.
+/// The `started` record, which is also the content of the state file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Started {
     /// The task's process id.
     pub pid: i32,
-    /// When that process started, in clock ticks since boot: tells it from a later one of the same id.
+    /// The process's start time in clock ticks since boot, which detects PID reuse.
     pub start_ticks: u64,
     /// When it started, in nanoseconds since 1970.
     pub started_at: i64,
@@ -20,7 +20,7 @@ pub struct Started {
     pub executor_pid: i32,
     /// When the executor started, in clock ticks since boot.
     pub executor_ticks: u64,
-    /// The boot all these ids are of.
+    /// The boot ID for which these process IDs are valid.
     pub boot_id: String,
     /// The task's cgroups, without settings.
     pub cgroups: Vec<Cgroup>,
@@ -33,21 +33,21 @@ pub enum Stage {
     Spec,
     /// The state directory could not be used.
     State,
-    /// A cgroup could not be made, set or joined.
+    /// A cgroup could not be created, configured or joined.
     Cgroup,
     /// A log file could not be opened.
     Log,
-    /// The user or groups could not be taken on.
+    /// The user or groups could not be set.
     User,
     /// A resource limit could not be set.
     Rlimit,
     /// The working directory could not be entered.
     WorkingDirectory,
-    /// The terminal could not be taken.
+    /// The controlling terminal could not be set.
     Terminal,
     /// The program could not be executed.
     Exec,
-    /// The process could not be made (out of processes or memory).
+    /// The process could not be created, for lack of processes or memory.
     Fork,
     /// The container or the process's mounts could not be set up.
     Container,
@@ -79,39 +79,39 @@ const STAGES: [(Stage, &str); 15] = [
     (Stage::Runtime, "runtime"),
 ];
 
-/// A task or an exec session did not start. Kind `failed`.
+/// The `failed` record: a task or exec session did not start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failed {
     /// The step that failed.
     pub stage: Stage,
-    /// The system's error number; 0 where there is none.
+    /// The errno, or 0 if there is none.
     pub errno: i32,
-    /// What it was about: a path, or words.
+    /// The affected path, or a description.
     pub what: String,
 }
 
-/// A task ended. Kind `exited`; also the content of the exit file.
+/// The `exited` record, which is also the content of the exit file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Exited {
     /// The exit code; 0 if a signal ended it.
     pub exit_code: i32,
     /// The signal that ended it, or 0.
     pub signal: i32,
-    /// How many of its processes the kernel killed for memory.
+    /// The number of its processes killed by the OOM killer.
     pub oom_kills: u64,
     /// When it ended, in nanoseconds since 1970.
     pub finished_at: i64,
-    /// The most memory it used, in bytes; 0 if not known.
+    /// The peak memory use in bytes, or 0 if unknown.
     pub memory_peak: u64,
-    /// Processor time in nanoseconds, all its processes.
+    /// The CPU time of all its processes, in nanoseconds.
     pub cpu_ns: u64,
     /// Bytes of output that could not be written to the log files.
     pub log_bytes_lost: u64,
-    /// Lines of it.
+    /// Lines of output that could not be written to the log files.
     pub log_lines_lost: u64,
-    /// Whether it was killed because it did not end in the time that a stop gave it.
+    /// Whether it was killed because a stop timed out.
     pub timed_out: bool,
-    /// What went wrong at the end, such as processes that we may not kill.
+    /// An error during cleanup, such as processes that the executor may not kill.
     pub error: Option<String>,
 }
 
@@ -148,7 +148,7 @@ impl Started {
 }
 
 impl Failed {
-    /// A failure with the system's reason.
+    /// Creates a failure from an I/O error.
     pub fn system(stage: Stage, error: &std::io::Error, what: impl ToString) -> Self {
         Self { stage, errno: error.raw_os_error().unwrap_or(0), what: what.to_string() }
     }
@@ -159,12 +159,12 @@ impl Failed {
         move |error| Self::system(Stage::Container, &error, what)
     }
 
-    /// A failure that has no error number.
+    /// Creates a failure without an errno.
     pub fn message(stage: Stage, what: impl ToString) -> Self {
         Self { stage, errno: 0, what: what.to_string() }
     }
 
-    /// A failure about a path.
+    /// Creates a failure from an I/O error on a path.
     pub fn path(stage: Stage, error: &std::io::Error, path: impl Into<PathBuf>) -> Self {
         Self::system(stage, error, path.into().display())
     }
@@ -239,14 +239,13 @@ impl Exited {
     }
 }
 
-/// The kind of the record, empty, which an executor sends by itself: the main process has ended, and others that it left do not,
-/// although they were killed.
+/// The kind of the empty notification that the main process has exited but other processes survive SIGKILL.
 pub const STUCK_PROCESSES: &str = "remains";
 
-/// The kind of the record, empty, which an executor sends by itself, once: the task wanted more processes than it may have.
+/// The kind of the empty notification, sent once, that the task has hit its process limit.
 pub const PIDS_EXHAUSTED: &str = "crowded";
 
-/// The record of kind `lost`, which an executor sends by itself: what output no log file has, since the task began.
+/// Builds the `lost` notification with the total output lost since the task started.
 pub fn loss_record(loss: Loss) -> Record {
     let Loss { lines, bytes } = loss;
     let mut record = Record::new("lost");

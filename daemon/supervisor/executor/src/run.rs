@@ -1,7 +1,7 @@
-//! The life of an executor: prepare, start, then one loop over signals, requests and output until the task and all its
-//! processes are gone; then the totals, the exit file, and word to whoever is connected.
+//! The executor's main loop. It starts the task and handles signals, requests and output until all the task's processes
+//! are gone. It then collects the totals, writes the exit file and notifies connected agents.
 //!
-//! Nothing here waits for the daemon: it may be gone for hours. A stop keeps its deadline without it.
+//! Nothing here waits for the agent, which may be down for hours. A stop keeps its deadline without it.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -23,18 +23,18 @@ use crate::journal::Journal;
 use crate::output::{Flow, Output, PIPE_BYTES};
 use crate::{launch, streams, unit};
 
-/// The kernel takes the executor late when memory runs out: it holds the truth about a task that is likely the cause.
+/// Protects the executor from the OOM killer, because it must report on the task that probably caused the shortage.
 const OOM_SCORE: i32 = -900;
-/// How long killed processes may take to vanish before it is said that they do not, and how often after that.
+/// How long killed processes may take to exit before they are reported as stuck, and the interval of further reports.
 const KILL_WAIT: Duration = Duration::from_secs(10);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// How often a log without room is tried, to say in it what it lacks.
+/// The interval between attempts to write a loss marker to a full disk.
 const MARK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long nothing more is told of lost output after the first word of it.
+/// The delay between the first and second report of lost output.
 const FIRST_LOSS_REPORT_INTERVAL: Duration = Duration::from_secs(60);
-/// One read of a pipe, in bytes.
+/// The size of one pipe read, in bytes.
 const BUFFER_BYTES: usize = 64 << 10;
-/// How many reads bring everything that the task itself has left in a pipe; who goes on writing may never stop.
+/// The number of reads that drain a full pipe. It is bounded because a leftover process may write forever.
 const MAX_DRAIN_READS: usize = PIPE_BYTES as usize / BUFFER_BYTES + 1;
 
 struct Executor {
@@ -43,29 +43,29 @@ struct Executor {
     signals: std::fs::File,
     connections: Vec<Connection>,
     outputs: Vec<Output>,
-    /// Which cgroups are this run's.
+    /// The identity of this run's cgroups.
     made: cgroup::Identity,
-    /// The other side of what the task reads.
+    /// The write end of the task's standard input.
     input: Option<OwnedFd>,
     journal: Option<Journal>,
     started: Started,
-    /// When a stop turns into a kill.
+    /// The deadline at which a stop escalates to SIGKILL.
     kill_at: Option<Instant>,
-    /// Whether one has.
+    /// Whether a stop has escalated.
     timed_out: bool,
-    /// Whether it was the host that told the task to end, and not the daemon.
+    /// Whether the stop came from the host instead of the agent.
     interrupted: bool,
-    /// How many of its processes the kernel had killed for memory when it was told to end: it did not end of those.
+    /// The OOM kill count when the stop began. Those kills did not end the task.
     oom_kills_before_stop: u64,
-    /// The task's own end, once it was reaped, and when.
+    /// The main process's exit status, and when it was reaped.
     ended: Option<(sys::Reaped, Instant)>,
-    /// Output of streams that have ended which no log file has.
+    /// The lost output of streams that have ended.
     lost: Loss,
-    /// Where the kernel says that the task has too many processes, until that was told.
+    /// The `pids.events` file, polled until a hit limit has been reported.
     pids_events: Option<std::fs::File>,
-    /// What of it was told, when that was, and how long nothing more is told.
+    /// The last reported loss, the time of that report, and the delay until the next one.
     reported_loss: Option<(Loss, Instant, Duration)>,
-    /// The user id that is its own.
+    /// The task's dynamic user.
     user: Option<Reserved>,
 }
 
@@ -92,18 +92,18 @@ impl Executor {
         let signals = sys::signal_descriptor().map_err(|error| Failed::system(Stage::Fork, &error, "signalfd"))?;
         let lost = |error| Failed::system(Stage::State, &error, "control connection");
         let mut connection = control.try_clone().and_then(Connection::new).map_err(lost)?;
-        // The daemon may be gone since it sent the specification, and the directory another run's by now.
+        // The agent may have died since sending the specification, and another run may own the directory by now.
         connection.receive().map_err(lost)?;
         let state = StateDirectory::open(&spec.state_directory)
             .map_err(|error| Failed::path(Stage::State, &error, &spec.state_directory))?;
-        // Whoever adopts after this daemon's death finds either the socket made above, or no start after this line.
+        // Checking again after the socket exists ensures that the next agent either finds the socket or no task starts.
         if let Err(error) = connection.receive() {
             state.close();
             return Err(lost(error));
         }
         let user = reserve_user(&spec)?;
         let streams::Opened { outputs, own, held_open } = streams::open(&mut spec)?;
-        // Those of the unit were put in front.
+        // The unit's cgroups were inserted at the front.
         let made = cgroup::make(&spec.cgroups[..spec.cgroups.len() - existing]);
         let pid = match made.and_then(|()| launch::start(&spec, own)) {
             Ok(pid) => pid,
@@ -147,7 +147,7 @@ impl Executor {
             user,
         };
         if let Err(error) = executor.state.write(STATE_FILE, &record) {
-            // Without this file nobody could find the task again: better no task than a lost one.
+            // Without the state file no agent could adopt the task, so kill it instead of losing track of it.
             executor.kill();
             cgroup::remove(&executor.spec.cgroups);
             executor.state.close();
@@ -162,13 +162,14 @@ impl Executor {
         let (mut poll_interval, mut wait_limit) = (Duration::from_millis(1), KILL_WAIT);
         loop {
             let timeout = match (&self.ended, self.kill_at) {
-                // What is left is being killed: look again soon, ever less often.
+                // Leftover processes are being killed. Poll at increasing intervals.
                 (Some(_), _) => Some(poll_interval),
                 (None, Some(at)) => Some(at.saturating_duration_since(Instant::now())),
                 (None, None) => None,
             };
             self.wait_and_serve(timeout, &mut buffer);
-            // First, so that a task that has obeyed does not count as killed when this process was late itself.
+            // Reap first, so that a task that exited in time does not count as killed when the executor itself was
+            // delayed.
             let children = self.reap();
             if self.kill_at.is_some_and(|at| at <= Instant::now()) {
                 self.kill_at = None;
@@ -184,7 +185,7 @@ impl Executor {
                 if all_gone && self.outputs.is_empty() {
                     return self.finish(None);
                 }
-                // A process that left both the cgroup and our family may hold a pipe open; it is not waited for.
+                // Do not wait for a pipe held open by a process that escaped both the cgroup and the process tree.
                 if all_gone && since.elapsed() > Duration::from_secs(2) {
                     return self.finish(None);
                 }
@@ -192,7 +193,8 @@ impl Executor {
                     let left = "the task left processes of another user, which the agent is not permitted to kill";
                     return self.finish(Some(left.to_owned()));
                 }
-                // What hangs in the kernel goes on writing when its disk answers: no other run of the task may begin before.
+                // A process blocked in the kernel may resume writing when its disk responds, so the task must not
+                // restart before it is gone.
                 if since.elapsed() > wait_limit {
                     self.broadcast(&Record::new(STUCK_PROCESSES));
                     wait_limit = since.elapsed() + WARNING_INTERVAL;
@@ -206,9 +208,9 @@ impl Executor {
         }
     }
 
-    /// Waits for anything to happen and does it.
+    /// Waits for the next events and handles them.
     fn wait_and_serve(&mut self, timeout: Option<Duration>, buffer: &mut [u8]) {
-        // A task may say nothing more for years.
+        // Retry the loss marker on a timer, because the task may never write again.
         let is_unmarked = self.outputs.iter_mut().any(|output| output.unmarked().is_some());
         let mut descriptors: Vec<BorrowedFd<'_>> = vec![self.signals.as_fd(), self.state.as_fd()];
         descriptors.extend(self.outputs.iter().map(AsFd::as_fd));
@@ -221,7 +223,7 @@ impl Executor {
             return;
         };
         let (outputs, connections) = (self.outputs.len(), self.connections.len());
-        // Also when nothing is ready: what has waited too long is given up.
+        // Also send when nothing is ready, to drop lines that have timed out.
         if blocked.is_some()
             && let Some(journal) = &mut self.journal
         {
@@ -230,7 +232,7 @@ impl Executor {
         if ready[0] {
             while let Some(signal) = sys::next_signal(&mut self.signals) {
                 if signal == libc::SIGTERM {
-                    // The host shuts down, or someone stops executors by hand.
+                    // The host is shutting down, or an operator is stopping executors manually.
                     self.interrupted |= self.ended.is_none() && self.kill_at.is_none();
                     let timeout = Duration::from_millis(self.spec.kill_timeout_ms);
                     self.stop(self.spec.kill_signal, timeout);
@@ -257,7 +259,7 @@ impl Executor {
             && let Some(refused) = self.pids_events.as_ref().map(cgroup::has_hit_limit)
             && !matches!(refused, Ok(false))
         {
-            // That of a cgroup that has gone would be news for ever.
+            // The file of a removed cgroup would poll as ready forever.
             self.pids_events = None;
             if refused.is_ok() {
                 self.broadcast(&Record::new(PIDS_EXHAUSTED));
@@ -298,13 +300,13 @@ impl Executor {
         answer
     }
 
-    /// Asks the task to end; a second stop may only shorten the wait.
+    /// Starts a graceful stop. A second stop can only shorten the deadline.
     fn stop(&mut self, signal: i32, timeout: Duration) {
         self.oom_kills_before_stop = cgroup::totals(&self.spec.cgroups).oom_kills;
         if timeout.is_zero() {
             return self.kill();
         }
-        // Once: to some, as redis, a second SIGINT means to end without saving anything.
+        // Signal only once: some programs, such as Redis, exit without saving on a second SIGINT.
         if self.kill_at.is_none() {
             drop(kill(self.started.pid, signal));
         }
@@ -336,23 +338,24 @@ impl Executor {
         }
     }
 
-    /// After the task's own end: kills what it left in its cgroups and among our children.
+    /// Kills the processes left in the task's cgroups and among the executor's children after the main process has
+    /// exited.
     fn kill_rest(&mut self, children: Found) -> Found {
-        // Another run of the task may have made its own in their place, after it had killed this one.
+        // A later run of the task may have killed this one and recreated the cgroups.
         self.made.retain(&mut self.spec.cgroups);
         let found = cgroup::kill(&self.spec.cgroups);
         if children == Found::None {
             return found;
         }
         let ended = match cgroup::kill_all(own_children()) {
-            // Who is not in the list any more is about to be reaped.
+            // A child that is no longer listed is about to be reaped.
             Found::None => Found::Some,
             ended => ended,
         };
         found.max(ended)
     }
 
-    /// Writes what the task wrote; ended streams are dropped.
+    /// Copies available output and drops the streams that have ended.
     fn pump_all(&mut self, buffer: &mut [u8]) -> Flow {
         let mut flow = Flow::Drained;
         let mut lost = Loss::default();
@@ -373,14 +376,14 @@ impl Executor {
         flow
     }
 
-    /// All output that no log file has.
+    /// Returns the total lost output.
     fn lost(&self) -> Loss {
         let mut lost = self.lost;
         self.outputs.iter().for_each(|output| lost += output.lost());
         lost
     }
 
-    /// Tells the daemon at once when output is lost for the first time, then ever less often while that goes on.
+    /// Reports lost output to the agent, immediately the first time and then at increasing intervals.
     fn report_loss(&mut self) {
         let lost = self.lost();
         let interval = match &self.reported_loss {
@@ -398,7 +401,8 @@ impl Executor {
         self.made.remove(&self.spec.cgroups);
         let lost = self.lost();
         let Some((task, _)) = self.ended.take() else { return ExitCode::FAILURE };
-        // Many programs end with 0 when they are told to: a batch would count as done, and nobody would do the rest.
+        // Many programs exit with 0 when signalled. An interrupted batch task would then count as complete and never be
+        // rerun.
         let is_cut_off = self.interrupted && (task.exit_code, task.signal) == (0, 0);
         let exited = Exited {
             exit_code: task.exit_code,
@@ -413,9 +417,9 @@ impl Executor {
             error,
         };
         let record = exited.to_record();
-        // First the file, then the word: whoever finds no socket finds the file.
+        // Write the exit file before removing the socket, so that the agent always finds one of them.
         let written = self.state.write(EXIT_FILE, &record);
-        // Before anyone hears of the end: a restart gets the same user, and its own socket in the place of this one.
+        // Release these before reporting the exit, so that a restart can take the same user and socket path.
         self.user = None;
         self.state.close();
         self.broadcast(&record);
@@ -430,7 +434,7 @@ impl Executor {
     }
 }
 
-/// Reserves the task's user id if that was made for it alone.
+/// Reserves the task's user ID if it is a dynamic user.
 fn reserve_user(spec: &TaskSpec) -> Result<Option<Reserved>, Failed> {
     let user = spec.container.as_ref().map(|container| &container.user).filter(|user| user.is_own);
     let Some(uid) = user.map(|user| user.uid) else { return Ok(None) };

@@ -1,8 +1,7 @@
-//! Keeps a container from this program's file. A container's root that gets hold of `/proc/self/exe` of a process of ours
-//! could write to the host's binary by it. So what will be in a container runs from a copy of the binary's mount that can
-//! only be read: the kernel refuses the write whatever the container may do.
+//! Protects this binary from containers. Root in a container could overwrite the host's binary through `/proc/PID/exe`,
+//! so a process that will enter a container re-executes itself from a read-only mount.
 //!
-//! First thing in `main`, for processes that are started under the name that asks for it.
+//! This runs first in `main`, if `argv[0]` requests it.
 
 use std::ffi::{CString, OsString};
 use std::os::unix::ffi::OsStringExt;
@@ -13,12 +12,12 @@ use nomadd_executor::SEALED_NAME;
 use nomadd_executor::sys::mount::{self, Extent};
 use nomadd_executor::sys::security;
 
-/// What this process is called afterwards.
+/// The process's `argv[0]` after sealing.
 const NAME: &str = "nomadd-executor";
 /// The variable that holds the binary's path, which `/proc/self/exe` of the read-only copy does not give.
 const PATH_VARIABLE: &str = "NOMADD_SEALED_FROM";
 
-/// Becomes the same program from a read-only mount; returns where that is not asked for, or not possible.
+/// Re-executes this binary from a read-only mount. Returns if that is not requested or fails.
 pub fn seal() -> io::Result<()> {
     let mut arguments = env::args_os();
     if arguments.next().is_none_or(|name| name != SEALED_NAME) {
@@ -35,7 +34,7 @@ pub fn own_path() -> io::Result<PathBuf> {
     env::var_os(PATH_VARIABLE).map_or_else(env::current_exe, |path| Ok(path.into()))
 }
 
-/// Becomes a program, from a read-only copy of its mount; returns only an error.
+/// Executes a program from a read-only clone of its mount. Returns only on an error.
 pub fn execute_read_only(program: &Path, argv: &[CString], env: &[CString]) -> io::Error {
     let copy = mount::copy_path(program, Extent::One);
     match copy.and_then(|copy| mount::set(&copy, mount::READ_ONLY, Extent::One).map(|()| copy)) {

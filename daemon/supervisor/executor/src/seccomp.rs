@@ -1,7 +1,7 @@
-//! The default filter of system calls as a program for the kernel: what `calls.rs` lists is allowed, a few depend on
-//! their arguments, everything else is refused as if it were forbidden, or, being newer than the list, unknown.
+//! Compiles the default seccomp filter. The calls in `calls.rs` are allowed, a few depend on their arguments, and the
+//! rest fail with `EPERM`, or with `ENOSYS` if they are newer than the list.
 //!
-//! Straight through the sorted numbers: recent kernels remember which calls are always allowed and do not run it again.
+//! The filter is a linear scan, because recent kernels cache the calls that are always allowed.
 
 mod calls;
 
@@ -23,13 +23,14 @@ const NATIVE: u32 = 0xc000_003e;
 #[cfg(target_arch = "aarch64")]
 const NATIVE: u32 = 0xc000_00b7;
 
-/// A socket for the kernel's ciphers, whose holes reach files of the host and of other containers.
+/// The socket family of the kernel's crypto API, whose vulnerabilities have exposed files of the host and other
+/// containers.
 const AF_ALG: u32 = 38;
-/// A socket of virtual machines' hosts: outside of every network namespace.
+/// The socket family for virtual machines, which is not confined by network namespaces.
 const AF_VSOCK: u32 = 40;
-/// The execution domains that differ in nothing that matters.
+/// The `personality` values that are harmless.
 const PERSONALITIES: [u32; 5] = [0, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff];
-/// The namespaces that a clone without rights may not make.
+/// The namespace flags that an unprivileged `clone` may not use.
 const NAMESPACES: u32 = 0x7e02_0000;
 
 pub const CAP_SYS_ADMIN: u32 = 21;
@@ -50,20 +51,20 @@ fn ret(value: u32) -> libc::sock_filter {
     statement(libc::BPF_RET | libc::BPF_K, value)
 }
 
-/// An instruction of a program that came with the container.
+/// Converts an instruction of a custom filter to the kernel's type.
 pub fn statement_of(step: &Instruction) -> libc::sock_filter {
     let Instruction { code, yes, no, value } = *step;
     libc::sock_filter { code, jt: yes, jf: no, k: value }
 }
 
-/// The program for a process with these capabilities, by number.
+/// Builds the filter for a process with these capability numbers.
 pub fn program(capabilities: &BTreeSet<u32>) -> Vec<libc::sock_filter> {
     let equal = libc::BPF_JEQ;
     let mut program = vec![
         load(ARCHITECTURE),
         jump(equal, NATIVE, 1, 0),
-        // Programs of another architecture have other numbers. Those of 32 bits stay out because of socketcall: it hides the kind of
-        // socket, and 64-bit programs could use it as well.
+        // Other architectures have different call numbers. 32-bit calls are blocked because `socketcall` hides the
+        // socket family, and 64-bit programs could use it too.
         ret(UNKNOWN),
         load(NUMBER),
     ];
@@ -73,7 +74,7 @@ pub fn program(capabilities: &BTreeSet<u32>) -> Vec<libc::sock_filter> {
     if capabilities.contains(&CAP_SYS_ADMIN) {
         allowed.extend([libc::SYS_clone as u32, libc::SYS_clone3 as u32]);
     } else {
-        // Its flags cannot be seen from here; the C library then takes clone.
+        // A filter cannot inspect the flags of `clone3`. `ENOSYS` makes the C library fall back to `clone`.
         program.extend([jump(equal, libc::SYS_clone3 as u32, 0, 1), ret(UNKNOWN)]);
         program.extend([
             jump(equal, libc::SYS_clone as u32, 0, 4),
@@ -103,7 +104,7 @@ pub fn program(capabilities: &BTreeSet<u32>) -> Vec<libc::sock_filter> {
     program
 }
 
-/// Runs of neighbouring numbers.
+/// Groups consecutive numbers into ranges.
 fn ranges(numbers: &BTreeSet<u32>) -> Vec<(u32, u32)> {
     let mut ranges: Vec<(u32, u32)> = Vec::new();
     for number in numbers {
@@ -119,7 +120,7 @@ fn ranges(numbers: &BTreeSet<u32>) -> Vec<(u32, u32)> {
 mod tests {
     use super::*;
 
-    /// What the program answers to a call, as the kernel would run it.
+    /// Evaluates the filter for one call, as the kernel would.
     fn run(program: &[libc::sock_filter], architecture: u32, number: u32, argument: u32) -> u32 {
         let (mut at, mut held) = (0_usize, 0_u32);
         loop {

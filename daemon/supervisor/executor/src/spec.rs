@@ -1,7 +1,7 @@
-//! What the daemon tells an executor or an exec helper to run, and its way through a record.
+//! The specifications that the agent sends to an executor or exec helper, and their record encoding.
 //!
-//! Every name is resolved by then: the program is an absolute path, the user is numbers, each cgroup a directory with
-//! the values to write. The executor decides nothing about the host, it only carries out.
+//! All names are already resolved: the program is an absolute path, the user is numeric, and each cgroup is a directory
+//! with values to write. The executor makes no decisions about the host.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -13,7 +13,7 @@ use crate::record::{Record, RecordError};
 /// The process of a task or of an `alloc exec` session.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Command {
-    /// The file to execute; in a container it may be a name to look for.
+    /// The file to execute. In a container it may be a name to look up.
     pub program: PathBuf,
     /// The argument list, the program's name first.
     pub argv: Vec<OsString>,
@@ -21,7 +21,7 @@ pub struct Command {
     pub env: Vec<OsString>,
     /// The working directory.
     pub working_directory: PathBuf,
-    /// Who runs it; `None` for the daemon's own user.
+    /// The user, or `None` for the agent's own.
     pub user: Option<Credentials>,
     /// `oom_score_adj` of the process, -1000 … 1000.
     pub oom_score_adj: i32,
@@ -29,13 +29,13 @@ pub struct Command {
     pub umask: u32,
     /// Resource limits by kernel number (`RLIMIT_*`): (number, soft, hard).
     pub rlimits: Vec<(u32, u64, u64)>,
-    /// The file of the network namespace that it joins; `None` is the daemon's.
+    /// The network namespace to join, or `None` for the agent's.
     pub network: Option<PathBuf>,
-    /// How little it claims of the processors, -20 … 19.
+    /// The niceness, -20 … 19.
     pub nice: i32,
 }
 
-/// A user in numbers.
+/// A numeric user and its groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credentials {
     /// User id.
@@ -51,44 +51,44 @@ pub struct Credentials {
 pub struct Cgroup {
     /// The directory.
     pub directory: PathBuf,
-    /// Whose it is.
+    /// The cgroup's owner.
     pub owner: Owner,
-    /// Files to write before the task joins: (name, value, must it succeed).
+    /// The settings to write before the task joins.
     pub settings: Vec<Setting>,
 }
 
-/// A file of a cgroup, what is written there, and whether that must succeed.
+/// A cgroup file, its value, and whether the write must succeed.
 pub type Setting = (String, String, Need);
 
-/// Who makes and removes a cgroup.
+/// The party that creates and removes a cgroup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Owner {
-    /// It is the task's alone: the executor kills all within and removes it.
+    /// The cgroup belongs to the task. The executor kills its processes and removes it.
     Task,
-    /// It exists for others too: the task joins it and nothing else is touched.
+    /// The cgroup is shared. The task only joins it.
     Others,
-    /// systemd makes and removes it, for this task and its executor alone: settings are written and counters read.
+    /// systemd manages the cgroup for this task and its executor. The executor writes settings and reads counters.
     Unit,
 }
 
 impl Owner {
-    /// All of them, with their words in records.
+    /// The record prefix of each variant.
     const WORDS: [(Self, &str); 3] = [(Self::Task, "task "), (Self::Others, "others "), (Self::Unit, "unit ")];
 }
 
-/// The systemd unit that the executor is the main process of. Only the executor itself can say where its cgroups are.
+/// The systemd unit whose main process is the executor. Only the executor can find its cgroups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnitSpec {
     /// The unit's name, the last part of its cgroups' paths.
     pub name: String,
-    /// The host's hierarchies; the first is the one that processes are found and killed by.
+    /// The host's hierarchies. The first is used to find and kill processes.
     pub hierarchies: Vec<UnitHierarchy>,
 }
 
 /// One hierarchy that a unit may have a cgroup in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnitHierarchy {
-    /// As `/proc/self/cgroup` calls it: a controller, `name=systemd`, or nothing for version 2.
+    /// Its name in `/proc/self/cgroup`: a controller, `name=systemd`, or empty for cgroup v2.
     pub controller: String,
     /// Where it is mounted.
     pub root: PathBuf,
@@ -99,18 +99,18 @@ pub struct UnitHierarchy {
 /// Whether a setting may fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
-    /// The task does not start without it.
+    /// The task fails to start if the write fails.
     Required,
-    /// Kernels without that file are fine.
+    /// A failure is ignored, since the kernel may lack the file.
     Optional,
 }
 
-/// Where the task's output goes.
+/// The settings of the task's log files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogFiles {
     /// The directory of the files.
     pub directory: PathBuf,
-    /// The first part of their names.
+    /// The task name, which prefixes the file names.
     pub task: String,
     /// How many files of a stream are kept.
     pub max_files: u64,
@@ -118,14 +118,14 @@ pub struct LogFiles {
     pub max_file_size: u64,
 }
 
-/// Where a copy of the output goes.
+/// The settings for copying output to the journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JournalSpec {
     /// The journal's socket.
     pub socket: PathBuf,
-    /// What the journal calls the task, `SYSLOG_IDENTIFIER`.
+    /// The task's `SYSLOG_IDENTIFIER`.
     pub identifier: String,
-    /// More fields of each line, `NAME=value` without line feeds; those of the unit the journal adds by itself.
+    /// Additional `NAME=value` fields without newlines. The journal adds the unit's fields itself.
     pub fields: Vec<Vec<u8>>,
 }
 
@@ -149,12 +149,12 @@ impl JournalSpec {
     }
 }
 
-/// Who creates a task's own cgroups.
+/// The party that creates a task's own cgroups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CgroupCreator {
-    /// The daemon has created them and written their limits.
+    /// The agent has created them and written their limits.
     Daemon,
-    /// The executor, with their settings. A daemon of release 0.1 asks for this while its package is being upgraded.
+    /// The executor creates and configures them. A 0.1 agent requests this while its package is being upgraded.
     Executor,
 }
 
@@ -167,11 +167,11 @@ pub struct TaskSpec {
     pub command: Command,
     /// The container that it runs in.
     pub container: Option<Box<ContainerSpec>>,
-    /// Mounts that only it sees, if it runs in no container.
+    /// Private mounts of a task without a container.
     pub mounts: Vec<Mount>,
     /// The cgroups it joins.
     pub cgroups: Vec<Cgroup>,
-    /// Who creates those of them that are the task's own.
+    /// The creator of the task's own cgroups.
     pub cgroup_creator: CgroupCreator,
     /// The unit that holds it, if systemd started the executor.
     pub unit: Option<UnitSpec>,
@@ -179,11 +179,11 @@ pub struct TaskSpec {
     pub logs: Option<LogFiles>,
     /// The journal that gets a copy of what goes to the log files.
     pub journal: Option<JournalSpec>,
-    /// The signal of a stop that the executor begins by itself, when it is told to terminate.
+    /// The stop signal to use when the executor itself is told to terminate.
     pub kill_signal: i32,
-    /// How long such a stop waits before it kills, in milliseconds.
+    /// The kill timeout of such a stop, in milliseconds.
     pub kill_timeout_ms: u64,
-    /// Which boot of the host this is; process ids of another one mean nothing.
+    /// The host's boot ID. Process IDs from another boot are invalid.
     pub boot_id: String,
 }
 
@@ -192,7 +192,7 @@ pub struct TaskSpec {
 pub struct ExecSpec {
     /// The process.
     pub command: Command,
-    /// The task whose namespaces it joins; `None` where the task has the host's.
+    /// The task whose namespaces to join, or `None` if the task uses the host's.
     pub inside: Option<Inside>,
     /// The cgroup directories of the task to join.
     pub cgroups: Vec<PathBuf>,
@@ -205,9 +205,9 @@ pub struct ExecSpec {
 pub struct Inside {
     /// Its main process.
     pub pid: i32,
-    /// When that started, in clock ticks since boot.
+    /// The process's start time, in clock ticks since boot.
     pub start_ticks: u64,
-    /// Its container; without one it has mounts of its own.
+    /// The task's container, or `None` if it only has private mounts.
     pub container: Option<Box<ContainerSpec>>,
 }
 
@@ -263,7 +263,7 @@ impl Command {
             };
             rlimits.push((number as u32, soft, hard));
         }
-        // A container's is looked for when its root is there.
+        // A container's program is looked up later, inside its root.
         let program = match record.bytes("program") {
             Some(name) if record.bytes("container").is_some() => PathBuf::from(os_string(name)),
             _ => path(record, "program")?,
@@ -319,7 +319,7 @@ fn push_settings(record: &mut Record, key: &str, place: usize, settings: &[Setti
     }
 }
 
-/// The settings of a record, each with the place of what it belongs to; that is below `places`.
+/// Reads a record's settings, each with the index of its cgroup or hierarchy, which must be less than `places`.
 fn settings(record: &Record, key: &'static str, places: usize) -> Result<Vec<(usize, Setting)>, RecordError> {
     record
         .all(key)

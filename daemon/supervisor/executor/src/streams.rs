@@ -1,5 +1,5 @@
-//! A task's standard streams: pipes whose output is logged, or a terminal. What the task reads has no end where it asked for
-//! that, because the executor keeps the other side open while the task runs.
+//! A task's standard streams: logged pipes or a terminal. If the task asks for an open standard input, the executor
+//! holds the write end while the task runs.
 
 use std::io::{self, PipeReader};
 use std::os::fd::OwnedFd;
@@ -13,17 +13,17 @@ use nomadd_executor::sys;
 
 use crate::output::{Output, PIPE_BYTES};
 
-/// Both sides of the streams.
+/// Both ends of the streams.
 pub struct Opened {
-    /// What the task writes.
+    /// The executor's ends of the output streams.
     pub outputs: Vec<Output>,
-    /// What becomes the task's descriptors 0, 1 and 2; `None` is `/dev/null`.
+    /// The task's descriptors 0, 1 and 2. `None` means `/dev/null`.
     pub own: [Option<OwnedFd>; 3],
-    /// What is to be kept open as long as the task runs.
+    /// A descriptor to keep open while the task runs.
     pub held_open: Option<OwnedFd>,
 }
 
-/// Opens them; a terminal becomes a device of the container.
+/// Opens the streams. A terminal is added to the container's devices.
 pub fn open(spec: &mut TaskSpec) -> Result<Opened, Failed> {
     let pipe = |error: io::Error| Failed::system(Stage::Log, &error, "pipe");
     let kind = spec.container.as_ref().map(|container| container.streams).unwrap_or_default();
@@ -47,11 +47,11 @@ pub fn open(spec: &mut TaskSpec) -> Result<Opened, Failed> {
     Ok(opened)
 }
 
-/// Both outputs of a terminal are one stream. It is read also where nothing is logged: else its writers would wait.
+/// Opens a terminal, which merges stdout and stderr. It is read even without logging, so that writers do not block.
 fn terminal(spec: &mut TaskSpec) -> Result<Opened, Failed> {
     let failed = |error: io::Error| Failed::system(Stage::Container, &error, "open a terminal");
     let (stream, log) = (Stream::Stdout, log(spec.logs.as_ref(), Stream::Stdout)?);
-    // Whoever asks for the other stream finds it empty.
+    // Create an empty stderr log for readers.
     self::log(spec.logs.as_ref(), Stream::Stderr)?;
     let sys::Terminal { master, slave, path } = sys::open_terminal().map_err(failed)?;
     if let Some(container) = &mut spec.container {

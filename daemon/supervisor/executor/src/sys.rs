@@ -15,7 +15,7 @@ fn check(result: libc::c_int) -> io::Result<libc::c_int> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
-/// Takes an inherited descriptor; `None` where it is not open.
+/// Takes ownership of an inherited descriptor. Returns `None` if it is not open.
 pub fn inherited(fd: RawFd) -> Option<OwnedFd> {
     // SAFETY: fcntl with F_SETFD takes plain integers; it fails on a descriptor that is not open.
     check(unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) }).ok()?;
@@ -23,7 +23,7 @@ pub fn inherited(fd: RawFd) -> Option<OwnedFd> {
     Some(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Takes a socket at standard input as descriptor 3 and leaves /dev/null in its place, as the task will find it.
+/// Moves the socket on standard input to descriptor 3 and replaces it with /dev/null for the task.
 pub fn take_standard_input() -> io::Result<OwnedFd> {
     // SAFETY: called first thing in main, when no descriptor from 3 on has an owner in this process.
     unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
@@ -33,7 +33,7 @@ pub fn take_standard_input() -> io::Result<OwnedFd> {
     Ok(control)
 }
 
-/// Closes whatever else was inherited, from this descriptor on.
+/// Closes all inherited descriptors from `first` on.
 pub fn close_from(first: RawFd) {
     // SAFETY: called first thing in main, when no other descriptor has an owner in this process.
     unsafe { libc::syscall(libc::SYS_close_range, first as libc::c_uint, libc::c_uint::MAX, 0) };
@@ -48,7 +48,7 @@ pub fn close_all_but(kept: impl AsFd) {
     }
 }
 
-/// Becomes a session leader; harmless where it is one already.
+/// Becomes a session leader, unless this process already is one.
 pub fn set_session() {
     // SAFETY: no arguments.
     unsafe { libc::setsid() };
@@ -85,7 +85,7 @@ pub fn block_signals() {
 
 /// Waits for the next signal; all are blocked.
 pub fn wait_for_signal() -> io::Result<i32> {
-    // SAFETY: the set is initialised by sigfillset before it is read; null asks for no details.
+    // SAFETY: the set is initialised by sigfillset before it is read, and the info pointer may be null.
     unsafe {
         let mut set = std::mem::zeroed();
         libc::sigfillset(&mut set);
@@ -126,8 +126,8 @@ pub fn reset_signals() {
     }
 }
 
-/// Waits until one of the descriptors is readable, there is news of the file of a cgroup, the other one is writable, or the time is
-/// over; says which of the first are ready, in the given order, then the cgroup's.
+/// Polls for readable descriptors, a change of a cgroup file, or a writable descriptor, up to a timeout. Returns the
+/// readiness of the readable descriptors in order, followed by that of the cgroup file.
 pub fn poll(
     descriptors: &[BorrowedFd<'_>],
     cgroup: Option<BorrowedFd<'_>>,
@@ -148,7 +148,8 @@ pub fn poll(
     }
 }
 
-/// Sends datagrams of three parts each, without waiting; says how many were taken. None of them is too long.
+/// Sends datagrams of three parts each without blocking, and returns how many were sent. None may exceed the socket's
+/// size limit.
 pub fn send_all(socket: impl AsFd, datagrams: &[[&[u8]; 3]]) -> io::Result<usize> {
     let mut parts: Vec<[libc::iovec; 3]> = datagrams
         .iter()
@@ -174,7 +175,7 @@ pub fn wait_writable(fd: BorrowedFd<'_>, timeout: Duration) -> io::Result<()> {
     poll(&[], None, Some(fd), Some(timeout)).map(drop)
 }
 
-/// How much the other side has not read yet of what was sent; more than the bytes themselves, and so never 0 before.
+/// Returns the size of the data that the peer has not read yet. It includes overhead, so even an empty datagram counts.
 pub fn unread(socket: impl AsFd) -> io::Result<usize> {
     let mut bytes: libc::c_int = 0;
     // SAFETY: the ioctl writes an int, which is a live local. It is SIOCOUTQ, which has the number of TIOCOUTQ.
@@ -182,7 +183,7 @@ pub fn unread(socket: impl AsFd) -> io::Result<usize> {
     Ok(usize::try_from(bytes).unwrap_or_default())
 }
 
-/// Makes reads of the descriptor return at once.
+/// Makes the descriptor non-blocking.
 pub fn set_nonblocking(fd: impl AsFd) -> io::Result<()> {
     let fd = fd.as_fd().as_raw_fd();
     // SAFETY: fcntl with integers on a borrowed, open descriptor.
@@ -205,7 +206,7 @@ pub enum Fork {
     Child,
 }
 
-/// Forks; with a cgroup the child is born in it (kernels from 5.7 on), which spares the move.
+/// Forks. With `into_cgroup` (Linux 5.7 and later), the child starts in that cgroup and need not move.
 pub fn fork(into_cgroup: Option<BorrowedFd<'_>>) -> io::Result<Fork> {
     let Some(cgroup) = into_cgroup else {
         // SAFETY: this process has one thread, so the child's copy is consistent and the child may allocate.
@@ -237,19 +238,19 @@ pub struct Reaped {
     pub exit_code: i32,
     /// The signal that ended it, or 0.
     pub signal: i32,
-    /// Its processor time and that of its reaped children.
+    /// The CPU time of the process and its reaped children.
     pub cpu: Duration,
-    /// The largest resident memory of it or a reaped child, in bytes.
+    /// The peak resident memory of the process or a reaped child, in bytes.
     pub peak: u64,
 }
 
-/// What is left of this process's children.
+/// The state of this process's children.
 pub enum Children {
     /// One ended and was reaped.
     Ended(Reaped),
-    /// All live.
+    /// All children are running.
     Running,
-    /// There is none.
+    /// There are no children.
     None,
 }
 
@@ -288,17 +289,17 @@ fn wait(pid: i32, flags: libc::c_int) -> Children {
     }
 }
 
-/// Takes on a user: groups, group, user, in the order that permission for the next step allows. The pipes of the standard streams
-/// go along: programs open /dev/stdout by its name.
+/// Sets the supplementary groups, the group and the user, in that order so that each step is still permitted. Also
+/// changes the owner of the standard pipes, because programs reopen /dev/stdout by name.
 pub fn set_user(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
     for stream in 0..3 {
-        // SAFETY: a stat of zeros is one, and the pointer is to a live local.
+        // SAFETY: an all-zero stat is valid, and the pointer is to a live local.
         let is_pipe = unsafe {
             let mut stat: libc::stat = std::mem::zeroed();
             libc::fstat(stream, &mut stat) == 0 && stat.st_mode & libc::S_IFMT == libc::S_IFIFO
         };
         if is_pipe {
-            // SAFETY: integers. Who may not give it away writes to it all the same.
+            // SAFETY: integer arguments only. If the call fails, the open descriptor still works.
             unsafe { libc::fchown(stream, uid, libc::gid_t::MAX) };
         }
     }
@@ -325,7 +326,7 @@ pub fn hard_rlimit(number: u32) -> io::Result<u64> {
     Ok(limit.rlim_max)
 }
 
-/// Sets how little this process claims of the processors.
+/// Sets this process's niceness.
 pub fn set_nice(nice: i32) -> io::Result<()> {
     // SAFETY: integers.
     check(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, nice) }).map(drop)
@@ -337,7 +338,7 @@ pub fn set_umask(mask: u32) {
     unsafe { libc::umask(mask) };
 }
 
-/// Puts a descriptor in the place of another, open across exec.
+/// Duplicates a descriptor onto `to`, without close-on-exec.
 pub fn duplicate_to(from: impl AsFd, to: RawFd) -> io::Result<()> {
     // SAFETY: called in a child about to exec, which neither uses nor drops what owned that number.
     check(unsafe { libc::dup2(from.as_fd().as_raw_fd(), to) }).map(drop)
@@ -349,17 +350,17 @@ pub fn set_controlling_terminal() -> io::Result<()> {
     check(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) }).map(drop)
 }
 
-/// A new terminal.
+/// A pseudo-terminal.
 pub struct Terminal {
-    /// Our side; its reads return at once.
+    /// The non-blocking master side.
     pub master: File,
-    /// The side of those who use it.
+    /// The task's side.
     pub slave: OwnedFd,
-    /// Where the host has that side.
+    /// The host path of the task's side.
     pub path: PathBuf,
 }
 
-/// Makes a terminal, which becomes nobody's controlling one.
+/// Opens a pseudo-terminal without making it the controlling terminal.
 pub fn open_terminal() -> io::Result<Terminal> {
     let open = |path: &Path, flags| {
         let mut options = File::options();
@@ -367,7 +368,7 @@ pub fn open_terminal() -> io::Result<Terminal> {
     };
     let master = open(Path::new("/dev/ptmx"), libc::O_NONBLOCK)?;
     let (locked, mut number): (libc::c_int, libc::c_uint) = (0, 0);
-    // What programs take for granted where nobody says otherwise.
+    // The default size that programs expect.
     let size = libc::winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the first ioctl reads an int, the second writes an unsigned one, the third reads a size; all are live locals.
     unsafe {
@@ -391,9 +392,9 @@ pub fn execute(program: &CString, argv: &[CString], env: &[CString]) -> io::Erro
     io::Error::last_os_error()
 }
 
-/// Ends this process without running anything of the parent's copy.
+/// Exits immediately, without running exit handlers inherited from the parent.
 pub fn exit_now(code: i32) -> ! {
-    // SAFETY: _exit returns never and touches no memory.
+    // SAFETY: _exit never returns and touches no memory.
     unsafe { libc::_exit(code) }
 }
 

@@ -1,5 +1,5 @@
-//! An executor that systemd started: the connection to the daemon is its standard input, and where its cgroups are it
-//! finds out by itself. Called by `main.rs` and `run.rs`.
+//! Support for an executor started by systemd, which gets its connection to the agent on standard input and discovers
+//! its own cgroups. Used by `main.rs` and `run.rs`.
 
 use std::fs;
 use std::io;
@@ -9,12 +9,12 @@ use nomadd_executor::DELEGATED_CONTROLLERS;
 use nomadd_executor::report::{Failed, Stage};
 use nomadd_executor::spec::{Cgroup, Need, Owner, Setting, TaskSpec, UnitHierarchy, UnitSpec};
 
-/// The task's own cgroup below its unit's: what is in it can be killed without the executor.
+/// The task's cgroup below the unit's, which can be killed without killing the executor.
 const TASK_CGROUP: &str = "task";
-/// The executor's, beside it.
+/// The executor's cgroup below the unit's.
 const EXECUTOR_CGROUP: &str = "executor";
 
-/// Adds the cgroups of the unit to those of the task; the one that the task is alone in comes first.
+/// Adds the unit's cgroups to the task's. The task's private cgroup comes first.
 pub fn resolve(spec: &mut TaskSpec) -> Result<(), Failed> {
     let Some(unit) = &spec.unit else { return Ok(()) };
     let own = "/proc/self/cgroup";
@@ -25,15 +25,15 @@ pub fn resolve(spec: &mut TaskSpec) -> Result<(), Failed> {
         what: format!("of unit {}: the executor is not in it", unit.name),
     })?;
     if let [task, above, ..] = &mut found[..] {
-        // The limit holds without it, too.
+        // The unit's limits still apply if delegation fails.
         task.settings = delegate_controllers(&above.directory).unwrap_or_default();
     }
     spec.cgroups.splice(0..0, found);
     Ok(())
 }
 
-/// On version 2, passes the unit's controllers on to the task's own cgroup and returns the limits to repeat there. A program
-/// looks for its limits in the cgroup that it is in. A JVM sizes its heap by the host's memory unless it finds both the memory
+/// On cgroup v2, delegates the unit's controllers to the task's cgroup and returns the limits to repeat there. Programs
+/// read their limits from their own cgroup: a JVM sizes its heap by the host's memory unless it finds both the memory
 /// and the cpu controller there.
 fn delegate_controllers(unit: &Path) -> io::Result<Vec<Setting>> {
     let available = fs::read_to_string(unit.join("cgroup.controllers"))?;
@@ -41,14 +41,14 @@ fn delegate_controllers(unit: &Path) -> io::Result<Vec<Setting>> {
     if !has(&"memory") {
         return Ok(Vec::new());
     }
-    // Only a cgroup without processes passes controllers on.
+    // Only a cgroup without processes can delegate controllers.
     let own = unit.join(EXECUTOR_CGROUP);
     fs::create_dir(&own)?;
     fs::write(own.join("cgroup.procs"), "0")?;
     let controllers: Vec<_> = DELEGATED_CONTROLLERS.into_iter().filter(has).map(|name| format!("+{name}")).collect();
     let control = unit.join("cgroup.subtree_control");
     if fs::write(&control, controllers.join(" ")).is_err() {
-        // One controller that the kernel rejects must not cost the others.
+        // Enable them one by one, so that one rejection does not affect the others.
         controllers.iter().for_each(|controller| drop(fs::write(&control, controller)));
     }
     let value = |file: &str| {
@@ -63,13 +63,13 @@ fn delegate_controllers(unit: &Path) -> io::Result<Vec<Setting>> {
     Ok(["memory.max", "memory.swap.max", "memory.low", "cpu.max", "pids.max"].into_iter().filter_map(value).collect())
 }
 
-/// The cgroups of a unit by the lines of `/proc/self/cgroup`. A version 1 controller that systemd does not use for the
-/// unit has none; `None` if the first, by which processes are found, has none.
+/// Finds a unit's cgroups in `/proc/self/cgroup`, skipping v1 controllers that systemd does not use for it. Returns
+/// `None` if the first hierarchy, which is used to find processes, has none.
 fn find(unit: &UnitSpec, text: &str) -> Option<Vec<Cgroup>> {
     let mut found = Vec::new();
     for UnitHierarchy { controller, root, settings } in &unit.hierarchies {
         let Some(directory) = path(text, controller, &unit.name).map(|path| root.join(path)) else {
-            // What is to be written there would not hold.
+            // A required setting could not be applied.
             if found.is_empty() || settings.iter().any(|(_, _, need)| *need == Need::Required) {
                 return None;
             }
@@ -83,7 +83,7 @@ fn find(unit: &UnitSpec, text: &str) -> Option<Vec<Cgroup>> {
     (!found.is_empty()).then_some(found)
 }
 
-/// The cgroup in one hierarchy, relative to its root, if it is the unit's.
+/// Returns the cgroup path in one hierarchy, relative to its root, if it belongs to the unit.
 fn path(text: &str, controller: &str, unit: &str) -> Option<PathBuf> {
     let line = text.lines().find_map(|line| {
         let (_, rest) = line.split_once(':')?;
@@ -92,7 +92,7 @@ fn path(text: &str, controller: &str, unit: &str) -> Option<PathBuf> {
     })?;
     let path = Path::new(line);
     let name = path.file_name()?.to_str()?;
-    // What could be a file of the kernel's (`memory.x`) or begins with an underscore systemd puts another one before.
+    // systemd prefixes an underscore to names that start with one or that could clash with a kernel file (`memory.x`).
     let named = name == unit || name.strip_prefix('_') == Some(unit);
     named.then(|| path.strip_prefix("/").ok().map(Path::to_owned)).flatten()
 }

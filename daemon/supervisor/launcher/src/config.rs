@@ -1,7 +1,7 @@
-//! Translates a container into the OCI runtime configuration that libcontainer reads.
+//! Translates a container specification into the OCI runtime configuration for libcontainer.
 //!
-//! The command and its environment, which may hold secrets, are not in it: `init.rs` has them in memory. Nor are limits,
-//! which are in force before the launcher starts.
+//! The configuration omits the command and its environment, which may hold secrets; `init.rs` keeps them in memory. It
+//! also omits limits, which apply before the launcher starts.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
@@ -22,11 +22,11 @@ pub enum CgroupVersion {
     V2,
 }
 
-/// A configuration.
+/// An OCI runtime configuration.
 pub struct Config {
     /// The content of `config.json`.
     pub json: Value,
-    /// The namespaces that it names by descriptor.
+    /// The namespace descriptors that the configuration refers to.
     _namespaces: Vec<File>,
 }
 
@@ -102,7 +102,7 @@ fn mounts(spec: &ContainerSpec, version: CgroupVersion) -> Vec<Value> {
         let kind = match mount.source {
             Source::Proc => "proc",
             Source::Sysfs => "sysfs",
-            // libcontainer mounts the hierarchies of version 1 writable, whatever it is asked, so `init.rs` mounts those.
+            // libcontainer always mounts v1 hierarchies writable, so `init.rs` mounts those instead.
             Source::Cgroup if version == CgroupVersion::V2 && spec.namespaces.cgroup != Share::Host => "cgroup2",
             _ => continue,
         };
@@ -122,7 +122,7 @@ fn mounts(spec: &ContainerSpec, version: CgroupVersion) -> Vec<Value> {
     mounts
 }
 
-/// The paths that a masked path stands for: `/sys/a/cpu*/b` is `/sys/a/cpu0/b` and so on, as far as they exist.
+/// Expands a masked path such as `/sys/a/cpu*/b` to the existing paths `/sys/a/cpu0/b` and so on.
 fn expand(path: String) -> Vec<String> {
     let Some((start, rest)) = path.split_once("*/").filter(|_| path.starts_with("/sys/")) else { return vec![path] };
     let directory = Path::new(start).parent().and_then(|parent| fs::read_dir(parent).ok());

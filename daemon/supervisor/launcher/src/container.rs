@@ -73,8 +73,8 @@ fn run(init: Init, pivot: Pivot) -> Result<Container, LibcontainerError> {
     Ok(container)
 }
 
-/// Returns the root's canonical path. Its mount points must be real directories: masks would miss a `/proc` that is
-/// somewhere else, and libcontainer writes below `ROOT/dev` by path, before the root is changed.
+/// Returns the root's canonical path. Its mount points must be real directories, because masks would miss a redirected
+/// `/proc`, and libcontainer writes below `ROOT/dev` by path before it changes the root.
 fn check_root(container: &ContainerSpec) -> Result<PathBuf, Failed> {
     let opened = fs::canonicalize(&container.root).and_then(|path| Ok((paths::open(&path)?, path)));
     let (root, path) = opened.map_err(Failed::step(format_args!("open the root {}", container.root.display())))?;

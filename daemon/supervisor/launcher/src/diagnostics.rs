@@ -1,4 +1,4 @@
-//! Gets the cause of a failure into the task's event. libcontainer returns only the outermost error of the container's
+//! Captures the cause of a failure for the task event. libcontainer returns only the outermost error of the container's
 //! process, such as "failed to prepare rootfs", and logs the details.
 
 use std::fmt::{self, Write as _};
@@ -31,7 +31,7 @@ impl ErrorLog {
         Ok(Self(path.to_owned()))
     }
 
-    /// The failure to report. The first logged error is the innermost one.
+    /// Returns the failure to report. The first logged error is the innermost one.
     pub fn explain(&self, error: &LibcontainerError) -> Failed {
         match (fs::read_to_string(&self.0).unwrap_or_default().lines().next(), error) {
             (Some(cause), _) => Failed::message(Stage::Runtime, cause),

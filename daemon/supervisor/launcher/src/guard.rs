@@ -13,10 +13,10 @@ use nomadd_executor::cgroup;
 use nomadd_executor::report::{Failed, Stage};
 use nomadd_executor::spec::{Cgroup, Owner};
 
-/// Where libcontainer looks for the version of cgroups.
+/// The path at which libcontainer detects the cgroup version.
 pub const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
-/// A cgroup, relative to the hierarchies' roots, that holds nothing but this launcher.
+/// A cgroup, relative to the hierarchy roots, that contains only this launcher.
 #[derive(Debug)]
 pub struct TaskCgroup(PathBuf);
 
@@ -57,7 +57,7 @@ impl TaskCgroup {
 
 /// Verifies that libcontainer, called from this process, finds no cgroup hierarchy.
 pub fn ensure_hierarchies_are_hidden() -> Result<(), Failed> {
-    // It takes a tmpfs there for version 1, whose hierarchies it then looks up in the mount table.
+    // libcontainer treats a tmpfs there as cgroup v1 and then looks up the hierarchies in the mount table.
     let is_tmpfs = statfs(CGROUP_ROOT).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC);
     if is_tmpfs && hierarchies()?.is_empty() {
         return Ok(());

@@ -27,7 +27,7 @@ use crate::paths::{self, Kind, Resolve};
 use crate::scratch::NONE;
 use crate::volumes::Volumes;
 
-/// What libcontainer calls in place of executing the configured command.
+/// The callback that libcontainer runs instead of executing the configured command.
 #[derive(Clone)]
 pub struct Init(Rc<Task>);
 
@@ -39,12 +39,12 @@ struct Task {
     socket: Rc<UnixStream>,
     /// The host's `/proc`, in which sysctls are not read-only.
     proc: OwnedFd,
-    /// Standard output and error. libcontainer reopens those that are `/dev/null`, and only for reading.
+    /// Standard output and error. libcontainer reopens them read-only if they are `/dev/null`.
     outputs: [OwnedFd; 2],
 }
 
 impl Init {
-    /// Takes what the process needs of the host.
+    /// Opens the host resources that the process needs.
     pub fn new(
         container: ContainerSpec,
         command: Command,
@@ -82,7 +82,7 @@ impl Task {
         }
         self.mount()?;
         (1..).zip(&self.outputs).try_for_each(|(fd, output)| sys::duplicate_to(output, fd)).map_err(streams_failed)?;
-        // Handles on the host are open here: by /proc/self/fd the working directory could be one of them.
+        // Close the host descriptors, or the working directory could reach them through /proc/self/fd.
         sys::close_all_but(&**socket);
         if container.streams == Streams::Terminal {
             use_console().map_err(streams_failed)?;
@@ -114,7 +114,7 @@ impl Task {
         for mask in masks {
             tree::set(mask, tree::READ_ONLY, Extent::One).map_err(Failed::step("make the masked paths read-only"))?;
         }
-        // If it cannot be created, entering it says so.
+        // A failure is reported later, when the directory is entered.
         drop(paths::target(&root, &self.command.working_directory, Kind::Directory));
         if container.root_access == Access::ReadOnly {
             tree::set(&root, tree::READ_ONLY, Extent::One).map_err(Failed::step("make the root read-only"))?;
@@ -122,7 +122,7 @@ impl Task {
         Ok(())
     }
 
-    /// Makes the masks writable below which a volume needs a mount point.
+    /// Makes masked directories writable if a volume needs a mount point below them.
     fn unlock_masks(&self, root: &OwnedFd) -> Vec<OwnedFd> {
         let needed = |mask: &&_| self.volumes.targets().any(|target| target.starts_with(mask) && target != *mask);
         let unlock = |path: &std::path::PathBuf| {
@@ -135,17 +135,19 @@ impl Task {
     }
 }
 
-/// Turns off the nodes in `/dev`, which libcontainer needed: the container could add any other there. Binds replace them.
+/// Sets `nodev` on `/dev`, because the container could create any device node there. Bind mounts replace the nodes that
+/// libcontainer created.
 fn restrict_dev(dev: Dev) -> io::Result<()> {
     if dev == Dev::Mounted {
         return Ok(umount2("/dev", MntFlags::MNT_DETACH)?);
     }
-    // It leads to a masked path.
+    // This symlink points to a masked path.
     drop(fs::remove_file("/dev/kcore"));
     tree::set(paths::open(Path::new("/dev"))?, tree::NO_DEVICES, Extent::One)
 }
 
-/// Mounts each version 1 hierarchy read-only. One that cannot be mounted is left out, as programs expect hosts without it.
+/// Mounts each v1 hierarchy read-only. One that cannot be mounted is skipped, since programs tolerate a missing
+/// hierarchy.
 fn mount_cgroups_v1(at: &Path, access: Access) -> io::Result<()> {
     let inert = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let read_only = if access == Access::ReadOnly { MsFlags::MS_RDONLY } else { MsFlags::empty() };
@@ -165,8 +167,8 @@ fn mount_cgroups_v1(at: &Path, access: Access) -> io::Result<()> {
     Ok(mount(NONE, at, NONE, MsFlags::MS_REMOUNT | MsFlags::MS_BIND | inert | read_only, NONE)?)
 }
 
-/// Reopens the terminal by its name in the container, so that programs find the one that they are told. If the job has put
-/// something else there, the task keeps the terminal without a name.
+/// Reopens the terminal by its path in the container, so that `ttyname` works. If the job has mounted something else
+/// there, the task keeps the unnamed terminal.
 fn use_console() -> io::Result<()> {
     let own = io::stdin().as_fd().try_clone_to_owned().map(File::from)?.metadata()?;
     let is_ours = |found: &Metadata| (found.dev(), found.ino()) == (own.dev(), own.ino());
@@ -178,7 +180,7 @@ fn use_console() -> io::Result<()> {
     if is_ours(&console.metadata()?) { (0..3).try_for_each(|fd| sys::duplicate_to(&console, fd)) } else { Ok(()) }
 }
 
-/// Stays as process 1, which reaps and forwards signals, and returns in a child that becomes the task.
+/// Forks. The parent stays as PID 1 to reap and forward signals, and the child returns to become the task.
 fn fork_task(container: &ContainerSpec) -> Result<(), Failed> {
     sys::block_signals();
     match sys::fork(None).map_err(|error| Failed::system(Stage::Fork, &error, "fork"))? {

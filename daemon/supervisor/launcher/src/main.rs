@@ -1,7 +1,8 @@
-//! `nomadd-launcher`: creates one container with libcontainer and exits, or mounts the volumes of a task that has no
-//! container and becomes that task. The executor starts it in the task's cgroups (`nomadd_executor::handshake`).
+//! `nomadd-launcher`: creates one container with libcontainer and exits, or mounts the volumes of a task without a
+//! container and executes that task. The executor starts it in the task's cgroups (`nomadd_executor::handshake`).
 //!
-//! It is a program of its own because libcontainer forks and changes namespaces, which a process with threads must not do.
+//! It is a separate binary because libcontainer forks and changes namespaces, which a multi-threaded process must not
+//! do.
 
 mod config;
 mod container;
@@ -52,7 +53,7 @@ fn launch(socket: &Rc<UnixStream>) -> Result<(), Failed> {
     }
 }
 
-/// Gives a process of the host mounts that only it and its children see.
+/// Executes a task without a container, with mounts that only it and its children see.
 fn become_host_task(spec: &TaskSpec, socket: &UnixStream) -> Result<Infallible, Failed> {
     let open = |path| paths::open(Path::new(path)).map_err(Failed::step(format_args!("open {path}")));
     let proc = open("/proc")?;

@@ -9,13 +9,13 @@ use nix::errno::Errno;
 use nix::fcntl::{self, OFlag, OpenHow, ResolveFlag};
 use nix::sys::stat::{self, Mode, SFlag};
 
-/// How many dangling links are followed from one path.
+/// The maximum number of dangling symlinks followed from one path.
 const MAX_LINKS: usize = 8;
-/// How often a lookup is repeated that a concurrent rename has disturbed.
+/// The maximum number of attempts at a lookup that races with a rename.
 const MAX_ATTEMPTS: usize = 64;
 const HANDLE: OFlag = OFlag::O_PATH.union(OFlag::O_CLOEXEC);
 
-/// The kind of file that something is mounted on.
+/// The file type of a mount point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Directory,
@@ -69,8 +69,8 @@ pub fn locate(directory: &OwnedFd, path: &Path, resolve: Resolve) -> io::Result<
     Ok(attempts.find(|opened| !matches!(opened, Err(Errno::EAGAIN | Errno::EINTR))).unwrap_or(Err(Errno::EAGAIN))?)
 }
 
-/// Opens a path inside the root, and creates it with its parents if it is missing. The end of a dangling link is created:
-/// images have `/etc/resolv.conf` as a link into a `/run` that they leave empty.
+/// Opens a path inside the root, creating it and its parents if missing. The target of a dangling symlink is created
+/// too, because images often link `/etc/resolv.conf` into an empty `/run`.
 pub fn target(root: &OwnedFd, path: &Path, kind: Kind) -> io::Result<OwnedFd> {
     mount_point(root, path, kind, &mut |_| Err(Errno::EROFS.into()))
 }
@@ -88,7 +88,7 @@ pub fn mount_point(
     create(root, path, kind, Resolve::InRoot, MAX_LINKS, make_writable)
 }
 
-/// Opens or creates the directory of exactly this path inside the root; a link on the way is rejected.
+/// Opens or creates a directory inside the root, rejecting any symlink in its path.
 pub fn exact_directory(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
     create(root, path, Kind::Directory, Resolve::Exact, 0, &mut |_| Err(Errno::EROFS.into()))
 }

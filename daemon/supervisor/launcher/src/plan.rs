@@ -16,7 +16,7 @@ use crate::guard::CGROUP_ROOT;
 /// The devices that every container has.
 const DEFAULT_DEVICES: [&str; 6] = ["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty"];
 
-/// One mount, with everything about it decided.
+/// A fully resolved mount.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Planned {
     pub mount: Mount,
@@ -34,12 +34,13 @@ pub fn of_host_task(mounts: &[Mount]) -> Vec<Planned> {
 /// The mounts of a container, in order.
 pub fn of_container(container: &ContainerSpec) -> Vec<Planned> {
     let devices = device_attribute(container);
-    // A container that cannot mount has nothing to show to the host, but what is mounted for it below such a volume would
-    // appear on the host and stay there.
+    // A container that cannot mount has nothing to propagate. With shared propagation, the launcher's own mounts below
+    // the volume would leak to the host.
     let bidirectional = (!container.capabilities.contains("CAP_SYS_ADMIN")).then_some(MsFlags::MS_SLAVE);
     let mut plan = Vec::new();
     if container.namespaces.cgroup == Share::Host {
-        // A new mount from the host's cgroup namespace would reset the options of the host's own.
+        // Mounting cgroupfs in the host's cgroup namespace would reset the options of the host's mount, so bind it
+        // instead.
         for mount in container.mounts.iter().filter(|mount| mount.source == Source::Cgroup) {
             let source = Source::Bind { path: CGROUP_ROOT.into(), recursion: Recursion::Below };
             plan.push(planned(Mount { source, ..mount.clone() }, devices, None));
@@ -62,8 +63,8 @@ pub fn of_container(container: &ContainerSpec) -> Vec<Planned> {
     plan
 }
 
-/// The attribute that keeps a container from device nodes that it was not given. It takes the place of a device filter,
-/// which libcontainer has on cgroup v2 only with libbpf.
+/// Returns the mount attribute that blocks unconfigured device nodes. It replaces a device filter, which libcontainer
+/// supports on cgroup v2 only with libbpf.
 pub fn device_attribute(container: &ContainerSpec) -> u64 {
     if container.privileged == Privileged::Yes { 0 } else { NO_DEVICES }
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nomadd_executor::sys::mount::{Extent, copy_path};
 
-/// An argument of `mount` that is not given.
+/// An omitted argument of `mount`.
 pub const NONE: Option<&str> = None;
 /// The mount point, in the launcher and, while volumes are moved into place, in the task.
 pub const MOUNT_POINT: &str = "/proc/fs";
@@ -20,24 +20,24 @@ pub const MOUNT_POINT: &str = "/proc/fs";
 pub struct Scratch(());
 
 impl Scratch {
-    /// Mounts an empty one. The process must have a mount namespace of its own.
+    /// Mounts an empty tmpfs. The process must have a private mount namespace.
     pub fn mount() -> io::Result<Self> {
         propagate(Path::new("/proc"), MsFlags::MS_SLAVE | MsFlags::MS_REC)?;
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
         mount(Some("tmpfs"), MOUNT_POINT, Some("tmpfs"), flags, Some("mode=700"))?;
-        // A recursive bind of `/` or `/proc` leaves it out.
+        // This excludes it from a recursive bind of `/` or `/proc`.
         propagate(Path::new(MOUNT_POINT), MsFlags::MS_UNBINDABLE)?;
         Ok(Self(()))
     }
 
-    /// A path in it.
+    /// Returns a path in the tmpfs.
     pub fn path(&self, name: impl AsRef<Path>) -> PathBuf {
         let name = name.as_ref();
         Path::new(MOUNT_POINT).join(name.strip_prefix("/").unwrap_or(name))
     }
 
-    /// Returns it, with all mounts in it, as a tree that belongs to no namespace. From then on nothing that is mounted or
-    /// unmounted in this namespace reaches the host.
+    /// Detaches the tmpfs with its submounts and returns the tree. Afterwards, no mount change in this namespace
+    /// propagates to the host.
     pub fn detach(self) -> io::Result<OwnedFd> {
         propagate(Path::new(MOUNT_POINT), MsFlags::MS_PRIVATE)?;
         let tree = copy_path(Path::new(MOUNT_POINT), Extent::Below)?;

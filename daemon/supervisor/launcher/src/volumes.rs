@@ -19,7 +19,7 @@ use crate::paths::{self, Kind, Resolve, in_proc};
 use crate::plan::Planned;
 use crate::scratch::{self, MOUNT_POINT, NONE, Scratch};
 
-/// Mounts that wait in a detached tree, each under its index.
+/// Prepared mounts in a detached tree, each named by its index.
 pub struct Volumes {
     tree: OwnedFd,
     plan: Vec<Planned>,
@@ -28,7 +28,7 @@ pub struct Volumes {
 impl Volumes {
     /// Binds the sources, and then cuts this mount namespace off from the host's.
     pub fn collect(plan: Vec<Planned>) -> Result<Self, Failed> {
-        // They are opened first, since the scratch tmpfs hides what is below its mount point.
+        // Open the sources first, since the scratch tmpfs hides what is below its mount point.
         let open = |planned: &Planned| open_source(&planned.mount.source).map_err(failed(&planned.mount));
         let sources = plan.iter().map(open).collect::<Result<Vec<_>, _>>()?;
         let scratch = Scratch::mount().map_err(Failed::step("set up the staging area for mounts"))?;

@@ -1,4 +1,4 @@
-//! The cgroup hierarchies that this host has mounted, and which controller is in which.
+//! The host's mounted cgroup hierarchies and their controllers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,24 +7,24 @@ use std::path::{Path, PathBuf};
 use super::{Controller, Disks, make_parent, plan};
 use crate::spec::Limits;
 
-/// What is mounted.
+/// The mounted cgroup hierarchies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hierarchies {
     /// The root of the version 2 hierarchy.
     pub unified: Option<PathBuf>,
-    /// Why the version 2 hierarchy is not used though it may be there.
+    /// The reason that the v2 hierarchy is not used, even if it is mounted.
     pub(super) unified_reason: Option<String>,
     /// The controllers that the version 2 hierarchy has.
     pub(super) unified_controllers: BTreeSet<Controller>,
     /// The roots of version 1 hierarchies by controller.
     pub(super) v1: BTreeMap<Controller, PathBuf>,
-    /// The root of the version 1 hierarchy that counts processor time; needed only without version 2.
+    /// The root of the v1 `cpuacct` hierarchy, which is only needed without v2.
     pub(super) accounting: Option<PathBuf>,
-    /// The root of the version 1 hierarchy by which systemd finds processes; it uses version 2 where that is mounted.
+    /// The root of systemd's named v1 hierarchy. systemd uses v2 instead where that is mounted.
     pub(super) systemd: Option<PathBuf>,
 }
 
-/// Where a controller is.
+/// The hierarchy that a controller is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place<'a> {
     /// In the version 1 hierarchy of this root.
@@ -34,13 +34,13 @@ pub enum Place<'a> {
 }
 
 impl Hierarchies {
-    /// This host's.
+    /// Detects this host's hierarchies.
     pub fn detect() -> Self {
         let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
         Self::parse(&mounts, |root| fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default())
     }
 
-    /// From the lines of `/proc/mounts` and what `cgroup.controllers` holds at a root.
+    /// Parses `/proc/mounts`. `controllers` returns the content of `cgroup.controllers` at a root.
     pub fn parse(mounts: &str, controllers: impl Fn(&Path) -> String) -> Self {
         let mut found = Self::default();
         for line in mounts.lines() {
@@ -76,7 +76,7 @@ impl Hierarchies {
         found
     }
 
-    /// Where a controller is; version 1 where it is mounted there, because it is then in no other.
+    /// Returns a controller's hierarchy. A controller mounted on v1 is unavailable on v2.
     pub fn place(&self, controller: Controller) -> Option<Place<'_>> {
         if let Some(root) = self.v1.get(&controller) {
             return Some(Place::V1(root));
@@ -87,32 +87,32 @@ impl Hierarchies {
         }
     }
 
-    /// The roots in use, each once; the version 2 one first.
+    /// Returns the distinct roots in use, v2 first.
     pub fn roots(&self) -> impl Iterator<Item = &Path> {
         let mut v1: BTreeSet<&Path> = self.v1.values().map(PathBuf::as_path).collect();
         v1.extend(self.cpu_accounting());
         self.unified.as_deref().into_iter().chain(v1)
     }
 
-    /// Where processor time is counted if the version 2 hierarchy, which always does, is not there.
+    /// Returns the v1 CPU accounting root on hosts without v2, which always accounts CPU time.
     pub(super) fn cpu_accounting(&self) -> Option<&Path> {
         if self.unified.is_some() { None } else { self.accounting.as_deref() }
     }
 
-    /// The version 1 hierarchy of processors by itself, if there is one: systemd does not use it.
+    /// Returns only the v1 cpuset hierarchy, if there is one. systemd does not manage it.
     pub fn cpuset_only(&self) -> Option<Self> {
         let root = self.v1.get(&Controller::Cpuset)?;
         Some(Self { v1: BTreeMap::from([(Controller::Cpuset, root.clone())]), ..Self::default() })
     }
 
-    /// What a user's service manager has of them: the version 2 hierarchy with the controllers that are left to it.
+    /// Returns the view of a user's service manager: the v2 hierarchy with the controllers delegated to it.
     pub fn for_user_manager(&self, controllers: BTreeSet<Controller>) -> Self {
         let (unified, systemd) = (self.unified.clone(), self.systemd.clone());
         Self { unified, systemd, unified_controllers: controllers, ..Self::default() }
     }
 
-    /// Where systemd has cgroups for its units, by the names of `/proc/self/cgroup`, and what it does not write there. The
-    /// one by which it finds processes comes first.
+    /// Returns the hierarchies in which systemd creates unit cgroups, by their names in `/proc/self/cgroup`, with the
+    /// settings that systemd does not write. The hierarchy that tracks processes comes first.
     pub fn of_units(&self, limits: &Limits) -> Vec<(String, PathBuf, plan::Settings)> {
         let v2 = self.unified.iter().map(|root| (String::new(), root.clone(), Vec::new()));
         let v1 = self.systemd.iter().filter(|_| self.unified.is_none());
@@ -130,7 +130,7 @@ impl Hierarchies {
         found
     }
 
-    /// Whether a disk of this host is divided by weight: by its scheduler, or by what the kernel reckons (`io.cost`).
+    /// Detects whether any disk honours I/O weights, through its scheduler or `io.cost`.
     pub fn disks(&self) -> Disks {
         let reckoned = self.unified.as_ref().and_then(|root| fs::read_to_string(root.join("io.cost.qos")).ok());
         let disks = fs::read_dir("/sys/block").into_iter().flatten().flatten();
@@ -140,7 +140,7 @@ impl Hierarchies {
         if by_weight { Disks::Weighted } else { Disks::Unweighted }
     }
 
-    /// Makes the controller usable for children of `parent`, or says why it is not.
+    /// Enables the controller for the children of `parent`, or returns why that is impossible.
     pub(super) fn prepare_controller(&self, controller: Controller, parent: &Path) -> Result<(), String> {
         match self.place(controller) {
             None => Err(match &self.unified_reason {
@@ -151,7 +151,7 @@ impl Hierarchies {
             Some(Place::V2(root)) => {
                 let mut directory = root.to_owned();
                 let below = parent.components().map(|part| part.as_os_str());
-                // Also in the parent itself: its children are the tasks.
+                // Include the parent itself, whose children are the tasks.
                 for part in below.map(Some).chain([None]) {
                     enable(&directory, controller)?;
                     directory.extend(part);

@@ -84,7 +84,7 @@ fn cpuset(controller: &CpuSetController, limits: &Limits) -> Result<(), Error> {
     if controller.v2() {
         return Ok(());
     }
-    // A new version 1 cpuset has no memory nodes, and takes no process without one.
+    // A new v1 cpuset has no memory nodes, and accepts no process until it has one.
     let inherited = fs::read_to_string(controller.path().with_file_name("cpuset.mems")).unwrap_or_default();
     controller.set_mems(Some(inherited.trim()).filter(|nodes| !nodes.is_empty()).unwrap_or("0"))
 }

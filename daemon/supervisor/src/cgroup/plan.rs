@@ -1,4 +1,4 @@
-//! Which cgroups a task gets and which controllers limit it there: a pure function of the host's hierarchies.
+//! Computes a task's cgroups and their controllers from the host's hierarchies. Planning is pure.
 
 use std::path::{Component, Path};
 
@@ -33,12 +33,12 @@ impl Plan {
     }
 }
 
-/// The cgroups of a task that has its own. Only hierarchies where something is limited or counted are joined: each
-/// costs the start a tenth of a millisecond. The version 2 hierarchy is always one of them, for its `cgroup.kill`.
+/// Plans a task's own cgroups. Only hierarchies that limit or account something are joined, because each adds 0.1 ms to
+/// the start. The v2 hierarchy is always joined, for `cgroup.kill`.
 pub fn own(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Result<Plan, CgroupError> {
     check_cores(limits)?;
     let wanted = [
-        // Memory is always joined: it is what tells a task's use from the host's.
+        // Memory is always joined, to account the task's usage separately from the host's.
         (Controller::Memory, true),
         (Controller::Cpu, limits.cpu_shares > 0 || limits.cpu_quota.is_some()),
         (Controller::Io, limits.io_weight.is_some() || !limits.io.is_empty()),
@@ -62,12 +62,12 @@ pub fn own(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Result<Pl
     Ok(Plan { cgroups, targets })
 }
 
-/// The cgroups that a job names; they must exist, and lie below the hierarchies' roots.
+/// Plans the cgroups that a job names. They must exist below the hierarchy roots.
 pub fn named(hierarchies: &Hierarchies, instead: &CgroupOverride) -> Result<Plan, CgroupError> {
     let existing = |root: Option<&Path>, cgroup: &str| {
         let error = |reason| CgroupError::Override { cgroup: cgroup.to_owned(), reason };
         let root = root.ok_or_else(|| error("is in a hierarchy that this host does not have"))?;
-        // As Nomad: also the whole path of its directory.
+        // Like Nomad, also accept the directory's absolute path.
         let relative = Path::new(cgroup).strip_prefix(root).unwrap_or(Path::new(cgroup.trim_start_matches('/')));
         if relative.components().any(|part| !matches!(part, Component::Normal(_))) {
             return Err(error("is outside the hierarchy"));
@@ -85,7 +85,7 @@ pub fn named(hierarchies: &Hierarchies, instead: &CgroupOverride) -> Result<Plan
             .map(|(name, cgroup)| {
                 let controller = Controller::ALL.into_iter().find(|controller| controller.in_version_1() == name);
                 let known = controller.and_then(|controller| hierarchies.v1.get(&controller));
-                // Controllers that limit nothing here (freezer, devices …) are found where distributions mount them.
+                // Other controllers, such as freezer and devices, are assumed at their conventional mount points.
                 let default_value = Path::new("/sys/fs/cgroup").join(name);
                 let plain = !name.is_empty() && !name.contains(['/', '.']);
                 let root = known
@@ -98,7 +98,7 @@ pub fn named(hierarchies: &Hierarchies, instead: &CgroupOverride) -> Result<Plan
     Ok(Plan { cgroups, targets: Vec::new() })
 }
 
-/// Refuses a list of cores that is none.
+/// Rejects an invalid list of cores.
 pub fn check_cores(limits: &Limits) -> Result<(), CgroupError> {
     match &limits.cores {
         Some(cores) if !is_list(cores) => Err(CgroupError::Cores(cores.clone())),
@@ -106,23 +106,23 @@ pub fn check_cores(limits: &Limits) -> Result<(), CgroupError> {
     }
 }
 
-/// What systemd does not write by itself into a unit's version 1 cgroup, by controller. The executor writes it, as only
-/// the executor knows where that cgroup is.
+/// Returns the settings that systemd does not write to a unit's v1 cgroup. The executor writes them, because only it
+/// knows that cgroup's path.
 pub fn extra_v1_settings(controller: Controller, limits: &Limits) -> Settings {
     match controller {
-        // Its own limit once more: the one on memory and swap together must follow it.
+        // Repeat the memory limit, because the memory-plus-swap limit must be written after it.
         Controller::Memory => memory_v1(limits),
         Controller::Cpu => cpu_v1(limits),
-        // It does not limit operations, and has no weights for every scheduler.
+        // systemd sets no IOPS limits on v1, and no weights for some schedulers.
         Controller::Io => io_v1(limits),
         _ => Vec::new(),
     }
 }
 
-/// The span of time that a quota is counted over, in microseconds: the kernel's own.
+/// The kernel's default CPU quota period, in microseconds.
 const PERIOD: u64 = 100_000;
 
-/// The quota of a period, and that; the kernel takes no less than a millisecond.
+/// Returns the CPU quota and its period. The kernel's minimum quota is one millisecond.
 pub fn quota(limits: &Limits) -> Option<(u64, u64)> {
     let period = limits.cpu_period.unwrap_or(PERIOD);
     limits.cpu_quota.map(|quota| ((quota.saturating_mul(period) / 1_000_000).max(1000), period))
@@ -136,7 +136,7 @@ fn cpu_v1(limits: &Limits) -> Settings {
     shares.into_iter().chain(quota).collect()
 }
 
-/// A weight as the scheduler bfq takes it, 1 … 1000 around the same 100.
+/// Converts a weight to BFQ's range, 1 … 1000 with the same default of 100.
 pub fn bfq_weight(weight: u64) -> u64 {
     if weight <= 100 { weight.max(1) } else { 100 + (weight.min(10_000) - 100) / 11 }
 }

@@ -1,4 +1,4 @@
-//! A running exec session: its streams, its size, its end.
+//! A running exec session: its streams, terminal size and exit status.
 
 use std::fmt;
 use std::fs::File;
@@ -17,9 +17,9 @@ use tokio::sync::watch;
 use super::TerminalSize;
 use crate::sys;
 
-/// What the command reads. Shutting it down is its end of input; on a terminal that is Ctrl-D.
+/// The command's standard input. Shutting it down signals end of file, which is Ctrl-D on a terminal.
 pub type Input = Box<dyn AsyncWrite + Send + Unpin>;
-/// What the command writes.
+/// An output stream of the command.
 pub type Output = Box<dyn AsyncRead + Send + Unpin>;
 
 /// How a command ended.
@@ -31,16 +31,16 @@ pub struct ExecExit {
     pub signal: i32,
 }
 
-/// A command that runs beside a task. The streams may be taken out and moved to tasks of their own. Dropping the
-/// control kills the command.
+/// A command running in a task. The streams can be moved to separate async tasks. Dropping the control kills the
+/// command.
 pub struct ExecSession {
-    /// Its input.
+    /// Standard input.
     pub stdin: Input,
-    /// Its output; with a terminal, both outputs.
+    /// Standard output. With a terminal, it includes standard error.
     pub stdout: Output,
-    /// Its error output; with a terminal, at its end from the start.
+    /// Standard error. With a terminal, it is empty.
     pub stderr: Output,
-    /// Everything else.
+    /// The handle for resizing, signalling and waiting.
     pub control: ExecControl,
 }
 
@@ -50,7 +50,7 @@ impl fmt::Debug for ExecSession {
     }
 }
 
-/// Size, signals and the end of an exec session.
+/// Resizes, signals and waits for an exec session.
 #[derive(Debug)]
 pub struct ExecControl {
     pid: i32,
@@ -59,7 +59,7 @@ pub struct ExecControl {
 }
 
 impl ExecControl {
-    /// Tells the terminal its new size; nothing without a terminal.
+    /// Resizes the terminal. Does nothing without one.
     pub fn resize(&self, size: TerminalSize) -> io::Result<()> {
         match &self.terminal {
             Some(terminal) => sys::resize_terminal(terminal.get_ref(), size.rows, size.columns),
@@ -75,7 +75,7 @@ impl ExecControl {
         process::kill(-self.pid, signal)
     }
 
-    /// Waits for its end.
+    /// Waits for the command to exit.
     pub async fn wait(&self) -> ExecExit {
         let mut exit = self.exit.clone();
         let ended = exit.wait_for(Option::is_some).await.ok().and_then(|exit| *exit);
@@ -85,7 +85,7 @@ impl ExecControl {
 
 impl Drop for ExecControl {
     fn drop(&mut self) {
-        // The one who waited for it is gone: nobody would read what it writes.
+        // The caller is gone, so nobody would read the command's output.
         if self.exit.borrow().is_none() {
             drop(process::kill(-self.pid, libc::SIGKILL));
         }
@@ -119,7 +119,7 @@ impl ExecSession {
     }
 }
 
-/// Our side of a pseudo-terminal.
+/// The master side of a pseudo-terminal.
 struct TerminalStream(Arc<AsyncFd<File>>);
 
 impl AsyncRead for TerminalStream {
@@ -132,7 +132,7 @@ impl AsyncRead for TerminalStream {
                     buffer.advance(count);
                     return Poll::Ready(Ok(()));
                 }
-                // The last process closed its side: the kernel's way to say the end.
+                // `EIO` means that the last process has closed the terminal.
                 Ok(Err(error)) if error.raw_os_error() == Some(libc::EIO) => return Poll::Ready(Ok(())),
                 Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
                 Ok(Err(error)) => return Poll::Ready(Err(error)),

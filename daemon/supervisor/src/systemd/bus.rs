@@ -1,5 +1,5 @@
-//! The connection to systemd over the system bus, or the user's: at most 64 calls in flight, made again when the bus or systemd was
-//! restarted. Nothing is subscribed to, so nothing comes but answers.
+//! The D-Bus connection to systemd, on the system or user bus. It allows 64 concurrent calls and retries them after a
+//! restart of the bus or of systemd. It subscribes to no signals.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use zbus::{Connection, Fd, Message, OwnedObjectPath, Variant, fdo};
 
 use super::manager::Manager;
 
-/// The bus fails a connection that has more than 128 calls pending.
+/// The limit on concurrent calls. The bus fails a connection with more than 128 pending.
 const MAX_IN_FLIGHT: usize = 64;
-/// How long one answer may take; systemd that reads all its units again answers nothing for seconds.
+/// The timeout of one call. systemd does not respond for seconds during a reload.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long making a connection may take.
+/// The connection timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a call is made again when the bus is gone: with the pauses, for 12 to 18 seconds.
+/// The number of attempts while the bus is unreachable. With backoff, they take 12 to 18 seconds.
 const MAX_ATTEMPTS: u32 = 10;
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_millis(1600);
@@ -30,41 +30,41 @@ const MANAGER_INTERFACE: &str = "org.freedesktop.systemd1.Manager";
 const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
 const PEER: &str = "org.freedesktop.DBus.Peer";
 
-/// Why systemd did not do what it was asked.
+/// A failed call to systemd.
 #[derive(Debug, thiserror::Error)]
 pub enum BusError {
-    /// There is no bus, or nobody at systemd's name.
+    /// The bus is unreachable, or systemd is not connected to it.
     #[error("D-Bus or systemd does not respond: {0}")]
     Disconnected(Box<zbus::Error>),
-    /// Not in time.
+    /// The call timed out.
     #[error("systemd did not respond to {method} within {RESPONSE_TIMEOUT:?}")]
     TimedOut {
-        /// What it was asked.
+        /// The called method.
         method: &'static str,
     },
-    /// It refuses.
+    /// systemd returned an error.
     #[error("systemd rejected {method}: {message}")]
     Refused {
-        /// What it was asked.
+        /// The called method.
         method: &'static str,
         /// The error's name.
         name: String,
-        /// Its words.
+        /// The error's message.
         message: String,
     },
-    /// The answer is not of the expected form.
+    /// The response has an unexpected type.
     #[error("systemd's response to {method} is invalid")]
     InvalidResponse {
-        /// What it was asked.
+        /// The called method.
         method: &'static str,
-        /// What is wrong with it.
+        /// The decoding error.
         #[source]
         source: Box<zbus::Error>,
     },
 }
 
 impl BusError {
-    /// Whether systemd refuses with this error.
+    /// Returns whether systemd returned the error of this name.
     pub fn is(&self, wanted: &str) -> bool {
         matches!(self, Self::Refused { name, .. } if name.strip_prefix("org.freedesktop.systemd1.") == Some(wanted))
     }
@@ -75,7 +75,7 @@ impl BusError {
                 Self::Refused { method, name: name.to_string(), message: message.unwrap_or_default() }
             }
             zbus::Error::FDO(error) => match *error {
-                // What the bus says while systemd is being executed anew or connects again.
+                // The bus returns these while systemd re-executes or reconnects.
                 fdo::Error::ServiceUnknown(_)
                 | fdo::Error::NameHasNoOwner(_)
                 | fdo::Error::NoReply(_)
@@ -94,16 +94,16 @@ impl BusError {
     }
 }
 
-/// Whether a call that succeeds or is refused may have been done before, by a try whose answer was lost.
+/// Whether an earlier attempt, whose response was lost, may already have taken effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attempts {
-    /// It was made once.
+    /// There was only one attempt.
     One,
-    /// An earlier try got no answer.
+    /// An earlier attempt got no response.
     Several,
 }
 
-/// The connection.
+/// A connection to systemd.
 pub struct Bus {
     manager: Manager,
     connection: Mutex<Option<Connection>>,
@@ -125,16 +125,17 @@ impl Bus {
         Ok((bus, version))
     }
 
-    /// Sends systemd a socket, as each start of a task does. The bus closes the connection when SELinux keeps that from it.
+    /// Sends systemd a socket, as each task start does. The bus closes the connection if SELinux forbids that.
     pub async fn probe_fd_passing(&self, socket: &OwnedFd) -> Result<(), BusError> {
         match self.call_once(MANAGER, PEER, "Ping", &(Fd::from(socket),)).await {
-            // It has arrived.
+            // An error from systemd proves that the socket arrived.
             Err(BusError::Refused { .. }) => Ok(()),
             response => response.map(drop),
         }
     }
 
-    /// Calls a method of systemd's manager until it is answered or the patience is over. The body is the same each time.
+    /// Calls a method of systemd's manager, retrying with the same body until it gets a response or runs out of
+    /// attempts.
     pub async fn manager<B>(&self, method: &'static str, body: &B) -> (Result<Message, BusError>, Attempts)
     where
         B: Serialize + DynamicType + Sync,
@@ -190,7 +191,7 @@ impl Bus {
     where
         B: Serialize + DynamicType + Sync,
     {
-        // It is never closed.
+        // The semaphore is never closed.
         let _slot = self.slots.acquire().await;
         let connection = self.connection(method).await?;
         let call = connection.call_method(Some(DESTINATION), path, Some(interface), method, body);
@@ -221,7 +222,7 @@ impl Bus {
         Ok(made)
     }
 
-    /// The next call makes a new connection, unless another has made one already.
+    /// Drops a broken connection so that the next call reconnects, unless another call has already replaced it.
     fn invalidate(&self, broken: &Connection) {
         if let Ok(mut cached) = self.connection.try_lock()
             && cached.as_ref().is_some_and(|cached| cached.unique_name() == broken.unique_name())
@@ -231,7 +232,7 @@ impl Bus {
     }
 }
 
-/// An answer that is not of the expected form.
+/// Converts a decoding error of a method's response.
 pub fn unreadable(method: &'static str) -> impl Fn(zbus::Error) -> BusError {
     move |error| BusError::InvalidResponse { method, source: Box::new(error) }
 }

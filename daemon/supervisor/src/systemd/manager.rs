@@ -1,5 +1,5 @@
-//! Whose service manager runs the tasks: the host's, which only root may ask, or that of the agent's own user
-//! (`systemd --user`), which limits with what the host has left to it.
+//! The service manager that runs tasks: the system's for root, or else the agent user's (`systemd --user`), which can
+//! only use the controllers delegated to it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,22 +9,22 @@ use super::SystemdError;
 use crate::cgroup::{Controller, Hierarchies};
 use crate::sys;
 
-/// There on hosts that systemd has booted.
+/// A directory that exists on hosts booted with systemd.
 const BOOTED: &str = "/run/systemd/system";
-/// Where it is noted whose managers live without a session.
+/// The directory that lists users whose managers run without a session.
 const LINGERING: &str = "/var/lib/systemd/linger";
 
 /// A service manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Manager {
-    /// The host's.
+    /// The system's manager.
     System,
-    /// That of a user, with the folder of its sockets and runtime units.
+    /// A user's manager, with its runtime directory.
     User(PathBuf),
 }
 
 impl Manager {
-    /// The one that this process may ask.
+    /// Returns the manager that this process may use.
     pub fn own() -> Result<Self, SystemdError> {
         if !Path::new(BOOTED).is_dir() {
             return Err(SystemdError::NotBooted);
@@ -37,7 +37,7 @@ impl Manager {
         if directory.join("systemd").is_dir() { Ok(Self::User(directory)) } else { Err(SystemdError::NoManager(uid)) }
     }
 
-    /// Where settings of units are that go with the next boot.
+    /// Returns the directory of unit files that last until the next boot.
     pub fn runtime_units(&self) -> PathBuf {
         match self {
             Self::System => BOOTED.into(),
@@ -45,12 +45,13 @@ impl Manager {
         }
     }
 
-    /// Where systemd keeps properties that it was given for a loaded unit. They outlive the unit, if that was not a transient one.
+    /// Returns the directory in which systemd stores properties set on a loaded unit. They outlive the unit unless it
+    /// is transient.
     pub fn control_directory(&self, unit: &str) -> PathBuf {
         self.runtime_units().with_extension("control").join(format!("{unit}.d"))
     }
 
-    /// The host's cgroups, as far as this manager has them.
+    /// Returns the cgroup hierarchies available to this manager.
     pub fn hierarchies(&self) -> Hierarchies {
         let all = Hierarchies::detect();
         match self {
@@ -67,7 +68,7 @@ impl Manager {
         }
     }
 
-    /// Says what an operator should know who runs the agent like this.
+    /// Logs warnings about the limitations of this manager's setup.
     pub fn warn(&self) {
         let Self::User(_) = self else { return };
         let name = sys::user_by_id(sys::user_id()).ok().flatten().map(|user| user.name).unwrap_or_default();

@@ -1,22 +1,23 @@
-//! What units and slices are called: a pure function of what the task is called.
+//! Derives unit and slice names from a task's names. Pure.
 //!
-//! A slice per allocation, `nomad-<alloc12>.slice`; in it `<job>.<group>.<task>.<alloc12>.<restart>.service`. Names keep
-//! letters, digits and `_`; everything else is `_`, and each is cut at 40 bytes. The full names are in the description.
+//! Each allocation has a slice `nomad-<alloc12>.slice` with services
+//! `<job>.<group>.<task>.<alloc12>.<restart>.service`. Characters other than letters, digits and `_` become `_`, and
+//! each part is truncated to 40 bytes. The unit's description has the full names.
 
 use super::manager::Manager;
 use crate::spec::{Labels, TaskHandleId};
 
 /// The longest part of a name, in bytes.
 const MAX_PART_BYTES: usize = 40;
-/// How much of an allocation's id names its slice, in hexadecimal digits.
+/// The number of hexadecimal digits of an allocation ID in its slice's name.
 const ALLOCATION: usize = 12;
 
-/// The slice that all tasks of the node are below.
+/// The parent slice of all tasks on the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ParentSlice(String);
 
 impl ParentSlice {
-    /// From a cgroup's path; `None` if that is not the path of a slice, such as `nomad.slice` or `a.slice/a-b.slice`.
+    /// Parses a slice's cgroup path, such as `nomad.slice` or `a.slice/a-b.slice`. Returns `None` for any other path.
     pub fn from_cgroup(parent: &str) -> Option<Self> {
         let parts: Vec<&str> = parent.trim_matches('/').split('/').collect();
         let stem = parts.last()?.strip_suffix(".slice")?;
@@ -33,31 +34,31 @@ impl ParentSlice {
         format!("{}-{}.slice", self.0, short(allocation))
     }
 
-    /// Its own name.
+    /// Returns the parent slice's unit name.
     pub fn unit(&self) -> String {
         format!("{}.slice", self.0)
     }
 
-    /// The folder of settings for all slices of allocations.
+    /// Returns the drop-in directory shared by all allocation slices.
     pub fn drop_in_directory(&self) -> String {
         format!("{}-.slice.d", self.0)
     }
 
-    /// The folder of settings for the slice itself.
+    /// Returns the parent slice's own drop-in directory.
     pub fn parent_drop_in_directory(&self) -> String {
         format!("{}.slice.d", self.0)
     }
 }
 
-/// The service that a process is the main part of, by the lines of its `/proc/PID/cgroup`; `None` if it is in a session, or in
-/// the service of another manager.
+/// Finds a process's service in its `/proc/PID/cgroup`. Returns `None` if it runs in a session or under another
+/// manager.
 pub fn own_service<'a>(cgroups: &'a str, manager: &Manager) -> Option<&'a str> {
     let path = cgroups.lines().find_map(|line| {
         let (_, rest) = line.split_once(':')?;
         let (controllers, path) = rest.split_once(':')?;
         matches!(controllers, "" | "name=systemd").then_some(path).filter(|path| *path != "/")
     })?;
-    // A user's manager is a service itself; its own units stand below.
+    // A user's manager is itself a service, with its units below it.
     let path = match manager {
         Manager::System => path,
         Manager::User(_) => path.split_once(".service/")?.1,
@@ -66,8 +67,8 @@ pub fn own_service<'a>(cgroups: &'a str, manager: &Manager) -> Option<&'a str> {
     (unit.ends_with(".service") && path.ends_with(unit)).then_some(unit)
 }
 
-/// The names that a task's unit may have, the usual one first. Two tasks of an allocation whose usual names are the same
-/// (`a-b` and `a_b`) differ in the second.
+/// Returns the preferred unit name of a task and a fallback. The fallback distinguishes tasks whose preferred names
+/// collide, such as `a-b` and `a_b`.
 pub fn services(id: &TaskHandleId, labels: &Labels) -> [String; 2] {
     let name = |task: String| {
         let (job, group, allocation) = (part(&labels.job), part(&labels.group), short(&id.allocation));
@@ -78,15 +79,15 @@ pub fn services(id: &TaskHandleId, labels: &Labels) -> [String; 2] {
     [name(default_value), name(distinct)]
 }
 
-/// What all units of tasks look like, for systemd's matching of names.
+/// The pattern that matches all task units.
 pub const PATTERN: &str = "*.*.*.*.*.service";
 
-/// The same of one allocation.
+/// Returns the pattern that matches one allocation's task units.
 pub fn pattern(allocation: &str) -> String {
     format!("*.*.*.{}.*.service", short(allocation))
 }
 
-/// What stands for its allocation in the name of a task's unit.
+/// Returns the short allocation ID in a task unit's name.
 pub fn allocation(unit: &str) -> Option<&str> {
     unit.rsplit('.').nth(2)
 }
@@ -101,7 +102,7 @@ pub(crate) fn short(allocation: &str) -> String {
     allocation.chars().filter(char::is_ascii_alphanumeric).take(ALLOCATION).collect()
 }
 
-/// FNV-1a: equal on every release.
+/// FNV-1a, which is stable across releases.
 fn hash(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }

@@ -1,6 +1,6 @@
-//! From a process to the properties of its transient unit: how the executor is run, what the task may use, and what
-//! people and the journal call it. The command, its environment and its user are not here: the executor is told them
-//! over its own connection, so that no secret is ever in a unit, an argument or a file.
+//! Builds the properties of a task's transient unit: the executor's command line, limits, description and journal
+//! fields. The task's command, environment and user go to the executor over its connection instead, so that no secret
+//! appears in a unit, an argument or a file.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -13,38 +13,40 @@ use super::manager::Manager;
 use crate::executor_manager;
 use crate::spec::{DiskLimit, DiskUse, Labels, Limits, ProcessSpec, TaskHandleId, one_line};
 
-/// What systemd waits for an executor beyond the task's own time: to kill what ignores signals, and to write its report.
+/// The time that systemd allows an executor beyond the kill timeout, to kill the task and write its exit file.
 const GRACE: Duration = Duration::from_secs(20);
 
 /// One property and its value.
 pub type Property<'a> = (&'static str, Variant<'a>);
 
-/// Which version of cgroups limits memory and processors here.
+/// The cgroup version of the memory and CPU controllers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Version {
-    /// Version 1: the processors that a task has alone are not systemd's to say.
+    /// Version 1, where systemd does not manage cpusets.
     One,
     /// Version 2.
     Two,
 }
 
-/// Where a unit stands among the host's others.
+/// A unit's slice and ordering.
 #[derive(Debug, Clone, Copy)]
 pub struct Placement<'a> {
     /// The slice of its allocation.
     pub slice: &'a str,
-    /// The agent's own service, which systemd stops before the unit when the host shuts down: it ends its tasks in order.
+    /// The agent's service. At shutdown, systemd stops it before the unit, so that the agent can stop its tasks in
+    /// order.
     pub agent: Option<&'a str>,
-    /// Whether the host shuts down already.
+    /// Whether the host is shutting down.
     pub host: Host,
 }
 
-/// Whether a unit may depend on what every unit of a running host has.
+/// The host's state, which decides whether a unit can have default dependencies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Host {
-    /// It runs.
+    /// The host is running.
     Up,
-    /// It shuts down: systemd starts only what has nothing against that (poststop tasks). The agent ends it.
+    /// The host is shutting down, so only units without default dependencies can start (poststop tasks). The agent
+    /// stops those.
     ShuttingDown,
 }
 
@@ -65,23 +67,23 @@ pub fn of<'a>(
     let mut properties: Vec<Property<'a>> = vec![
         ("Description", description(&spec.id, &spec.labels).into()),
         ("Slice", slice.into()),
-        // Exec: a binary that is missing then fails the start itself.
+        // With `exec`, a missing binary fails the start job itself.
         ("Type", "exec".into()),
         ("ExecStart", vec![(executor, arguments, false)].into()),
         ("WorkingDirectory", "/".into()),
         ("StandardInputFileDescriptor", Fd::from(control).into()),
         ("StandardOutput", "null".into()),
         ("StandardError", "null".into()),
-        // A stop is told to the executor, which tells the task, waits its time and reports.
+        // A stop signals only the executor, which signals the task, waits for the kill timeout and reports.
         ("KillMode", "mixed".into()),
         ("TimeoutStopUSec", u64::try_from(timeout).unwrap_or(u64::MAX).into()),
-        // The executor reports what the kernel killed, and the task decides whether it goes on without.
+        // The executor reports OOM kills, and the task decides whether it can continue.
         ("OOMPolicy", "continue".into()),
-        // What ended is in the executor's files: the unit is forgotten, and its name is free.
+        // The exit status is in the executor's files, so the unit can be unloaded and its name reused.
         ("CollectMode", "inactive-or-failed".into()),
-        // No target of the host wants it: `systemctl isolate` would end it.
+        // No target wants the unit, so `systemctl isolate` would otherwise stop it.
         ("IgnoreOnIsolate", true.into()),
-        // The executor makes a cgroup of the task's own below the unit's. On version 1 that needs no controller.
+        // The executor creates the task's cgroup below the unit's. On cgroup v1 that needs no controller.
         (
             "DelegateControllers",
             if version == Version::Two { DELEGATED_CONTROLLERS.to_vec() } else { Vec::new() }.into(),
@@ -91,18 +93,18 @@ pub fn of<'a>(
         ("CPUAccounting", true.into()),
         ("SyslogIdentifier", one_line(&spec.id.task).into()),
         ("LogExtraFields", spec.labels.fields(&spec.id).into()),
-        // With an interval of 0 journald drops lines all the same.
+        // journald still drops lines with an interval of 0.
         ("LogRateLimitIntervalUSec", 1_000_000_u64.into()),
         ("LogRateLimitBurst", 10_000_000_u32.into()),
     ];
     if *manager == Manager::System {
-        // Some releases of systemd fall over a delegated unit without a user; a user's manager has but that one.
+        // Some systemd releases fail on a delegated unit without a user. A user's manager has only its own user.
         properties.push(("User", "root".into()));
     }
     match (host, agent) {
         (Host::Up, Some(agent)) => properties.push(("Before", vec![agent].into())),
         (Host::Up, None) => {}
-        // Nor has it a place before the agent: it would wait until that has stopped.
+        // The unit is not ordered before the agent either, or it would wait until the agent has stopped.
         (Host::ShuttingDown, _) => properties.push(("DefaultDependencies", false.into())),
     }
     if spec.cgroup_override.is_none() {
@@ -112,7 +114,7 @@ pub fn of<'a>(
 }
 
 fn limits(limits: &Limits, version: Version) -> Vec<Property<'static>> {
-    // How nice it is the executor makes the task alone.
+    // The executor sets the niceness, so that it applies only to the task.
     let Limits {
         memory_bytes,
         memory_max_bytes: _,
@@ -146,7 +148,7 @@ fn limits(limits: &Limits, version: Version) -> Vec<Property<'static>> {
         properties.push(("IOWeight", (*weight).into()));
     }
     match version {
-        // The executor writes them into the cgroup that this gives the unit: systemd knows no limits of operations there.
+        // systemd has no IOPS limits on v1. Accounting gives the unit a cgroup in which the executor writes them.
         Version::One if !io.is_empty() => properties.push(("IOAccounting", true.into())),
         Version::One => {}
         Version::Two => properties.extend(io.iter().map(disk)),
@@ -155,29 +157,29 @@ fn limits(limits: &Limits, version: Version) -> Vec<Property<'static>> {
         properties.push(("AllowedCPUs", mask(cores).into()));
     }
     if let Some(pids) = pids {
-        // The executor is one of them.
+        // Add one for the executor.
         properties.push(("TasksMax", pids.saturating_add(1).into()));
     }
     properties
 }
 
-/// The properties of an allocation's slice: the kernel weighs only neighbours against each other, and those of a task are the others
-/// of its allocation.
+/// Returns the properties of an allocation's slice. The kernel weighs only sibling cgroups against each other, so the
+/// slice needs the allocation's total share.
 pub fn of_slice(limits: &Limits) -> Vec<Property<'static>> {
-    // On both versions so that 1024 MHz are the usual 100: slices that an earlier release has made weigh that.
+    // On both cgroup versions, 1024 MHz maps to the default weight of 100, which slices of earlier releases have.
     weight(limits.allocation_shares, Version::One).into_iter().collect()
 }
 
 fn weight(cpu_shares: u64, version: Version) -> Option<Property<'static>> {
     let weight = match version {
-        // systemd writes a weight as this many 1024th of 100.
+        // systemd maps a weight of 100 to 1024 shares.
         Version::One => cpu_shares.saturating_mul(100) / 1024,
         Version::Two => crate::cgroup::weight(cpu_shares),
     };
     (cpu_shares > 0).then(|| ("CPUWeight", weight.clamp(1, 10_000).into()))
 }
 
-/// A limit of a disk. systemd finds the disk by the path as we do.
+/// Returns the property for a disk limit. systemd resolves the path to the same disk as the agent does.
 fn disk(limit: &DiskLimit) -> Property<'static> {
     let name = match limit.kind {
         DiskUse::ReadBytes => "IOReadBandwidthMax",
@@ -188,13 +190,13 @@ fn disk(limit: &DiskLimit) -> Property<'static> {
     (name, vec![(limit.path.to_string_lossy().into_owned(), limit.max)].into())
 }
 
-/// A list of processors as bits, the lowest first.
+/// Converts a CPU list to a bit mask, lowest CPU first.
 fn mask(cores: &str) -> Vec<u8> {
     let mut mask = Vec::new();
     for part in cores.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let (Ok(first), Ok(last)) = (first.parse::<usize>(), last.parse::<usize>()) else { continue };
-        // More than any kernel has.
+        // No kernel supports more CPUs than this.
         for core in first..=last.min(first + 8192) {
             if mask.len() <= core / 8 {
                 mask.resize(core / 8 + 1, 0);

@@ -1,4 +1,4 @@
-//! Daemons that die and come back, executors that die.
+//! Adoption after an agent restart, and executors that die.
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use crate::start::join_all;
 use crate::stop::executor_of;
 use crate::support::{Host, alive, ended, until, within};
 
-/// Not a test: the daemon of those below, in a process of its own that they kill.
+/// Not a test: the agent process that the tests below start and kill.
 #[test]
 fn helper_daemon() {
     let Some(folder) = std::env::var_os("NOMADD_TEST_FOLDER") else { return };
@@ -26,7 +26,7 @@ fn helper_daemon() {
     });
 }
 
-/// Not a test: a daemon that starts twenty tasks at once.
+/// Not a test: an agent process that starts twenty tasks at once.
 #[test]
 fn helper_busy_daemon() {
     let Some(folder) = std::env::var_os("NOMADD_TEST_FOLDER") else { return };
@@ -187,7 +187,7 @@ async fn cgroups_that_a_task_has_made_below_its_own_end_with_it() {
             std::fs::write(below.join("cgroup.procs"), pid.to_string()).unwrap();
         }
     }
-    // Now nobody has them as children, either.
+    // The executors are no longer children of any agent.
     kill(executor_of(&host, "web"), libc::SIGKILL).unwrap();
     assert_eq!(ended(&handle).await.signal, 9);
     until("nothing of it runs", || members.iter().all(|pid| !alive(*pid))).await;
@@ -207,11 +207,11 @@ async fn an_executor_that_died_while_no_daemon_looked_is_found_out() {
     child.kill().unwrap();
     child.wait().unwrap();
     kill(executor_of(&host, "web"), libc::SIGKILL).unwrap();
-    // Without any daemon the main process goes with its executor; the rest when a daemon comes.
+    // Without an agent, the main process dies with its executor. The next agent kills the rest.
     until("the main process is gone", || !alive(pid)).await;
     match adopt(&host).await {
         Adopted::Lost(LossReason::ExecutorDied) => {}
-        // What takes longer to end counts as running until it has.
+        // A task whose processes are slow to exit is adopted as running.
         Adopted::Running(handle) => assert_eq!(ended(&handle).await.signal, libc::SIGKILL),
         other => panic!("{other:?}"),
     }
@@ -228,7 +228,7 @@ async fn adoption_retries_until_the_state_files_are_readable() {
     let (socket, exit) = (state.join(nomadd_executor::SOCKET_FILE), state.join(nomadd_executor::EXIT_FILE));
     let aside = host.folder.join("aside");
     std::fs::rename(&socket, &aside).unwrap();
-    // A folder cannot be read like a file.
+    // A directory in place of the file causes a read error.
     std::fs::create_dir(&exit).unwrap();
     let second = host.again();
     let mut adopted = std::pin::pin!(adopt(&second));

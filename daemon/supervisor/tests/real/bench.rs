@@ -1,6 +1,6 @@
-//! Figures, on demand and in release:
+//! Benchmarks, run on demand in release mode:
 //! `cargo test -p nomadd-supervisor --release --test real -- --ignored --nocapture bench`.
-//! Not a gate: a loaded machine makes any of them worse.
+//! They assert no timing, because it depends on the machine's load.
 
 use std::fs;
 use std::time::Instant;
@@ -26,7 +26,7 @@ fn memory(pid: i32) -> (f64, f64) {
     (field("Pss:"), field("Private_Dirty:"))
 }
 
-/// The same over systemd, to be run as root on a host that it has booted.
+/// The same benchmark under systemd. Run it as root on a host booted with systemd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "prints figures, and needs a host that systemd has booted"]
 async fn bench_units() {
@@ -69,7 +69,7 @@ async fn bench_units() {
     join_all(handles.iter().map(|handle| handle.destroy())).await;
     print("unit: 200 running tasks destroyed", begun.elapsed().as_secs_f64() * 1e3, "ms");
 
-    // Without a limit of memory: where log files are in memory they would count.
+    // No memory limit is set, because log files on a tmpfs would count against it.
     for (task, script, amount, unit) in [
         ("lines", "exec seq 1 3000000", 3.0, "M lines/s"),
         ("bytes", "exec head -c 2000000000 /dev/zero", 2000.0, "MB/s"),

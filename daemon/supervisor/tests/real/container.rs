@@ -1,4 +1,4 @@
-//! Tasks with a root of their own. The root is a folder in which the host's `/usr` is bound, as the exec driver makes it.
+//! Tasks in containers. The root is a directory with the host's `/usr` bound into it, as for the exec driver.
 
 mod confined;
 mod launcher;
@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use crate::stop::executor_of;
 use crate::support::{Host, alive, ended, program, until, within};
 
-/// Whether containers cannot be made here, which is said.
+/// Returns true and prints a notice if this host cannot create containers.
 fn skip() -> bool {
     let cannot = nomadd_supervisor::user_id() != 0 || !nomadd_supervisor::mounts_by_descriptor();
     if cannot {
@@ -30,7 +30,7 @@ fn skip() -> bool {
     cannot
 }
 
-/// A shell in a root with the host's programs; the change may turn it into something else.
+/// Returns the specification of a shell in a root with the host's programs, adjusted by `change`.
 fn spec(host: &Host, task: &str, script: &str, change: impl FnOnce(&mut ContainerSpec)) -> ProcessSpec {
     let root = host.folder.join(format!("root-{task}"));
     fs::create_dir_all(&root).unwrap();
@@ -111,7 +111,8 @@ async fn large_programs_work_under_the_filter() {
         return;
     }
     let host = Host::new();
-    // Threads, processes, sockets, timers, memory maps: what an interpreter and a database take of the kernel.
+    // Exercise the kernel features that interpreters and databases need: threads, processes, sockets, timers and memory
+    // maps.
     let script = r#"
 python3 - <<'END'
 import asyncio, concurrent.futures, mmap, multiprocessing, os, signal, socket, subprocess, threading, time
@@ -154,7 +155,7 @@ async fn namespaces_can_be_shared_and_have_names_and_parameters_of_their_own() {
         container.namespaces.network = Network::None;
         container.sysctl = [("kernel.shmmni".to_owned(), "77".to_owned())].into();
         container.sysctl.insert("net.ipv4.ip_forward".into(), "1".into());
-        // What the job says stands.
+        // The job's value overrides the default.
         container.sysctl.insert("net.ipv4.ping_group_range".into(), "5 6".into());
     })
     .await;
@@ -183,7 +184,7 @@ async fn mounts_are_what_was_asked_for_and_links_inside_do_not_lead_out() {
     fs::write(data.join("file"), "text\n").unwrap();
     let root = host.folder.join("root-web");
     fs::create_dir_all(&root).unwrap();
-    // A hostile root: what it says is /var/run is the host's directory.
+    // A malicious root whose /var/run links to a host directory.
     let outside = host.folder.join("outside");
     fs::create_dir(&outside).unwrap();
     symlink(&outside, root.join("escape")).unwrap();
@@ -202,13 +203,13 @@ async fn mounts_are_what_was_asked_for_and_links_inside_do_not_lead_out() {
         container.mounts.push(Mount { source, ..bind(Path::new("/"), "/t", Access::ReadWrite) });
         container.shm_size = 2 << 20;
     };
-    // The link that leads out means a place inside, which is made; nothing outside is touched.
+    // The symlink resolves inside the root, where its target is created. Nothing outside changes.
     let out = run(&host, script, change).await;
     assert_eq!(out, "text\nro\ntext\n1770\n1024\naway\nfile\nnew\nsub\n2048\n0\n0\nkept\n");
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
     assert!(root.join(outside.strip_prefix("/").unwrap()).is_dir());
     assert!(data.join("new").exists());
-    // What a job names in its own directory stays in there.
+    // A source in the job's own directory cannot escape it.
     let source = Source::BindBeneath { directory: data.clone(), path: "away".into() };
     let beneath = |container: &mut ContainerSpec| {
         container.mounts.push(Mount { source, ..bind(Path::new("/"), "/c", Access::ReadOnly) });
@@ -264,7 +265,7 @@ async fn later_mounts_pass_as_the_propagation_says() {
     let data = host.folder.join("data");
     fs::create_dir_all(data.join("late")).unwrap();
     let (place, late) = (data.to_str().unwrap(), data.join("late"));
-    // A mount that is shared, as hosts with systemd have them.
+    // A shared mount, as on hosts with systemd.
     mount(&["mount", "--bind", place, place]);
     mount(&["mount", "--make-shared", place]);
     let change = |container: &mut ContainerSpec| {
@@ -392,7 +393,7 @@ async fn exec_has_the_containers_privileges_also_after_a_daemon_restart() {
     }
     let error = within(handle.exec(request(&["nosuch"], None))).await.unwrap_err();
     assert!(error.to_string().contains("command \"nosuch\" not found inside"), "{error}");
-    // A signal to the session reaches the command, and a terminal is one.
+    // A signal to the session reaches the command, which has a real terminal.
     let size = Some(TerminalSize { rows: 31, columns: 92 });
     let mut session = within(handle.exec(request(&["sh", "-c", "tty && stty size; sleep 1000"], size))).await.unwrap();
     let mut first = [0; 19];
@@ -453,7 +454,7 @@ async fn a_task_that_was_killed_with_its_executor_and_does_not_go_has_not_ended(
     let host = Host::new();
     let handle = host.direct.start(spec(&host, "web", "exec sleep 1000", |_| ())).await.unwrap();
     let pid = handle.pid().unwrap().to_string();
-    // The first process of a container stays until all others in it are reaped, and who would reap this one is stopped.
+    // A container's PID 1 cannot exit until all its other processes are reaped, and this one's parent is stopped.
     let mut nsenter = std::process::Command::new("nsenter");
     nsenter.args(["-t", &pid, "-p", "sh", "-c", "echo up; exec sleep 1000"]).stdout(std::process::Stdio::piped());
     let mut outside = nsenter.spawn().unwrap();
@@ -464,7 +465,7 @@ async fn a_task_that_was_killed_with_its_executor_and_does_not_go_has_not_ended(
     until("it is stopped", || fs::read_to_string(&stat).unwrap().contains(") T ")).await;
     kill(executor_of(&host, "web"), libc::SIGKILL).unwrap();
     let (again, id, state) = (host.again(), Host::id("web"), host.state("web"));
-    // Longer than it is tried to remove a cgroup.
+    // Longer than the attempts to remove a cgroup.
     let long = std::time::Duration::from_secs(6);
     let (seen, found) = tokio::join!(timeout(long, handle.wait()), within(again.direct.adopt(&id, &state)));
     let hangs = matches!(&found, Ok(Adopted::Running(found)) if found.exit_status().is_none());
@@ -478,7 +479,7 @@ async fn a_task_that_was_killed_with_its_executor_and_does_not_go_has_not_ended(
     let found = within(again.direct.adopt(&id, &state)).await.unwrap();
     match found {
         Adopted::Lost(LossReason::ExecutorDied) => {}
-        // What takes longer to end counts as running until it has.
+        // A task whose processes are slow to exit is adopted as running.
         Adopted::Running(handle) => assert_eq!(ended(&handle).await.signal, libc::SIGKILL),
         other => panic!("{other:?}"),
     }
@@ -521,7 +522,7 @@ async fn a_process_of_the_host_can_have_mounts_of_its_own() {
     within(handle.destroy()).await;
 }
 
-/// Not a test: prints figures.
+/// Not a test: prints benchmark results.
 #[tokio::test]
 #[ignore = "prints figures"]
 async fn bench_containers() {

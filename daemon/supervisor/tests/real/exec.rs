@@ -1,4 +1,4 @@
-//! Commands beside a task.
+//! Exec sessions.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -126,7 +126,7 @@ async fn a_command_whose_start_was_cancelled_is_reaped() {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         assert!(start.as_mut().poll(&mut context).is_pending());
     }
-    // Begun after them.
+    // Start this session after the others.
     let session = exec(&host, &task, "sleep 0.01", None).await;
     within(session.control.wait()).await;
     let left = || {

@@ -1,4 +1,4 @@
-//! Limits that hold, and that spare the executor.
+//! Resource limits apply to the task but not to the executor.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use nomadd_supervisor::{CgroupOverride, Controller, DiskLimit, DiskUse, Handle, 
 use crate::stop::executor_of;
 use crate::support::{Host, alive, ended, until};
 
-/// Says which test was not run, and why; a host may lack any controller.
+/// Returns true and prints a notice if the host lacks the controller.
 fn skip(host: &Host, controller: Controller) -> bool {
     let missing = host.direct.enforcement().missing().find(|(missing, _)| *missing == controller);
     if let Some((_, reason)) = missing {

@@ -72,7 +72,7 @@ async fn a_task_whose_log_directory_vanishes_goes_on_and_the_loss_is_counted() {
     assert!(status.log_loss.bytes > 500_000 && status.log_loss.lines > 90_000, "{status:?}");
 }
 
-/// A disk of a few pages for a host's logs; gone with this.
+/// A tiny file system for logs, unmounted on drop.
 struct SmallDisk(std::path::PathBuf);
 
 impl SmallDisk {
@@ -116,7 +116,7 @@ async fn without_files_to_remove_whole_lines_are_dropped_counted_and_reported() 
     let logs = host.folder.join("logs");
     let Some(_disk) = SmallDisk::at(&logs, 400) else { return };
     let filler = logs.join("filler");
-    // All lines together have room on the disk once the filler is gone, which may be while they are written.
+    // All lines fit once the filler is removed, which may happen while they are written.
     let script = format!(
         "echo begins; until grep -q begins {1}/web.stdout.0; do sleep 0.01; done; cat /dev/zero >{0} 2>/dev/null; seq 100000 119999; while [ -e {0} ]; do sleep 0.01; done; echo ends",
         filler.display(),

@@ -1,4 +1,4 @@
-//! Starts that work and starts that fail, each with its own words.
+//! Successful starts, and the error message for each kind of failed start.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -128,7 +128,7 @@ async fn leftover_processes_are_killed_when_the_task_exits() {
     assert!(status.is_success(), "{status:?}");
     let left = numbers(&host.stdout("web"));
     assert_eq!(left.len(), 2);
-    // They are killed; the kernel may need a moment for it, and the end of the task does not wait for ever.
+    // The kernel may need a moment to kill them, and the exit report does not wait forever.
     until("nothing of it runs", || !left.iter().any(|pid| alive(*pid))).await;
     within(handle.destroy()).await;
     assert!(host.cgroups("web").is_empty());
@@ -163,7 +163,7 @@ async fn two_hundred_tasks_end_each_with_its_own_code() {
     assert_eq!(codes, (0..200).map(|number| number % 100).collect::<Vec<_>>());
 }
 
-/// All at once, without another dependency.
+/// Awaits all futures concurrently, without an extra dependency.
 pub async fn join_all<T>(futures: impl Iterator<Item = impl Future<Output = T>>) -> Vec<T> {
     let mut pending: Vec<_> = futures.map(|future| (Box::pin(future), None)).collect();
     std::future::poll_fn(|context| {

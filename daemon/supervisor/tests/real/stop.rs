@@ -43,7 +43,7 @@ async fn a_task_that_ignores_its_stop_is_killed_with_all_it_started() {
     until("its child is gone, too", || !alive(child)).await;
 }
 
-/// A cgroup that its processes do not leave, not even killed, until it is dropped.
+/// A frozen cgroup, whose processes survive SIGKILL until this is dropped.
 struct Freezer(std::path::PathBuf);
 
 impl Freezer {
@@ -55,7 +55,7 @@ impl Freezer {
         if write("cgroup.procs", &pid.to_string()).is_ok() && write("freezer.state", "FROZEN").is_ok() {
             return Some(ice);
         }
-        // The folder can only go once nobody is in it.
+        // The cgroup can only be removed once it is empty.
         nomadd_executor::process::kill(pid, libc::SIGKILL).unwrap();
         None
     }
@@ -64,7 +64,7 @@ impl Freezer {
 impl Drop for Freezer {
     fn drop(&mut self) {
         drop(std::fs::write(self.0.join("freezer.state"), "THAWED"));
-        // What was in there has to end first.
+        // Its processes must exit first.
         while std::fs::remove_dir(&self.0).is_err_and(|error| error.kind() == std::io::ErrorKind::ResourceBusy) {
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -112,7 +112,7 @@ async fn a_task_that_is_being_stopped_gets_the_signal_once() {
     until("the traps are set", || host.stdout("web") == "ready\n").await;
     handle.stop(2, Duration::from_secs(1000)).await.unwrap();
     until("it has the signal", || host.stdout("web") == "ready\nsaving\n").await;
-    // As by the next agent, when this one is restarted meanwhile.
+    // A restarted agent would send this second stop.
     handle.stop(2, Duration::from_secs(1000)).await.unwrap();
     handle.signal(libc::SIGUSR1).await.unwrap();
     assert_eq!(ended(&handle).await.exit_code, 5);
@@ -127,7 +127,7 @@ async fn a_task_whose_executor_hangs_gets_its_signal_all_the_same_and_once() {
     let handle = host.start("web", &format!("{traps}; echo ready; while :; do sleep 0.01; done")).await;
     until("the traps are set", || host.stdout("web") == "ready\n").await;
     let executor = executor_of(&host, "web");
-    // As while the disk of the log files does not answer.
+    // Simulate an executor blocked on the log disk.
     nomadd_executor::process::kill(executor, libc::SIGSTOP).unwrap();
     assert_eq!(handle.stop(2, Duration::from_secs(1000)).await, Err(SignalError::NoAnswer));
     until("it has the signal", || std::fs::read_to_string(&message).is_ok_and(|message| message == "saving\n")).await;
@@ -183,7 +183,7 @@ async fn a_task_interrupted_by_the_host_fails_even_with_exit_code_0() {
 #[tokio::test]
 async fn the_socket_is_removed_before_the_exit_is_reported() {
     let host = Host::new();
-    // The next run's would be there, and go with this one.
+    // The next run's cgroups would have the same paths and must not be removed with these.
     for _ in 0..50 {
         let handle = host.start("web", "exit 0").await;
         ended(&handle).await;
@@ -191,7 +191,7 @@ async fn the_socket_is_removed_before_the_exit_is_reported() {
     }
 }
 
-/// The process id that the executor's state file says.
+/// Returns the executor's process ID from its state file.
 pub fn executor_of(host: &Host, task: &str) -> i32 {
     let bytes = std::fs::read(host.state(task).join(nomadd_executor::STATE_FILE)).unwrap();
     let record = nomadd_executor::record::Record::decode(&bytes).unwrap();

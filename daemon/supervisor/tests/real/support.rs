@@ -1,4 +1,4 @@
-//! A host for one test: a folder, a supervisor with a parent cgroup of its own, specifications of shell tasks.
+//! Test fixtures: a directory, a supervisor with its own parent cgroup, and specifications of shell tasks.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,10 +16,10 @@ use nomadd_supervisor::{
     Config, Direct, ExitStatus, Handle, Labels, Limits, LogSpec, ProcessSpec, StartError, Supervisor, TaskHandleId,
 };
 
-/// Longer than anything takes here, shorter than a test run.
+/// A timeout that no passing test reaches.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
-/// Builds the executor and the launcher once: cargo makes no binary of another package for tests.
+/// Builds the executor and the launcher once, because cargo does not build other packages' binaries for tests.
 pub fn executor() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     let build = || {
@@ -28,7 +28,7 @@ pub fn executor() -> PathBuf {
         }
         let program = std::env::current_exe().unwrap();
         let folder = program.parent().unwrap().parent().unwrap();
-        // `make test` has built it, and other tests use that file meanwhile.
+        // `make test` has already built the binary, and other tests are using it.
         if !folder.ends_with("ci") {
             let mut cargo = Command::new(env!("CARGO"));
             cargo.args(["build", "--quiet", "--bins", "--package", "nomadd-executor", "--package", "nomadd-launcher"]);
@@ -44,7 +44,7 @@ pub fn executor() -> PathBuf {
     BUILT.get_or_init(build).clone()
 }
 
-/// One test's surroundings; removed when dropped.
+/// One test's directory and supervisor, cleaned up on drop.
 pub struct Host {
     pub folder: PathBuf,
     pub parent: String,
@@ -61,7 +61,7 @@ impl Host {
         host
     }
 
-    /// The same host as another daemon sees it.
+    /// Opens the same directory and cgroup as another agent would.
     pub fn at(folder: PathBuf, parent: &str) -> Self {
         fs::create_dir_all(folder.join("logs")).unwrap();
         let config = Config { cgroup_parent: parent.to_owned(), executor: Some(executor()), ..Config::default() };
@@ -69,7 +69,7 @@ impl Host {
         Self { folder, parent: parent.to_owned(), direct, remove: false }
     }
 
-    /// As after a restart of the daemon.
+    /// Simulates an agent restart.
     pub fn again(&self) -> Self {
         Self::at(self.folder.clone(), &self.parent)
     }
@@ -122,7 +122,7 @@ impl Host {
         error
     }
 
-    /// What a stream of a task says, all its files in order.
+    /// Returns a stream's content from all its log files.
     pub fn log(&self, task: &str, stream: nomadd_supervisor::logs::Stream) -> String {
         let files = nomadd_supervisor::logs::list(&self.folder.join("logs"), task, stream).unwrap();
         files.iter().map(|file| fs::read_to_string(&file.path).unwrap()).collect()
@@ -132,7 +132,7 @@ impl Host {
         self.log(task, nomadd_supervisor::logs::Stream::Stdout)
     }
 
-    /// Says that a test is not run where this user or host has no cgroups.
+    /// Returns true and prints a notice if cgroups are unavailable.
     pub fn skip_without_cgroups(&self) -> bool {
         let none = self.direct.cgroup_version() == 0;
         if none {
@@ -147,7 +147,7 @@ impl Host {
         self.roots().into_iter().map(|root| root.join(&name)).filter(|path| path.is_dir()).collect()
     }
 
-    /// Where a process is in each of the task's hierarchies.
+    /// Lists the processes in the task's cgroups.
     pub fn members(&self, task: &str) -> Vec<i32> {
         let mut pids: Vec<i32> = self
             .cgroups(task)
@@ -182,8 +182,8 @@ impl Drop for Host {
     }
 }
 
-/// Makes a program. Another process writes it: what is open for writing cannot be executed, and a process that another test starts
-/// at this moment has all files of this one open for an instant.
+/// Creates an executable. A child process writes it, because a process forked by another test could inherit the write
+/// descriptor and make execution fail with `ETXTBSY`.
 pub fn program(path: &Path, content: &[u8]) {
     let draft = path.with_extension("draft");
     fs::write(&draft, content).unwrap();
@@ -202,7 +202,7 @@ pub async fn ended(handle: &Handle) -> ExitStatus {
     within(handle.wait()).await
 }
 
-/// Looks until the condition holds.
+/// Polls until the condition holds.
 pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
@@ -211,7 +211,7 @@ pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Whether a process lives (a zombie does not).
+/// Returns whether a process is running and not a zombie.
 pub fn alive(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z'))

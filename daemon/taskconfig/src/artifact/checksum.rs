@@ -15,7 +15,7 @@ pub enum Algorithm {
     Sha512,
 }
 
-/// With their names and the digits of their sums.
+/// The algorithms with their names and the number of digits in their sums.
 const ALGORITHMS: [(Algorithm, &str, usize); 4] = [
     (Algorithm::Md5, "md5", 32),
     (Algorithm::Sha1, "sha1", 40),
@@ -28,7 +28,7 @@ const ALGORITHMS: [(Algorithm, &str, usize); 4] = [
 pub struct Sum {
     /// How it is computed.
     pub algorithm: Algorithm,
-    /// In lower case.
+    /// The sum in lower-case hexadecimal.
     pub hex: String,
 }
 
@@ -60,7 +60,7 @@ impl Checksum {
 }
 
 impl Sum {
-    /// The length of a sum tells its algorithm.
+    /// Infers the algorithm from the sum's length.
     fn of_hex(hex: &str) -> Option<Self> {
         let (algorithm, ..) = ALGORITHMS.into_iter().find(|(.., digits)| *digits == hex.len())?;
         hex.bytes().all(|byte| byte.is_ascii_hexdigit()).then(|| Self { algorithm, hex: hex.to_ascii_lowercase() })

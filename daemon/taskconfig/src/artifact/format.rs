@@ -1,4 +1,4 @@
-//! The archive formats of artifacts. As in Nomad they are told by name, never by content.
+//! The archive formats of artifacts. As in Nomad, they are detected by name, never by content.
 
 use super::{SourceError, option_error};
 
@@ -26,7 +26,7 @@ pub enum Format {
     Single(Compression),
 }
 
-/// A name comes before those that are its suffix.
+/// The formats by extension. An extension precedes any that is its suffix.
 const FORMATS: [(&str, Format); 14] = [
     ("tar", Format::Tar(None)),
     ("tar.gz", Format::Tar(Some(Compression::Gzip))),
@@ -56,14 +56,14 @@ impl Compression {
 }
 
 impl Format {
-    /// By the longest suffix of a file's name.
+    /// Detects the format from a file name's longest matching extension.
     pub(super) fn detect(name: &str) -> Option<Self> {
         let found =
             FORMATS.iter().find(|(suffix, _)| name.strip_suffix(suffix).is_some_and(|stem| stem.ends_with('.')));
         found.map(|(_, format)| *format)
     }
 
-    /// By the value of the option `archive`.
+    /// Parses the value of the `archive` option.
     pub(super) fn named(name: &str) -> Result<Option<Self>, SourceError> {
         if matches!(name.to_ascii_lowercase().as_str(), "false" | "0" | "f" | "-") {
             return Ok(None);

@@ -8,9 +8,9 @@ const GIT_HOSTS: [&str; 3] = ["github.com", "gitlab.com", "bitbucket.org"];
 /// How a source is fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Getter {
-    /// One GET.
+    /// An HTTP GET request.
     Http,
-    /// A clone.
+    /// A git clone.
     Git,
     /// An object, or all objects below a prefix.
     S3,
@@ -74,13 +74,14 @@ pub(super) fn path_of(url: &str) -> &str {
     split_scheme(url).1.split_once('/').map_or("", |(_, path)| path)
 }
 
-/// A source without what may be secret: its user information, query and fragment. It takes malformed ones too.
+/// Removes the parts of a source that may be secret: user information, query and fragment. Accepts malformed sources
+/// too.
 pub fn redact(source: &str) -> String {
     let source = source.trim();
     let (scheme, rest) = split_scheme(split_getter(source).1);
     let prefix = &source[..source.len() - rest.len()];
     let authority = rest.split('/').next().unwrap_or_default();
-    // A password with a slash in it ends the authority early, where it looks like a port that is no number.
+    // A slash in a password ends the authority early, so the password looks like a non-numeric port.
     let has_password = !authority.starts_with('[')
         && authority.split_once(':').is_some_and(|(user, port)| !user.contains('@') && port.parse::<u16>().is_err());
     let at = match authority.rfind('@') {

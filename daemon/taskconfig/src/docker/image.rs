@@ -1,4 +1,4 @@
-//! Where the image of a container comes from.
+//! The keys that select a container's image and control its pull.
 
 use std::time::Duration;
 
@@ -6,22 +6,22 @@ use super::keys;
 use crate::reference::Reference;
 use crate::schema::{ConfigError, Reader};
 
-/// What a task says of where its image comes from.
+/// A task's image settings.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ImageSource {
     /// The image.
     pub reference: Reference,
-    /// The task's own: user and password.
+    /// The user name and password from the task's `auth` block.
     pub task_auth: Option<(String, String)>,
-    /// Whether to go on without any when the agent's fail.
+    /// Whether to pull anonymously if the agent's credentials cannot be read.
     pub soft_fail: bool,
-    /// Whether the registry is asked, or the archive read, even when there is an image of that name here.
+    /// Whether to pull or load the image even if it is already stored.
     pub force_pull: bool,
-    /// An archive of the task's that it is taken from instead.
+    /// An archive in the task's directory to load instead of pulling.
     pub load: Option<String>,
     /// Whether the registry's certificate is accepted unchecked, by `auth { tls_verify = false }`.
     pub insecure: bool,
-    /// How long the pull may take.
+    /// The pull timeout.
     pub timeout: Option<Duration>,
 }
 
@@ -52,7 +52,8 @@ impl ImageSource {
         };
         let default_value = policy.is_empty() && reference.is_latest();
         let load = Some(config.text("load")).filter(|path| !path.is_empty());
-        // By its tag the image here is the registry's; by a digest it is the same one.
+        // A stored image with this tag is the registry's, not the archive's. A digest identifies the same image in
+        // both.
         let is_other = load.is_some() && reference.digest().is_none();
         Ok(Self {
             task_auth,

@@ -1,5 +1,4 @@
-//! What a task's `config` of the docker driver may hold, as Nomad's driver knows it; and the keys that name something
-//! this one has not, each with the sentence that says why.
+//! The `config` keys of Nomad's docker driver, and the reasons for those that are unsupported.
 
 use crate::schema::{ConfigError, Key, Kind, Presence, Reader, key};
 
@@ -121,7 +120,7 @@ pub const KEYS: [Key; 74] = [
     key("working_dir", Kind::Text),
 ];
 
-/// Texts that ask for something this driver has not, with what to do instead.
+/// The unsupported string keys, each with an alternative.
 const UNSUPPORTED: [(&str, &str); 5] = [
     ("ipv4_address", "is not supported: the CNI configuration of the group's network assigns addresses"),
     ("ipv6_address", "is not supported: the CNI configuration of the group's network assigns addresses"),
@@ -133,7 +132,7 @@ const UNSUPPORTED: [(&str, &str); 5] = [
     ),
 ];
 
-/// Values that mean what happens anyway.
+/// Returns whether a value only requests the default behaviour.
 fn is_default(key: &str, value: &str) -> bool {
     value.is_empty()
         || match key {
@@ -143,7 +142,7 @@ fn is_default(key: &str, value: &str) -> bool {
         }
 }
 
-/// Refuses what cannot be done, as it was written.
+/// Rejects unsupported settings.
 pub fn reject_unsupported(config: &Reader<'_>) -> Result<(), ConfigError> {
     for (key, reason) in UNSUPPORTED {
         let value = config.text(key);

@@ -10,11 +10,11 @@ use crate::schema::{ConfigError, Reader, parse_size};
 /// One mount of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MountConfig {
-    /// What is mounted.
+    /// The source of the mount.
     pub source: MountSource,
-    /// Where, in the container.
+    /// The path in the container.
     pub target: PathBuf,
-    /// Whether it may only be read.
+    /// Whether the mount is read-only.
     pub readonly: bool,
     /// Whether set-user-id bits are ignored on it.
     pub nosuid: bool,
@@ -22,25 +22,25 @@ pub struct MountConfig {
     pub noexec: bool,
 }
 
-/// What is mounted.
+/// The source of a mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MountSource {
     /// A file system in memory.
     Tmpfs(Tmpfs),
     /// A path of the task or the host.
     Path(HostPath),
-    /// A directory that the agent keeps.
+    /// A directory that the agent manages.
     Volume {
-        /// Its name. Without one it goes with the container.
+        /// The volume's name. An anonymous volume is removed with its container.
         name: Option<String>,
-        /// Whether it begins with what the image has at the target.
+        /// Whether a new volume is populated with the image's files at the target.
         copy: bool,
     },
     /// A file system that Docker's `local` volume driver would mount, such as an NFS export.
     Filesystem {
         /// What to mount.
         filesystem: Filesystem,
-        /// Whether an empty one gets what the image has at the target.
+        /// Whether an empty file system is populated with the image's files at the target.
         copy: bool,
     },
 }
@@ -48,7 +48,7 @@ pub enum MountSource {
 /// The options of a file system in memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tmpfs {
-    /// The most bytes.
+    /// The size limit in bytes.
     pub size: Option<u64>,
     /// The mode of its root.
     pub mode: Option<u32>,
@@ -65,20 +65,20 @@ pub struct HostPath {
     pub text: String,
     /// Whether a missing one is created as a directory, as Docker does for `volumes`.
     pub create: bool,
-    /// Whether the mounts below it come along.
+    /// Whether submounts are included.
     pub recursive: bool,
-    /// Which later mounts pass.
+    /// The mount propagation.
     pub sharing: Sharing,
 }
 
 /// The propagation of a bind mount, in the kernel's terms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sharing {
-    /// None pass.
+    /// No propagation.
     Private,
-    /// The host's appear in the container.
+    /// The host's mounts appear in the container.
     Slave,
-    /// They pass both ways.
+    /// Mounts propagate in both directions.
     Shared,
 }
 
@@ -89,7 +89,7 @@ pub struct Filesystem {
     pub kind: String,
     /// Such as `:/export`.
     pub device: String,
-    /// Options separated by commas. Those of CIFS hold a password.
+    /// Comma-separated options. For CIFS they contain a password.
     pub options: String,
 }
 
@@ -137,7 +137,7 @@ impl MountConfig {
     }
 }
 
-/// `HOST:CONTAINER[:OPTIONS]`. Where the task names a driver for volumes, a source without a slash is the name of one.
+/// Parses `HOST:CONTAINER[:OPTIONS]`. If the task sets a volume driver, a source without a slash is a volume name.
 fn volume(text: &str, has_driver: bool) -> Result<MountConfig, String> {
     let mut parts = text.split(':');
     let (Some(source), Some(inside), options) = (parts.next(), parts.next(), parts.next()) else {
@@ -149,7 +149,7 @@ fn volume(text: &str, has_driver: bool) -> Result<MountConfig, String> {
     for option in options.unwrap_or_default().split(',') {
         match option {
             flag if mount.set_flag(flag) => {}
-            // These set SELinux labels, which containers do not have here, or ask for what happens anyway.
+            // These set SELinux labels, which these containers do not have, or request the default.
             "z" | "Z" | "rprivate" | "rbind" | "cached" | "delegated" | "consistent" => {}
             "nocopy" | "copy" => copy = option == "copy",
             "private" | "bind" => path.recursive = false,
@@ -282,7 +282,7 @@ fn host_path(text: &str) -> Result<HostPath, String> {
     }
 }
 
-/// The name of a volume.
+/// Validates a volume name.
 fn volume_name(source: &str) -> Result<String, String> {
     let letter = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '_' | '.' | '-');
     if !(1..=200).contains(&source.len()) || !source.chars().all(letter) || source.starts_with(['.', '-']) {

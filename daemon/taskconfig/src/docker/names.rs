@@ -1,10 +1,10 @@
-//! The keys that say how a container resolves names: `extra_hosts` and `dns_*`.
+//! The keys for a container's name resolution: `extra_hosts` and `dns_*`.
 
 use std::net::IpAddr;
 
 use crate::schema::{ConfigError, Reader};
 
-/// What the task's config says of names.
+/// A task's name resolution settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Names {
     /// Lines for `/etc/hosts`.

@@ -1,5 +1,5 @@
-//! What a task's config says of its container, with neither the agent nor the host looked at. Read when a job is registered,
-//! so that a mistake does not take the place of a version that works, and again when the container is made.
+//! Container options that can be validated without the agent or the host. They are read at registration, so that a
+//! mistake cannot replace a working job version, and again when the container is created.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -22,10 +22,10 @@ pub enum NetworkMode {
     None,
 }
 
-/// Checks all that can be said already.
+/// Validates all options that are known before interpolation.
 pub fn check(config: &Reader<'_>) -> Result<(), ConfigError> {
     keys::reject_unsupported(config)?;
-    // One that is still to be interpolated is not there yet.
+    // A value that needs interpolation reads as empty.
     if !config.text("image").is_empty() {
         ImageSource::read(config)?;
     }
@@ -42,7 +42,7 @@ pub fn check(config: &Reader<'_>) -> Result<(), ConfigError> {
     sysctl(config)?;
     devices(config)?;
     mounts::read(config)?;
-    // Which network it will be is not known: what any can do passes.
+    // The network is not known yet, so assume one that has a gateway.
     Names::read(config, Some(Ipv4Addr::LOCALHOST.into()))?;
     cpu_period(config)?;
     cores(config)?;
@@ -54,7 +54,7 @@ pub fn check(config: &Reader<'_>) -> Result<(), ConfigError> {
     resources::ulimit(config).map(drop)
 }
 
-/// Whose namespace of a kind it is.
+/// Reads a namespace mode such as `pid_mode`.
 pub fn share(config: &Reader<'_>, key: &str) -> Result<Mode, ConfigError> {
     match config.text(key).as_str() {
         "" | "private" | "shareable" => Ok(Mode::Private),
@@ -63,7 +63,7 @@ pub fn share(config: &Reader<'_>, key: &str) -> Result<Mode, ConfigError> {
     }
 }
 
-/// `userns_mode`: users are the host's.
+/// Validates `userns_mode`. Containers always use the host's user namespace.
 fn users(config: &Reader<'_>) -> Result<(), ConfigError> {
     match config.text("userns_mode").as_str() {
         "" | "host" => Ok(()),
@@ -93,7 +93,7 @@ pub fn network_mode(config: &Reader<'_>) -> Result<NetworkMode, ConfigError> {
     }
 }
 
-/// Whether a letter may stand in the name of a host.
+/// Returns whether a character is valid in a hostname.
 pub fn is_hostname_char(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_')
 }
@@ -101,23 +101,23 @@ pub fn is_hostname_char(letter: char) -> bool {
 /// `hostname`; empty if the task names none.
 pub fn hostname(config: &Reader<'_>) -> Result<String, ConfigError> {
     let wanted = config.text("hostname");
-    if wanted.len() > 64 || !wanted.chars().all(is_of_hostname) {
+    if wanted.len() > 64 || !wanted.chars().all(is_hostname_char) {
         let reason = format!("is {wanted:?}; a hostname has up to 64 letters, digits, '.', '-' and '_'");
         return Err(config.error("hostname", &reason));
     }
     Ok(wanted)
 }
 
-/// The namespace that a parameter of the kernel belongs to; none if it is the whole host's.
+/// The namespace that a sysctl belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SysctlNamespace {
-    /// The network's.
+    /// The network namespace.
     Network,
-    /// Of shared memory, semaphores and message queues.
+    /// The IPC namespace.
     Ipc,
 }
 
-/// `sysctl`: each parameter with the namespace that must be the container's own for it.
+/// Reads `sysctl`: each parameter's value, and the namespace that must be private to set it.
 pub fn sysctl(config: &Reader<'_>) -> Result<BTreeMap<String, (String, SysctlNamespace)>, ConfigError> {
     let place = |name: &str| {
         let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-' | b'/');
@@ -137,7 +137,7 @@ pub fn sysctl(config: &Reader<'_>) -> Result<BTreeMap<String, (String, SysctlNam
     config.map("sysctl").into_iter().map(found).collect()
 }
 
-/// The refusal of a parameter that the container does not have for itself.
+/// Returns the error for a sysctl that would affect the host.
 pub fn of_host(config: &Reader<'_>, name: &str) -> ConfigError {
     let reason = format!(
         "sets {name:?}, which would affect the whole host: only sysctls of the container's own namespaces are allowed"
@@ -160,7 +160,7 @@ pub fn devices(config: &Reader<'_>) -> Result<Vec<(String, String)>, ConfigError
     });
     let mut devices = Vec::new();
     for [host, inside, permissions] in blocks.chain(texts) {
-        // What a container makes with mknod never works, so that m is neither given nor missed.
+        // Device nodes created in a container never work, so `m` is ignored.
         let mut letters: Vec<char> = permissions.chars().filter(|letter| *letter != 'm').collect();
         letters.sort_unstable();
         if !permissions.is_empty() && letters != ['r', 'w'] {
@@ -212,7 +212,7 @@ pub fn cores(config: &Reader<'_>) -> Result<Option<String>, ConfigError> {
     }
 }
 
-/// `oom_score_adj`, if the task says it.
+/// Reads `oom_score_adj`, if it is set.
 pub fn oom_score_adj(config: &Reader<'_>) -> Result<Option<i64>, ConfigError> {
     match config.number("oom_score_adj") {
         Some(wanted) if !(0..=1000).contains(&wanted) => {
@@ -229,12 +229,12 @@ pub fn apparmor(config: &Reader<'_>) -> Option<String> {
     option.or_else(|| Some(config.text("apparmor_profile")).filter(|name| !name.is_empty()))
 }
 
-/// `pids_limit`; as in Docker and Podman, -1 asks for none.
+/// Reads `pids_limit`. As in Docker and Podman, -1 means unlimited.
 pub fn pids_limit(config: &Reader<'_>) -> Result<Option<u64>, ConfigError> {
     if config.number("pids_limit") == Some(-1) { Ok(None) } else { positive(config, "pids_limit") }
 }
 
-/// A number that is set and more than zero.
+/// Reads an optional positive number.
 pub fn positive(config: &Reader<'_>, key: &str) -> Result<Option<u64>, ConfigError> {
     let Some(number) = config.size(key) else { return Ok(None) };
     match u64::try_from(number) {

@@ -1,9 +1,9 @@
-//! The keys that only Nomad's podman driver has. Each works, is reported as having no effect, or is refused with an
-//! alternative.
+//! The keys that only Nomad's podman driver has. Each works, draws a warning that it has no effect, or is rejected with
+//! an alternative.
 
 use crate::schema::{ConfigError, Reader};
 
-/// Keys that cannot be honoured: the values that ask for nothing special, and the reason against all others.
+/// The unsupported keys, each with its harmless values and the reason for rejecting all others.
 const UNSUPPORTED: [(&str, &[&str], &str); 8] = [
     ("arch", &[], "the image for the node's platform is used; name another one by its digest"),
     ("init_path", &[], "the agent has a built-in init; set init = true, or name yours in entrypoint"),
@@ -15,7 +15,7 @@ const UNSUPPORTED: [(&str, &[&str], &str); 8] = [
     ("variant", &[], "the image for the node's platform is used; name another one by its digest"),
 ];
 
-/// Refuses what cannot be done.
+/// Rejects unsupported settings.
 pub fn check(config: &Reader<'_>) -> Result<(), ConfigError> {
     for (key, harmless, reason) in UNSUPPORTED {
         let values = config.texts(key);
@@ -60,7 +60,7 @@ pub fn keep_id_user(config: &Reader<'_>) -> Result<Option<String>, ConfigError> 
     })
 }
 
-/// What works differently from a rootless Podman.
+/// Returns warnings about differences from rootless Podman.
 pub fn warnings(config: &Reader<'_>) -> Vec<ConfigError> {
     let mut warnings = Vec::new();
     if config.text("userns").starts_with("keep-id") {

@@ -120,7 +120,7 @@ fn a_container_is_confined_unless_the_task_is_allowed_more() {
 #[test]
 fn every_user_may_listen_on_every_port_unless_the_job_says_otherwise() {
     let from_start = |config: Value| given(config).container().ambient.into_iter().collect::<Vec<_>>();
-    assert_eq!(from_start(json!({})), [ALL_PORTS]);
+    assert_eq!(from_start(json!({})), ["CAP_NET_BIND_SERVICE"]);
     for config in [json!({"network_mode": "host"}), json!({"network_mode": "none"}), json!({"cap_drop": ["all"]})] {
         assert!(from_start(config.clone()).is_empty(), "{config}");
     }

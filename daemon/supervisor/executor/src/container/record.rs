@@ -1,5 +1,5 @@
-//! A container's way through a record: one line for each part, with a zero byte between what a line holds (no path and
-//! no name has one).
+//! Encodes a container specification in a record: one line per item, with fields separated by NUL, which no path or
+//! name contains.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::record::{Record, RecordError};
 
-/// A line that is there only for a user of the task's own.
+/// The key that is present only for a dynamic user.
 const OWN_USER: &str = "container_user_own";
 const ACCESS: [(Access, &str); 2] = [(Access::ReadWrite, "rw"), (Access::ReadOnly, "ro")];
 const PROPAGATION: [(Propagation, &str); 3] = [
@@ -33,8 +33,8 @@ fn word<T: PartialEq>(words: &[(T, &'static str)], value: &T) -> &'static str {
     words.iter().find(|(known, _)| known == value).map_or("", |(_, word)| word)
 }
 
-/// Adds one line. A zero byte within a field would let it say what those after it are to say, such as the host's path of a
-/// mount: then the line stays empty, which no reader takes.
+/// Adds one line. A NUL inside a field could inject later fields, such as a mount's host path, so such a line is
+/// written empty and every reader rejects it.
 fn push_fields(record: &mut Record, key: &str, fields: &[&[u8]]) {
     let are_whole = fields.iter().all(|field| !field.contains(&0));
     record.push_bytes(key, &if are_whole { fields.join(&0) } else { Vec::new() });
@@ -48,7 +48,7 @@ fn path(bytes: &[u8]) -> PathBuf {
     PathBuf::from(OsString::from_vec(bytes.to_vec()))
 }
 
-/// The fields of one line, taken one after the other.
+/// A cursor over the fields of one line.
 struct Fields<'a> {
     key: &'static str,
     fields: Vec<&'a [u8]>,
@@ -224,8 +224,8 @@ impl ContainerUser {
 }
 
 impl Seccomp {
-    /// A release that knows no programs of a container's own does not know the word for them either, and refuses to run
-    /// commands beside the task: by another filter they might do more than the task.
+    /// Releases without custom filters do not recognize this keyword and so reject exec sessions in the task. With a
+    /// different filter, a session could do more than the task.
     fn push_to(&self, record: &mut Record) {
         let Self::Program(program) = self else { return record.push("container_seccomp", word(&SECCOMP, self)) };
         record.push("container_seccomp", "program");

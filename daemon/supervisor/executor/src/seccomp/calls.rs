@@ -1,6 +1,6 @@
-//! Which system calls containers may use: data. The calls of ordinary programs, those that a capability is for, and with
-//! arguments of their own in `seccomp.rs`. Left out is what reaches past namespaces or is a rich source of holes in
-//! kernels: keys, `io_uring`, user namespaces, tracing of the kernel, clocks, modules, mounts.
+//! The system calls that containers may use: those of ordinary programs, and those that a capability is for.
+//! `seccomp.rs` handles calls that depend on their arguments. Calls that escape namespaces or often have kernel
+//! vulnerabilities are omitted: keyrings, `io_uring`, user namespaces, kernel tracing, clocks, modules and mounts.
 
 use libc::c_long;
 
@@ -118,7 +118,7 @@ pub const ALWAYS: &[c_long] = &[
     #[cfg(target_arch = "x86_64")] libc::SYS_vfork,
 ];
 
-/// Calls that come with a capability, by its number.
+/// Calls that a capability enables, by capability number.
 #[rustfmt::skip]
 pub const WITH_CAPABILITY: &[(u32, &[c_long])] = &[
     // CAP_DAC_READ_SEARCH

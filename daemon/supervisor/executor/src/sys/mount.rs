@@ -1,4 +1,4 @@
-//! The mount calls that nix does not wrap: detached copies of trees, and attributes that apply to a whole tree.
+//! Mount system calls that nix does not wrap: detached clones of mount trees, and recursive mount attributes.
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -8,13 +8,13 @@ use std::path::Path;
 
 use super::check;
 
-/// May only be read.
+/// `MOUNT_ATTR_RDONLY`.
 pub const READ_ONLY: u64 = 1;
-/// Set-user-id programs raise no rights.
+/// `MOUNT_ATTR_NOSUID`.
 pub const NO_SUID: u64 = 2;
-/// Device nodes do not work.
+/// `MOUNT_ATTR_NODEV`.
 pub const NO_DEVICES: u64 = 4;
-/// Nothing can be executed.
+/// `MOUNT_ATTR_NOEXEC`.
 pub const NO_EXEC: u64 = 8;
 
 const AT_RECURSIVE: libc::c_int = 0x8000;
@@ -37,12 +37,12 @@ fn done(result: libc::c_long) -> io::Result<()> {
     check(result as libc::c_int).map(drop)
 }
 
-/// How much of a tree is meant.
+/// Whether an operation includes submounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Extent {
-    /// One mount.
+    /// Only the mount itself.
     One,
-    /// With all mounts below it.
+    /// The mount and its submounts.
     Below,
 }
 
@@ -55,7 +55,7 @@ impl Extent {
     }
 }
 
-/// A copy, not attached anywhere yet, of what a path of this namespace shows.
+/// Returns a detached clone of the mount at a path.
 pub fn copy_path(path: &Path, extent: Extent) -> io::Result<OwnedFd> {
     let path = c_path(path)?;
     let flags = OPEN_TREE_CLONE | OPEN_TREE_CLOEXEC | extent.flag();
@@ -63,7 +63,7 @@ pub fn copy_path(path: &Path, extent: Extent) -> io::Result<OwnedFd> {
     descriptor(unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) })
 }
 
-/// Attaches a detached tree to what a descriptor refers to.
+/// Attaches a detached tree at the location that `to` refers to.
 pub fn attach(tree: impl AsFd, to: impl AsFd) -> io::Result<()> {
     let (tree, to) = (tree.as_fd().as_raw_fd(), to.as_fd().as_raw_fd());
     let (empty, flags) = (c"".as_ptr(), MOVE_FROM_EMPTY_PATH | MOVE_TO_EMPTY_PATH);
@@ -71,7 +71,7 @@ pub fn attach(tree: impl AsFd, to: impl AsFd) -> io::Result<()> {
     done(unsafe { libc::syscall(libc::SYS_move_mount, tree, empty, to, empty, flags) })
 }
 
-/// Sets attributes of a mount, and keeps those that it has.
+/// Adds attributes to a mount.
 pub fn set(tree: impl AsFd, attributes: u64, extent: Extent) -> io::Result<()> {
     // The fields of the kernel's struct mount_attr: set, clear, propagation, user namespace.
     let change = [attributes, 0, 0, 0];
@@ -83,7 +83,7 @@ pub fn set(tree: impl AsFd, attributes: u64, extent: Extent) -> io::Result<()> {
     })
 }
 
-/// Makes a file appear at another one.
+/// Bind-mounts one file onto another.
 pub fn bind(source: &CStr, target: &CStr) -> io::Result<()> {
     // SAFETY: both strings end in zero and outlive the call; type and data may be null for a bind mount.
     check(unsafe { libc::mount(source.as_ptr(), target.as_ptr(), std::ptr::null(), libc::MS_BIND, std::ptr::null()) })

@@ -1,4 +1,4 @@
-//! Namespaces, capabilities and what else bounds a process, each system call behind one safe function.
+//! Safe wrappers of the system calls for namespaces, capabilities and seccomp.
 
 use std::ffi::CString;
 use std::io;
@@ -6,25 +6,25 @@ use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 
 use super::check;
 
-/// Leaves the shared namespaces of these kinds (`CLONE_NEW*`) for new ones.
+/// Moves this process into new namespaces of the given kinds (`CLONE_NEW*`).
 pub fn unshare(flags: libc::c_int) -> io::Result<()> {
     // SAFETY: an integer; this process has one thread.
     check(unsafe { libc::unshare(flags) }).map(drop)
 }
 
-/// Joins namespaces: of the kind of a namespace's file, or those kinds of a process's.
+/// Joins the namespace of a namespace file, or the given kinds of namespaces of a pidfd's process.
 pub fn join(fd: impl AsFd, flags: libc::c_int) -> io::Result<()> {
     // SAFETY: integers; this process has one thread.
     check(unsafe { libc::setns(fd.as_fd().as_raw_fd(), flags) }).map(drop)
 }
 
-/// A descriptor of a process.
+/// Opens a pidfd.
 pub fn process(pid: i32) -> io::Result<OwnedFd> {
     // SAFETY: integers; the new descriptor has no other owner.
     unsafe { Ok(OwnedFd::from_raw_fd(check(libc::syscall(libc::SYS_pidfd_open, pid, 0) as libc::c_int)?)) }
 }
 
-/// Switches the loopback device of this network namespace on.
+/// Brings up this network namespace's loopback device.
 pub fn loopback_up() -> io::Result<()> {
     // SAFETY: integers; the new descriptor has no other owner.
     let socket =
@@ -42,17 +42,17 @@ pub fn loopback_up() -> io::Result<()> {
     }
 }
 
-/// Takes a capability out of what this process and its children can ever have.
+/// Removes a capability from the bounding set.
 pub fn drop_from_bounding(capability: u32) -> io::Result<()> {
     // SAFETY: prctl with integers.
     match check(unsafe { libc::prctl(libc::PR_CAPBSET_DROP, libc::c_ulong::from(capability), 0, 0, 0) }) {
-        // The kernel has no such capability: nobody can have it.
+        // The kernel does not know this capability, so there is nothing to drop.
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(()),
         result => result.map(drop),
     }
 }
 
-/// Has a change of user keep the permitted capabilities.
+/// Keeps the permitted capabilities across a change of user.
 pub fn keep_capabilities() -> io::Result<()> {
     // SAFETY: prctl with integers.
     check(unsafe { libc::prctl(libc::PR_SET_KEEPCAPS, 1, 0, 0, 0) }).map(drop)
@@ -61,17 +61,17 @@ pub fn keep_capabilities() -> io::Result<()> {
 /// The kernel's `_LINUX_CAPABILITY_VERSION_3`: sets of 64 bits.
 const VERSION_3: u32 = 0x2008_0522;
 
-/// The capabilities that this process may use, as bits by their numbers.
+/// Returns this process's permitted capabilities as a bit mask.
 pub fn permitted() -> io::Result<u64> {
     let mut header = [VERSION_3, 0];
-    // Effective, permitted, inheritable of the low and high half, as below.
+    // The effective, permitted and inheritable sets, for the low and the high 32 bits.
     let mut data = [[0_u32; 3]; 2];
     // SAFETY: both arrays have the layout that version 3 asks for and outlive the call.
     check(unsafe { libc::syscall(libc::SYS_capget, header.as_mut_ptr(), data.as_mut_ptr()) } as libc::c_int)?;
     Ok(u64::from(data[0][1]) | u64::from(data[1][1]) << 32)
 }
 
-/// Sets the capabilities of this process, as bits by their numbers.
+/// Sets this process's capabilities from bit masks.
 pub fn set_capabilities(permitted: u64, inheritable: u64) -> io::Result<()> {
     let header = [VERSION_3, 0];
     let half = |bits: u64, shift: u32| (bits >> shift) as u32;
@@ -81,32 +81,32 @@ pub fn set_capabilities(permitted: u64, inheritable: u64) -> io::Result<()> {
     check(unsafe { libc::syscall(libc::SYS_capset, header.as_ptr(), data.as_ptr()) } as libc::c_int).map(drop)
 }
 
-/// Gives up all capabilities but the one to signal other users' processes.
+/// Drops all capabilities except `CAP_KILL`.
 pub fn retain_only_cap_kill() -> io::Result<()> {
     const CAP_KILL: u64 = 5;
     set_capabilities(permitted()? & (1 << CAP_KILL), 0)
 }
 
-/// Has programs that this process becomes keep a capability that is permitted and inheritable.
+/// Adds a permitted and inheritable capability to the ambient set, so that it survives exec.
 pub fn raise_ambient(capability: u32) -> io::Result<()> {
     let (raise, capability) = (libc::PR_CAP_AMBIENT_RAISE as libc::c_ulong, libc::c_ulong::from(capability));
     // SAFETY: prctl with integers.
     check(unsafe { libc::prctl(libc::PR_CAP_AMBIENT, raise, capability, 0, 0) }).map(drop)
 }
 
-/// No program that this process becomes raises its rights.
+/// Sets `no_new_privs`, so that exec cannot gain privileges.
 pub fn no_new_privileges() -> io::Result<()> {
     // SAFETY: prctl with integers.
     check(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) }).map(drop)
 }
 
-/// Keeps processes without all rights of this one from looking into it, until it becomes another program.
+/// Prevents less privileged processes from inspecting this one until its next exec.
 pub fn set_undumpable() {
     // SAFETY: prctl with integers.
     unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
 }
 
-/// Has the kernel ask this program before each system call of this process from now on.
+/// Installs a seccomp filter.
 pub fn filter(program: &[libc::sock_filter]) -> io::Result<()> {
     let header = libc::sock_fprog { len: program.len() as libc::c_ushort, filter: program.as_ptr().cast_mut() };
     // SAFETY: the header points to a live program of the given length, which the kernel only reads.
@@ -114,7 +114,7 @@ pub fn filter(program: &[libc::sock_filter]) -> io::Result<()> {
         .map(drop)
 }
 
-/// Becomes the program of a descriptor; returns only an error.
+/// Executes the program that a descriptor refers to. Returns only on an error.
 pub fn execute_descriptor(program: impl AsFd, argv: &[CString], env: &[CString]) -> io::Error {
     let (argv, env) = (super::pointers(argv), super::pointers(env));
     let (program, empty) = (program.as_fd().as_raw_fd(), c"".as_ptr());

@@ -1,5 +1,5 @@
-//! What executors of each release left in their state directories and said over their sockets is read by this one: a task that
-//! an earlier release started is taken up by the next.
+//! Checks that this build reads the state files and socket records of every earlier release's executor, so that tasks
+//! are adopted across upgrades.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read what is kept has failed")]
 
@@ -14,7 +14,7 @@ use nomadd_executor::spec::{
 };
 use nomadd_kept::Kept;
 
-/// What holds a task's environment does not print itself.
+/// A wrapper for values that hold a task's environment and must not be printed.
 #[derive(PartialEq)]
 struct Quiet<T>(T);
 

@@ -1,4 +1,4 @@
-//! What a container must not get: rights, and anything of the host or of other tasks.
+//! Container confinement: no extra privileges, and no access to the host or to other tasks.
 
 use std::os::unix::fs::MetadataExt;
 
@@ -23,7 +23,7 @@ async fn a_custom_seccomp_filter_cannot_prevent_dropping_privileges() {
     }
     let host = Host::new();
     let step = |code, yes, no, value| Instruction { code, yes, no, value };
-    // Both calls seem to succeed, and do nothing.
+    // The filter makes both calls return success without effect.
     let program = vec![
         step(0x20, 0, 0, 0),
         step(0x15, 1, 0, libc::SYS_prctl as u32),
@@ -42,7 +42,7 @@ async fn a_custom_seccomp_filter_need_not_allow_the_calls_of_setup_and_init() {
     }
     let host = Host::new();
     let step = |code, yes, no, value| Instruction { code, yes, no, value };
-    // A shell that starts nothing does without these.
+    // A shell that starts no programs does not need these calls.
     let calls = [libc::SYS_close_range, libc::SYS_prctl, libc::SYS_rt_sigtimedwait, libc::SYS_wait4];
     let mut program = vec![step(0x20, 0, 0, 0)];
     program.extend((0..).zip(calls).map(|(place, call)| step(0x15, 4 - place, 0, call as u32)));
@@ -51,7 +51,7 @@ async fn a_custom_seccomp_filter_need_not_allow_the_calls_of_setup_and_init() {
     let change = |container: &mut ContainerSpec| {
         (container.init, container.seccomp) = (Init::Small, Seccomp::Program(program));
     };
-    // Process 1 has the usual filter, and keeps nothing but the right to signal.
+    // PID 1 has the default filter and keeps only `CAP_KILL`.
     let script = "while :; do while read -r name value; do case $name$value in \
         CapEff:0000000000000020) bounded=yes ;; Seccomp:2) [ \"$bounded\" ] && echo bounded && exit 0 ;; \
         esac; done < /proc/1/status; done";
@@ -88,7 +88,7 @@ async fn a_container_that_sees_the_hosts_cgroups_leaves_their_mounts_as_they_are
     let before = mounts();
     let change = |container: &mut ContainerSpec| container.namespaces.cgroup = Share::Host;
     let out = run(&host, "stat -c %d /sys/fs/cgroup", change).await;
-    // Its own would be another file system, or, where there are only cgroups 2, the same with other options.
+    // A new mount would be a different file system, or on a pure v2 host the same one with changed options.
     assert_eq!(out, format!("{}\n", fs::metadata("/sys/fs/cgroup").unwrap().dev()));
     assert_eq!(mounts(), before);
 }
@@ -141,7 +141,7 @@ async fn a_root_whose_proc_is_a_link_is_rejected() {
     fs::create_dir_all(root.join("s")).unwrap();
     symlink("/s/p", root.join("proc")).unwrap();
     symlink("/real", root.join("s/p")).unwrap();
-    // With this over the link, what is to be hidden of /proc would not be found there.
+    // With this mounted over the symlink, the /proc masks would miss their targets.
     let cover = |container: &mut ContainerSpec| {
         let source = Source::Tmpfs { size: None, mode: 0o755, uid: 0, gid: 0 };
         container.mounts.push(Mount { source, ..Mount::bind("", "/s", Access::ReadWrite) });
@@ -170,7 +170,7 @@ async fn a_working_directory_in_the_root_of_another_process_is_rejected() {
         return;
     }
     let host = Host::new();
-    // As of another container: with the host's process namespace, its root is a link away.
+    // In the host's PID namespace, another container's root is reachable through a /proc symlink.
     let other = host.direct.start(spec(&host, "other", "exec sleep 1000", |_| ())).await.unwrap();
     let pid = other.pid().unwrap();
     let mut spec = spec(&host, "web", "pwd; ls", |container| container.namespaces.pid = Share::Host);
@@ -186,11 +186,11 @@ async fn a_container_cannot_write_to_the_binary_that_started_it() {
         return;
     }
     let host = Host::new();
-    // Process 1 is ours here: root in the container sees its file, and may not even look into it.
+    // PID 1 is the built-in init here. Root in the container sees its `exe` link but cannot read it.
     let script = "cat /proc/1/exe > /dev/null 2>&1 || echo hidden; { echo > /proc/1/exe; } 2>/dev/null || echo kept";
     let out = run(&host, script, |container| container.init = Init::Small).await;
     assert!(out.ends_with("kept\n"), "{out}");
-    // And what it would get hold of is a mount that can only be read, also when no process of ours runs any more.
+    // The binary is also on a read-only mount, even after the process has exited.
     let handle = host.direct.start(spec(&host, "web", "sleep 1000", |_| ())).await.unwrap();
     let read_only = |pid: i32| {
         let path = std::ffi::CString::new(format!("/proc/{pid}/exe")).unwrap();

@@ -1,4 +1,4 @@
-//! The launcher: what its failure or death leaves, and what libcontainer's habits must not change.
+//! The launcher: cleanup after its failure or death, and guarantees that libcontainer must not break.
 
 use std::process::Command;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use nomadd_supervisor::{Config, Controller, Direct};
 use super::*;
 use crate::support::executor;
 
-/// The launcher among the processes of a task that is being started.
+/// Finds the launcher among the processes of a starting task.
 fn launcher_of(host: &Host) -> Option<i32> {
     let is_launcher = |pid: &i32| {
         let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
@@ -31,7 +31,7 @@ async fn a_launcher_that_is_killed_half_way_leaves_nothing_and_is_named() {
     if skip() || host.skip_without_cgroups() {
         return;
     }
-    // The launcher blocks in opening this, when it has mounted the volumes and the root.
+    // The launcher blocks on opening this FIFO after it has mounted the volumes and the root.
     let fifo = host.folder.join("namespace");
     assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
     let spec = spec(&host, "web", "true", |container| container.namespaces.ipc = Share::Path(fifo));
@@ -56,7 +56,7 @@ async fn a_launcher_that_is_killed_after_it_has_forked_takes_the_container_along
         return;
     }
     let deadline = std::time::Instant::now() + crate::support::LIMIT;
-    // The moment lasts milliseconds, so starts are repeated until one is hit.
+    // The window lasts only milliseconds, so repeat the start until it is hit.
     loop {
         assert!(std::time::Instant::now() < deadline, "no launcher was caught with a child");
         let done = std::sync::atomic::AtomicBool::new(false);
