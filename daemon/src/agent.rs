@@ -11,32 +11,32 @@ use anyhow::Context as _;
 use nomadd_client::{Client, ServeTunnel};
 use nomadd_config::{Config, Interfaces, Loaded, Mode};
 use nomadd_gossip::hosts::ADDRESS_ATTRIBUTE;
-use nomadd_http::{AgentInfo, App, Limits, Listener, Ways};
+use nomadd_http::{AgentInfo, App, Forwarder, Limits, Listener};
 use nomadd_rpc::Network;
 use nomadd_runtime::Runtime;
 use nomadd_runtime::log::{Format, Level, Log, Options as LogOptions, RotatedFile};
 
+use crate::advertise::rpc_address;
 use crate::cli::Options;
 use crate::control::AgentControl;
+use crate::data_dir::DataDirs;
 use crate::discovery::Discovery;
-use crate::folders::Folders;
-use crate::halves::{ClientHalf, ServerHalf};
+use crate::forwarding::{ClientForwarder, ServerForwarder};
 use crate::hosts::{HostPort, Hosts};
-use crate::measure::Measures;
+use crate::metrics_recorder::MetricsRecorder;
 use crate::network::Security;
-use crate::own_address::reached_at;
 use crate::reload::Reload;
-use crate::signals::{Signals, Wish};
-use crate::ways::{ClientWays, ServerWays};
-use crate::{config_check, describe, farewell, heap, interfaces, power, sd_notify};
+use crate::roles::{ClientRole, ServerRole};
+use crate::signals::{SignalAction, Signals};
+use crate::{allocator, component_config, config_check, interfaces, sd_notify, shutdown, stop_reason};
 
 /// The timeout of a graceful shutdown: longer than a leaving server waits to be removed, and shorter than the service's
 /// `TimeoutStopSec`.
-const STOP_TIME: Duration = Duration::from_secs(15);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a task may take to exit and be cleaned up after its `kill_timeout`.
 const KILL_GRACE: Duration = Duration::from_secs(7);
 /// How long blocking threads may run on after the shutdown.
-const LAST_WORK: Duration = Duration::from_secs(1);
+const BLOCKING_THREAD_GRACE: Duration = Duration::from_secs(1);
 
 /// `nomadd config validate`.
 pub fn validate(paths: &[PathBuf]) -> ExitCode {
@@ -46,9 +46,9 @@ pub fn validate(paths: &[PathBuf]) -> ExitCode {
     match checked {
         Ok(warnings) => {
             for warning in warnings {
-                say(format_args!("Warning: {warning}"));
+                print_line(format_args!("Warning: {warning}"));
             }
-            say(format_args!("Configuration is valid!"));
+            print_line(format_args!("Configuration is valid!"));
             ExitCode::SUCCESS
         }
         Err(problems) => {
@@ -80,7 +80,7 @@ pub fn run(options: Options) -> ExitCode {
         .enable_all()
         .build();
     let ended = match reactor {
-        Ok(reactor) => until_end(reactor, live(options, loaded, threads)),
+        Ok(reactor) => block_on_and_shut_down(reactor, serve(options, loaded, threads)),
         Err(error) => Err(anyhow::Error::new(error).context("cannot start the agent's threads")),
     };
     match ended {
@@ -93,14 +93,14 @@ pub fn run(options: Options) -> ExitCode {
 }
 
 /// Runs a future to completion. Threads still blocked on DNS or a disk do not delay the exit for long.
-fn until_end<T>(reactor: tokio::runtime::Runtime, life: impl Future<Output = T>) -> T {
-    let ended = reactor.block_on(life);
-    reactor.shutdown_timeout(LAST_WORK);
+fn block_on_and_shut_down<T>(reactor: tokio::runtime::Runtime, future: impl Future<Output = T>) -> T {
+    let ended = reactor.block_on(future);
+    reactor.shutdown_timeout(BLOCKING_THREAD_GRACE);
     ended
 }
 
 /// Prints a line to stdout. Errors, such as a closed pipe or a full disk, are ignored so that the agent keeps running.
-pub fn say(line: fmt::Arguments<'_>) {
+pub fn print_line(line: fmt::Arguments<'_>) {
     let _unheard = writeln!(std::io::stdout().lock(), "{line}");
 }
 
@@ -108,11 +108,11 @@ pub fn say(line: fmt::Arguments<'_>) {
 pub fn configure(options: &Options, interfaces: &Interfaces) -> Result<Loaded, String> {
     let sources = nomadd_config::read(&options.files).map_err(|problem| problem.to_string())?;
     let loaded = nomadd_config::load(options.mode, &sources, &options.flags, interfaces);
-    loaded.map_err(|problems| problems.to_string()).and_then(with_a_half)
+    loaded.map_err(|problems| problems.to_string()).and_then(require_role)
 }
 
 /// Rejects a configuration that enables neither the server nor the client.
-pub fn with_a_half(loaded: Loaded) -> Result<Loaded, String> {
+pub fn require_role(loaded: Loaded) -> Result<Loaded, String> {
     if !loaded.config.server.enabled && !loaded.config.client.enabled {
         return Err("Must specify either server, client or dev mode for the agent.".to_owned());
     }
@@ -120,7 +120,7 @@ pub fn with_a_half(loaded: Loaded) -> Result<Loaded, String> {
 }
 
 /// Runs the agent, from binding its first port to the end of its shutdown.
-async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Result<ExitCode> {
+async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Result<ExitCode> {
     // An error that affects the client fails its start later. Without a client it is only a warning.
     let warnings = config_check::check(&loaded)
         .unwrap_or_else(|problem| loaded.warnings.iter().map(ToString::to_string).chain([problem]).collect());
@@ -129,37 +129,37 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
     let runtime = Runtime::real(threads);
     // Each task and each connection needs at least one file descriptor.
     let files = nomadd_client::open_more_files();
-    heap::keep_small(&runtime);
-    let measures = Measures::install();
+    allocator::start_reclaimer(&runtime);
+    let recorder = MetricsRecorder::install();
     let listeners = bind(&config).await?;
-    let folders = Folders::prepare(&config)?;
+    let dirs = DataDirs::prepare(&config)?;
     let log = open_log(&config, &runtime)?;
     let name = if config.name.is_empty() { host_name() } else { config.name.clone() };
     if config.server.enabled {
-        config.advertise_rpc = reached_at(&config, &folders.server).await;
+        config.advertise_rpc = rpc_address(&config, &dirs.server).await;
     }
 
     let security = Security::new(&config, &runtime)?;
     let network = security.network.clone();
 
-    let host_port = HostPort::bind(&config, &folders).await?;
+    let host_port = HostPort::bind(&config, &dirs).await?;
     let host_address = host_port.as_ref().map(|port| port.advertise);
     let server = match config.server.enabled {
-        true => Some(ServerHalf::start(&config, &name, &folders, host_address, &network, &runtime).await?),
+        true => Some(ServerRole::start(&config, &name, &dirs, host_address, &network, &runtime).await?),
         false => None,
     };
-    let discovery = Discovery::start(&config, &name, &folders, &runtime).await;
+    let discovery = Discovery::start(&config, &name, &dirs, &runtime).await;
     let start_client = async {
         if !config.client.enabled {
             return Ok(None);
         }
-        let mut client_config = describe::client(&config, &folders, &name)?;
+        let mut client_config = component_config::client(&config, &dirs, &name)?;
         client_config.task_rlimits.extend(files);
         client_config
             .attributes
             .extend(host_address.map(|address| (ADDRESS_ATTRIBUTE.to_owned(), address.to_string())));
         client_config.discovery = discovery.for_client();
-        ClientHalf::start(&config, client_config, &folders, server.as_ref(), &network, &runtime).await.map(Some)
+        ClientRole::start(&config, client_config, &dirs, server.as_ref(), &network, &runtime).await.map(Some)
     };
     let client = match start_client.await {
         Ok(client) => client,
@@ -174,29 +174,29 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
     }
     let hosts = Hosts::start(&config, &name, host_port, (server.as_ref(), client.as_ref()), &network, &runtime);
 
-    let server_id = server.as_ref().map(|half| half.raft.id().to_string()).unwrap_or_default();
-    banner(&config, &listeners, client.as_ref().map(|half| &half.client), &server_id);
+    let server_id = server.as_ref().map(|role| role.raft.id().to_string()).unwrap_or_default();
+    banner(&config, &listeners, client.as_ref().map(|role| &role.client), &server_id);
     for warning in warnings {
         tracing::warn!("configuration: {warning}");
     }
-    if let Some(half) = &server {
-        let recovered = &half.recovered;
+    if let Some(role) = &server {
+        let recovered = &role.recovered;
         let (index, replayed, torn_bytes) = (recovered.index, recovered.replayed, recovered.torn);
-        tracing::info!(index, replayed, torn_bytes, "the server's log is open");
+        tracing::info!(index, replayed, torn_bytes, "opened the Raft log");
     }
 
-    let app = app(&config, name, server.as_ref(), client.as_ref(), hosts.clone(), &network, &runtime, &log, measures);
-    if let Some(half) = &server {
+    let app = app(&config, name, server.as_ref(), client.as_ref(), hosts.clone(), &network, &runtime, &log, recorder);
+    if let Some(role) = &server {
         let app = app.clone();
-        half.surface.serve_http(Box::new(move |tunnel| Box::pin(nomadd_http::serve_stream(app.clone(), tunnel))));
+        role.surface.serve_http(Box::new(move |tunnel| Box::pin(nomadd_http::serve_stream(app.clone(), tunnel))));
     }
-    if let Some(half) = &client {
+    if let Some(role) = &client {
         let for_tasks = app.clone();
-        half.client
+        role.client
             .serve_task_api(Arc::new(move |stream| Box::pin(nomadd_http::serve_task_api(for_tasks.clone(), stream))));
         let app = app.clone();
         let serve: ServeTunnel = Arc::new(move |tunnel| Box::pin(nomadd_http::serve_stream(app.clone(), tunnel)));
-        half.client.offer(Arc::clone(&half.connection), serve);
+        role.client.offer(Arc::clone(&role.connection), serve);
     }
     let limits = Limits {
         connections_per_client: config.limits.http_connections,
@@ -205,7 +205,7 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
     for listener in listeners {
         nomadd_http::serve(app.clone(), listener, limits, security.encryption());
     }
-    sd_notify::tell("READY=1");
+    sd_notify::notify("READY=1");
 
     let reload = Reload {
         options,
@@ -213,19 +213,19 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
         config: config.clone(),
         log,
         security,
-        client: client.as_ref().map(|half| half.client.clone()),
+        client: client.as_ref().map(|role| role.client.clone()),
     };
     let (code, gracefully) = wait(&reload, &mut signals, &runtime).await;
-    sd_notify::tell("STOPPING=1");
-    if let Some(half) = &client {
-        half.client.agent_ends();
+    sd_notify::notify("STOPPING=1");
+    if let Some(role) = &client {
+        role.client.agent_ends();
     }
     // An agent that is being restarted, as by a package upgrade, neither drains nor leaves.
-    let leaves = gracefully && !power::comes_back().await;
-    if let (true, Some(half), Some(drain)) = (leaves, &client, config.client.drain_on_shutdown) {
+    let leaves = gracefully && !stop_reason::is_restart().await;
+    if let (true, Some(role), Some(drain)) = (leaves, &client, config.client.drain_on_shutdown) {
         // A second signal stops the wait; the servers continue the drain.
         tokio::select! {
-            () = farewell::drain(&app, &half.client, drain) => {}
+            () = shutdown::drain(&app, &role.client, drain) => {}
             () = signals.end() => {
                 discovery.stop().await;
                 return Ok(ExitCode::FAILURE);
@@ -234,52 +234,52 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
     }
     // Tasks outlive the agent, unless the host is shutting down or this is a development agent, which leaves nothing
     // behind.
-    let is_development = config.mode == Mode::Development || folders.is_temporary();
+    let is_development = config.mode == Mode::Development || dirs.is_temporary();
     let lasts = client.as_ref().filter(|_| !is_development);
-    let machine_goes = lasts.is_some() && power::goes_down().await;
-    if let (Some(half), true) = (lasts, machine_goes) {
-        farewell::end_tasks(&half.client, &*half.connection).await;
+    let machine_goes = lasts.is_some() && stop_reason::is_host_shutdown().await;
+    if let (Some(role), true) = (lasts, machine_goes) {
+        shutdown::stop_tasks(&role.client, &*role.connection).await;
     }
     let stop = async {
         discovery.stop().await;
         match &client {
-            Some(half) if is_development => half.client.end_everything().await,
-            Some(half) if !machine_goes => half.client.announce_stop(&*half.connection).await,
+            Some(role) if is_development => role.client.end_everything().await,
+            Some(role) if !machine_goes => role.client.announce_stop(&*role.connection).await,
             _ => {}
         }
         if leaves {
             hosts.leave().await;
         }
-        if let Some(half) = &server {
+        if let Some(role) = &server {
             if leaves {
-                half.leave().await;
+                role.leave().await;
             }
-            half.stop().await;
+            role.stop().await;
         }
         runtime.tasks.shutdown().await;
     };
     // A development agent stops its tasks in two waves: CSI plugins last, after the others have unmounted their volumes.
     let task_waves =
         if is_development { 2 * (config.client.max_kill_timeout.to_std() + KILL_GRACE) } else { Duration::ZERO };
-    let timeout = STOP_TIME + task_waves;
+    let timeout = SHUTDOWN_TIMEOUT + task_waves;
     if tokio::time::timeout(timeout, stop).await.is_err() {
-        tracing::warn!("the agent did not stop in order within {} s", timeout.as_secs());
+        tracing::warn!("graceful shutdown timed out after {} s", timeout.as_secs());
     }
     Ok(code)
 }
 
 /// Assembles the state of the HTTP API.
-#[expect(clippy::too_many_arguments, reason = "the wiring's last step brings everything together")]
+#[expect(clippy::too_many_arguments, reason = "the API's state refers to every component of the agent")]
 fn app(
     config: &Config,
     name: String,
-    server: Option<&ServerHalf>,
-    client: Option<&ClientHalf>,
+    server: Option<&ServerRole>,
+    client: Option<&ClientRole>,
     hosts: Hosts,
     network: &Network,
     runtime: &Runtime,
     log: &Log,
-    measures: Measures,
+    recorder: MetricsRecorder,
 ) -> App {
     let info = Arc::new(AgentInfo {
         region: config.region.clone(),
@@ -297,39 +297,39 @@ fn app(
         allocation_metrics: config.telemetry.allocation_metrics,
         response_headers: config.response_headers.clone().into_iter().collect(),
     });
-    let servers = client.and_then(|half| half.servers.clone());
+    let servers = client.and_then(|role| role.servers.clone());
     let control = Arc::new(AgentControl {
         config: config.clone(),
         name,
-        server: server.map(|half| half.server.clone()),
+        server: server.map(|role| role.server.clone()),
         servers: servers.clone(),
-        encrypted: server.is_some_and(|half| half.encrypted),
-        client: client.map(|half| half.client.clone()),
+        encrypted: server.is_some_and(|role| role.encrypted),
+        client: client.map(|role| role.client.clone()),
         hosts,
-        measures,
+        recorder,
         started: runtime.clock.now(),
         runtime: runtime.clone(),
     });
-    let ways: Option<Arc<dyn Ways>> = match (server, servers) {
-        (Some(half), _) => Some(Arc::new(ServerWays {
-            server: half.server.clone(),
+    let forwarder: Option<Arc<dyn Forwarder>> = match (server, servers) {
+        (Some(role), _) => Some(Arc::new(ServerForwarder {
+            server: role.server.clone(),
             network: network.clone(),
             runtime: runtime.clone(),
-            node: client.map(|half| half.client.node_id()),
+            node: client.map(|role| role.client.node_id()),
         })),
-        (None, Some(servers)) => Some(Arc::new(ClientWays { servers, network: network.clone() })),
+        (None, Some(servers)) => Some(Arc::new(ClientForwarder { servers, network: network.clone() })),
         (None, None) => None,
     };
     App {
-        server: server.map(|half| half.server.clone()),
-        client: client.map(|half| half.client.clone()),
+        server: server.map(|role| role.server.clone()),
+        client: client.map(|role| role.client.clone()),
         runtime: runtime.clone(),
         log: log.clone(),
         info,
         control,
         access: Arc::default(),
         cache: Arc::default(),
-        ways,
+        forwarder,
         idle: Arc::default(),
     }
 }
@@ -337,39 +337,39 @@ fn app(
 /// Waits for a stop signal or the failure of a critical task. Returns the exit code and whether to leave gracefully.
 async fn wait(reload: &Reload, signals: &mut Signals, runtime: &Runtime) -> (ExitCode, bool) {
     let config = &reload.config;
-    let pause = sd_notify::watchdog_pause();
-    let mut watchdog = tokio::time::interval(pause.unwrap_or(Duration::from_secs(3600)));
+    let interval = sd_notify::watchdog_interval();
+    let mut watchdog = tokio::time::interval(interval.unwrap_or(Duration::from_secs(3600)));
     watchdog.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        let wish = tokio::select! {
-            wish = signals.next() => wish,
+        let action = tokio::select! {
+            action = signals.next() => action,
             // Reaching this branch shows that the reactor is alive.
-            _ = watchdog.tick(), if pause.is_some() => {
-                sd_notify::tell("WATCHDOG=1");
+            _ = watchdog.tick(), if interval.is_some() => {
+                sd_notify::notify("WATCHDOG=1");
                 continue;
             }
             () = runtime.tasks.failed() => {
-                tracing::error!("the agent ends, for a part that it needs has ended: see above, and start it again");
+                tracing::error!("a critical task has exited, so the agent is stopping; see the errors above and restart it");
                 return (ExitCode::FAILURE, false);
             }
         };
-        let (word, gracefully) = match wish {
-            Wish::Reload => {
-                sd_notify::tell_reloading();
+        let (word, gracefully) = match action {
+            SignalAction::Reload => {
+                sd_notify::notify_reloading();
                 reload.run().await;
-                sd_notify::tell("READY=1");
+                sd_notify::notify("READY=1");
                 continue;
             }
-            Wish::Interrupt => ("interrupt", config.leave_on_interrupt),
-            Wish::Terminate => ("terminated", config.leave_on_terminate),
+            SignalAction::Interrupt => ("interrupt", config.leave_on_interrupt),
+            SignalAction::Terminate => ("terminated", config.leave_on_terminate),
         };
-        say(format_args!("==> Caught signal: {word}"));
+        print_line(format_args!("==> Caught signal: {word}"));
         return if gracefully {
-            say(format_args!("==> Gracefully shutting down agent..."));
+            print_line(format_args!("==> Gracefully shutting down agent..."));
             (ExitCode::SUCCESS, true)
         } else {
             // Nomad exits with 1 here, but a stop by the service manager must not leave a failed unit.
-            (if sd_notify::is_heard() { ExitCode::SUCCESS } else { ExitCode::FAILURE }, false)
+            (if sd_notify::is_enabled() { ExitCode::SUCCESS } else { ExitCode::FAILURE }, false)
         };
     }
 }
@@ -412,7 +412,7 @@ fn host_name() -> String {
 /// Prints the start-up banner.
 fn banner(config: &Config, listeners: &[Listener], client: Option<&Client>, server_id: &str) {
     for file in &config.files {
-        say(format_args!("==> Loaded configuration from {file}"));
+        print_line(format_args!("==> Loaded configuration from {file}"));
     }
     let bound: Vec<String> = listeners.iter().map(|listener| listener.address().to_string()).collect();
     let node_id = client.map_or_else(|| server_id.to_owned(), |client| client.node_id().to_string());
@@ -426,11 +426,11 @@ fn banner(config: &Config, listeners: &[Listener], client: Option<&Client>, serv
         ("Server", config.server.enabled.to_string()),
         ("Version", format!("{} (nomadd {})", crate::NOMAD_VERSION, crate::VERSION)),
     ];
-    say(format_args!("==> Starting nomadd agent...\n==> nomadd agent configuration:\n"));
+    print_line(format_args!("==> Starting nomadd agent...\n==> nomadd agent configuration:\n"));
     for (name, value) in rows {
-        say(format_args!("{name:>22}: {value}"));
+        print_line(format_args!("{name:>22}: {value}"));
     }
-    say(format_args!("\n==> nomadd agent started! Log data will stream in below:\n"));
+    print_line(format_args!("\n==> nomadd agent started! Log data will stream in below:\n"));
 }
 
 #[cfg(test)]
@@ -442,7 +442,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_address_of_ipv6_may_stand_beside_all_of_ipv4() {
+    async fn an_ipv6_address_can_be_bound_with_the_ipv4_wildcard() {
         if std::net::TcpListener::bind("[::1]:0").is_err() {
             return eprintln!("SKIPPED: there is no IPv6 here");
         }
@@ -454,10 +454,10 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_blocks_does_not_hold_up_the_end() {
+    fn a_blocked_thread_does_not_delay_the_exit() {
         let (release, released) = mpsc::channel();
         let reactor = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        until_end(reactor, async {
+        block_on_and_shut_down(reactor, async {
             let (begin, begun) = oneshot::channel();
             drop(tokio::task::spawn_blocking(move || {
                 begin.send(()).unwrap();

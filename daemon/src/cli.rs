@@ -129,7 +129,7 @@ const SWITCHES: &[&str] = &[
 ];
 
 /// The block and key of a `-consul-*` or `-vault-*` flag.
-fn within(name: &str) -> Option<(&'static str, String)> {
+fn block_flag(name: &str) -> Option<(&'static str, String)> {
     let of = |block: &&'static str| Some((*block, name.strip_prefix(block)?.strip_prefix('-')?.replace('-', "_")));
     BLOCKS.iter().find_map(of)
 }
@@ -151,17 +151,18 @@ pub fn parse(arguments: &[String]) -> Result<Action, Usage> {
         }
         ["config", "validate", rest @ ..] => Ok(Action::Validate(rest.iter().map(PathBuf::from).collect())),
         ["doctor", rest @ ..] if asks_help(rest) => Ok(Action::Help(DOCTOR_HELP)),
-        ["doctor", rest @ ..] => examine(rest).map(Action::Doctor),
+        ["doctor", rest @ ..] => doctor_options(rest).map(Action::Doctor),
         ["snapshot", "inspect", file] if !asks_help(&[file]) => Ok(Action::Inspect(PathBuf::from(file))),
         ["snapshot", ..] => Err(Usage::new(
-            "Usage: nomadd snapshot inspect <file>\n\n  Reads a file of 'nomadctl operator snapshot save' to its end and shows what it says of itself.",
+            "Usage: nomadd snapshot inspect <file>\n\n  Verifies a file written by 'nomadctl operator snapshot \
+             save' and prints its metadata.",
         )),
         ["version" | "-v" | "-version" | "--version", ..] => Ok(Action::Version),
         [] => Err(Usage { message: HELP.trim_end().to_owned(), code: 127 }),
         ["-h" | "-help" | "--help" | "help", ..] => Ok(Action::Help(HELP)),
         [other, ..] => Err(Usage {
             message: format!(
-                "nomadd has no command {other:?}; commands for jobs, nodes and allocations are nomadctl's.\n\n{}",
+                "nomadd has no command {other:?}; use nomadctl for jobs, nodes and allocations.\n\n{}",
                 HELP.trim_end()
             ),
             code: 127,
@@ -193,7 +194,7 @@ fn agent(words: &[&str]) -> Result<Options, Usage> {
             "dev" => options.mode = if switch(name, inline)? { Mode::Development } else { Mode::Configured },
             _ => {
                 let Some((_, flag)) = FLAGS.iter().find(|(known, _)| *known == name) else {
-                    if let Some((block, key)) = within(name) {
+                    if let Some((block, key)) = block_flag(name) {
                         let is_switch = SWITCHES.contains(&name);
                         let text = if is_switch { switch(name, inline)?.to_string() } else { quoted(value()?) };
                         put(&mut options.flags, &[block, &key], &text);
@@ -201,7 +202,7 @@ fn agent(words: &[&str]) -> Result<Options, Usage> {
                     }
                     return Err(Usage::new(format!(
                         "flag provided but not defined: -{name}{}\nFor additional help try 'nomadd agent -help'",
-                        near(name)
+                        suggestion(name)
                     )));
                 };
                 match flag {
@@ -240,14 +241,14 @@ fn agent(words: &[&str]) -> Result<Options, Usage> {
     Ok(options)
 }
 
-fn examine(words: &[&str]) -> Result<doctor::Options, Usage> {
+fn doctor_options(words: &[&str]) -> Result<doctor::Options, Usage> {
     let mut options = doctor::Options::default();
     let mut words = words.iter();
     while let Some(word) = words.next() {
         let flag = word.strip_prefix("--").or_else(|| word.strip_prefix('-')).unwrap_or_default();
         let (name, inline) = flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value)));
         match name {
-            "json" => options.form = if switch(name, inline)? { doctor::Form::Json } else { doctor::Form::Text },
+            "json" => options.form = if switch(name, inline)? { doctor::Format::Json } else { doctor::Format::Text },
             "config" => {
                 let value = inline.or_else(|| words.next().copied());
                 let value = value.ok_or_else(|| Usage::new("flag needs an argument: -config"))?;
@@ -255,7 +256,7 @@ fn examine(words: &[&str]) -> Result<doctor::Options, Usage> {
             }
             _ => {
                 return Err(Usage {
-                    message: format!("{word:?} is no flag of doctor\n\n{}", DOCTOR_HELP.trim_end()),
+                    message: format!("unknown flag {word:?} for doctor\n\n{}", DOCTOR_HELP.trim_end()),
                     code: 2,
                 });
             }
@@ -275,10 +276,10 @@ fn switch(name: &str, inline: Option<&str>) -> Result<bool, Usage> {
 }
 
 /// Appends a snippet that sets the key at `path`. Each flag is its own snippet and overrides earlier ones.
-fn put(pieces: &mut Vec<String>, path: &[&str], value: &str) {
+fn put(snippets: &mut Vec<String>, path: &[&str], value: &str) {
     match path {
-        [key] => pieces.push(format!("{key} = {value}\n")),
-        [block, key] => pieces.push(format!("{block} {{\n  {key} = {value}\n}}\n")),
+        [key] => snippets.push(format!("{key} = {value}\n")),
+        [block, key] => snippets.push(format!("{block} {{\n  {key} = {value}\n}}\n")),
         _ => {}
     }
 }
@@ -296,7 +297,7 @@ fn quoted(text: &str) -> String {
     )
 }
 
-fn near(name: &str) -> String {
+fn suggestion(name: &str) -> String {
     let known = FLAGS.iter().map(|(known, _)| *known).chain(["config", "dev"]);
     nomadd_text::nearest(name, known).map(|known| format!("; did you mean -{known}?")).unwrap_or_default()
 }
@@ -305,68 +306,70 @@ const HELP: &str = "\
 Usage: nomadd <command> [args]
 
 Commands:
-    agent              Runs a nomadd agent: server, client or both
-    config validate    Checks configuration files and folders
-    doctor             Checks whether this host can run an agent and tasks
-    snapshot inspect   Shows what a snapshot file holds
-    version            Prints the version
+    agent              Run an agent: server, client or both
+    config validate    Validate configuration files and directories
+    doctor             Check whether this host can run an agent and tasks
+    snapshot inspect   Show the metadata of a snapshot file
+    version            Print the version
 
-Everything about jobs, nodes and allocations is a command of nomadctl.
+Use nomadctl to manage jobs, nodes and allocations.
 ";
 
 const VALIDATE_HELP: &str = "\
 Usage: nomadd config validate <path> [<path>...]
 
-  Checks agent configuration files and folders (*.hcl, *.json), merged in the
-  given order, and exits with 1 when an agent would not start with them.
+  Validates agent configuration files and directories (*.hcl, *.json), merged
+  in the given order. Exits with 1 if the configuration has an error. Keys
+  without effect and files that are missing on this host are warnings.
 ";
 
 const DOCTOR_HELP: &str = "\
 Usage: nomadd doctor [options]
 
   Checks kernel, cgroups, systemd, CNI plugins, iptables, clock, disks, ports
-  and the agent's configuration, and says how to repair what is missing. Works
-  with and without a running agent. Exits with 0 when all is well (advice does
-  not count), 1 when there are problems, 2 when something could not be checked.
+  and the agent's configuration, and suggests a repair for each problem. Works
+  with or without a running agent. Exits with 0 if there is at most advice, 1 if
+  there are problems, and 2 if something could not be checked.
 
-  -config=<path>    File or folder of the agent's configuration; may be given
-                    often (default /etc/nomad.d)
-  -json             Write JSON
+  -config=<path>    Configuration file or directory; repeatable
+                    (default /etc/nomad.d)
+  -json             Print the findings as JSON
 ";
 
 const AGENT_HELP: &str = "\
 Usage: nomadd agent [options]
 
-  Runs an agent until it is interrupted. Flags win over configuration files.
+  Runs an agent until it is interrupted. Flags override configuration files.
 
 General:
-  -config=<path>           File or folder of configuration; may be given often
-  -dev                     Server and client on 127.0.0.1, in a temporary folder
-  -bind=<addr>             Address that listeners bind (default 0.0.0.0)
-  -data-dir=<path>         Folder in which the agent keeps its state
+  -config=<path>           Configuration file or directory; repeatable
+  -dev                     Server and client on 127.0.0.1, with temporary state
+  -bind=<addr>             Address to listen on (default 0.0.0.0)
+  -data-dir=<path>         Directory for the agent's state
   -dc=<name>               Datacenter (default dc1)
   -region=<name>           Region (default global)
   -node=<name>             Name of this agent (default: the host's name)
   -log-level=<level>       TRACE, DEBUG, INFO, WARN or ERROR
   -log-json                Log lines as JSON
-  -log-file=<path>         Log to a file, too
+  -log-file=<path>         Also log to a file
 
 Server:
-  -server                  Be a server
-  -bootstrap-expect=<n>    How many servers form a new cluster
+  -server                  Enable the server
+  -bootstrap-expect=<n>    Number of servers that bootstrap a new cluster
 
 Client:
-  -client                  Be a client
-  -state-dir=<path>        Where the client keeps its state
-  -alloc-dir=<path>        Where allocations live
-  -node-class=<class>      Class of the node
-  -node-pool=<pool>        Pool of the node
-  -meta=<key>=<value>      Metadata of the node; may be given often
-  -network-interface=<if>  Interface that ports are given out on
+  -client                  Enable the client
+  -state-dir=<path>        Directory for the client's state
+  -alloc-dir=<path>        Directory for allocations
+  -node-class=<class>      Node class
+  -node-pool=<pool>        Node pool
+  -meta=<key>=<value>      Node metadata; repeatable
+  -network-interface=<if>  Interface on which to allocate ports
   -preferred-address-family=<family>
-                           ipv4 or ipv6: whose addresses ports are given out on first
+                           Family to prefer for ports: ipv4 or ipv6
 
-Flags of Consul and Vault (-consul-…, -vault-…) set the keys of the consul and vault blocks: -consul-ca-file is consul.ca_file.
+The flags -consul-* and -vault-* set the keys of the consul and vault blocks:
+-consul-ca-file sets consul.ca_file.
 ";
 
 #[cfg(test)]
@@ -399,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_means_itself_whatever_is_in_it() {
+    fn flag_values_are_taken_literally() {
         let value = r#"${attr.x} "\n" $${ "#;
         let pair = format!("odd={value}");
         let flags = agent_flags(&["-data-dir=/data", "-client", "-meta", &pair]).unwrap().flags;
@@ -419,12 +422,12 @@ mod tests {
     }
 
     #[test]
-    fn the_doctor_takes_files_and_a_form() {
-        let options = examine(&["-config", "a", "--config=b", "-json"]).unwrap();
+    fn the_doctor_takes_files_and_a_format() {
+        let options = doctor_options(&["-config", "a", "--config=b", "-json"]).unwrap();
         assert_eq!(options.files, [PathBuf::from("a"), PathBuf::from("b")]);
-        assert_eq!(options.form, doctor::Form::Json);
-        assert_eq!(examine(&["-jsn"]).unwrap_err().code(), 2);
-        assert_eq!(examine(&["now"]).unwrap_err().code(), 2);
+        assert_eq!(options.form, doctor::Format::Json);
+        assert_eq!(doctor_options(&["-jsn"]).unwrap_err().code(), 2);
+        assert_eq!(doctor_options(&["now"]).unwrap_err().code(), 2);
     }
 
     #[test]

@@ -16,14 +16,14 @@ const NO_START: &str = "the agent does not start until this is fixed";
 
 /// A warning for each Nomad plugin binary in `plugin_dir`.
 fn foreign_plugins(config: &Config) -> Vec<String> {
-    let Some(folder) = &config.plugin_dir else { return Vec::new() };
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let Some(directory) = &config.plugin_dir else { return Vec::new() };
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let is_program = |entry: &std::fs::DirEntry| {
         entry.metadata().is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
     };
     let sentence = |entry: std::fs::DirEntry| {
         let path = entry.path();
-        format!("{} is a plugin for Nomad, which this agent cannot load: it goes on without", path.display())
+        format!("{} is a Nomad plugin, which this agent cannot load; it is ignored", path.display())
     };
     entries.filter(is_program).map(sentence).collect()
 }
@@ -101,10 +101,10 @@ fn idle_drain(config: &Config) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::describe::tests::loaded;
+    use crate::component_config::tests::loaded;
 
     #[test]
-    fn plugins_that_are_not_there_are_warned_of_before_the_start() {
+    fn unknown_plugins_draw_a_warning() {
         let text =
             "plugin \"nvidia\" {\n}\nplugin \"docker\" {\n  config {\n    infra_image = \"x\"\n  }\n}\nnam = \"x\"\n";
         let warnings = check(&loaded(text)).unwrap();
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_that_no_signal_begins_is_warned_of() {
+    fn a_drain_that_no_signal_triggers_draws_a_warning() {
         let drains = "client {\n  drain_on_shutdown {\n    deadline = \"5m\"\n  }\n}\n";
         let is_told = |text: &str| {
             let warnings = check(&loaded(text)).unwrap();
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unfit_key_of_gossip_is_told_before_the_start_and_is_not_shown() {
+    fn an_invalid_gossip_key_is_rejected_without_being_shown() {
         let of = |key: &str| check(&loaded(&format!("server {{\n  enabled = true\n  encrypt = \"{key}\"\n}}\n")));
         let told = of("c2hvcnQ=").unwrap_err();
         assert!(told.contains("`encrypt`) has 5 bytes") && !told.contains("c2hvcnQ"), "{told}");

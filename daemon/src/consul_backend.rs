@@ -22,7 +22,7 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long the first request waits to learn whether the servers have ACLs on.
 const FIRST_GRANT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between retries of a read that no server could serve.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum number of concurrent KV reads. Each is a stream on the connection that the node itself needs.
 const MAX_KV_READS: usize = 512;
 /// The maximum length of a token. Each distinct token takes a cache entry.
@@ -153,7 +153,7 @@ impl Backend for ConsulBackend {
                 loop {
                     match self.follow(&request, index, &mut latest).await {
                         Err(RpcError::Refused(reason)) => return Err(failure(500, reason)),
-                        Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+                        Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
                         Ok(()) => return Ok(()),
                     }
                 }
@@ -182,7 +182,7 @@ impl Backend for ConsulBackend {
         let request = KvWriteRequest { token: self.effective_token(token).await, write };
         let response = timeout(SERVER_TIMEOUT, call(&*self.connection, Method::KvWrite, &request)).await;
         let response =
-            response.map_err(|_| failure(503, "no server answered in time; the write may still take effect"))?;
+            response.map_err(|_| failure(503, "no server responded in time; the write may still take effect"))?;
         let KvWriteResponse { applied, error, index: _ } = response.map_err(|error| unavailable(&error))?;
         error.map_or(Ok(applied), refused)
     }

@@ -14,10 +14,10 @@ use nomadd_raft::{Configuration, Member};
 use nomadd_runtime::Runtime;
 use nomadd_server::Server;
 
-use crate::describe;
+use crate::component_config;
 use crate::hosts::Hosts;
 use crate::join;
-use crate::measure::Measures;
+use crate::metrics_recorder::MetricsRecorder;
 
 /// The agent's implementation of [`Control`].
 pub struct AgentControl {
@@ -30,7 +30,7 @@ pub struct AgentControl {
     pub encrypted: bool,
     pub client: Option<Client>,
     pub hosts: Hosts,
-    pub measures: Measures,
+    pub recorder: MetricsRecorder,
     pub started: Time,
     pub runtime: Runtime,
 }
@@ -40,9 +40,9 @@ impl AgentControl {
     fn member(&self) -> AgentMember {
         let Some(server) = &self.server else { return AgentMember::default() };
         let own = format!("{}.{}", self.name, self.config.region);
-        let told = nomadd_server::members::list(server).into_iter().flatten().find(|member| member.name == own);
-        told.unwrap_or_else(|| {
-            let tags = describe::tags(&self.config, &server.raft().id().to_string());
+        let member = nomadd_server::members::list(server).into_iter().flatten().find(|member| member.name == own);
+        member.unwrap_or_else(|| {
+            let tags = component_config::tags(&self.config, &server.raft().id().to_string());
             let host = self.config.advertise_rpc.rsplit_once(':').map_or("", |(host, _)| host);
             AgentMember {
                 name: own,
@@ -137,7 +137,7 @@ impl AgentControl {
 impl Control for AgentControl {
     fn describe(&self) -> AgentSelf {
         AgentSelf {
-            config: crate::effective::configuration(&self.config, &self.name),
+            config: crate::agent_self::configuration(&self.config, &self.name),
             member: self.member(),
             stats: self.stats(),
         }
@@ -146,8 +146,8 @@ impl Control for AgentControl {
         self.started
     }
     fn members(&self) -> Vec<AgentMember> {
-        let told = self.server.as_ref().and_then(nomadd_server::members::list);
-        told.unwrap_or_else(|| vec![self.member()])
+        let member = self.server.as_ref().and_then(nomadd_server::members::list);
+        member.unwrap_or_else(|| vec![self.member()])
     }
     async fn hosts(&self) -> Vec<Host> {
         self.hosts.list().await
@@ -158,21 +158,21 @@ impl Control for AgentControl {
     async fn set_servers(&self, addresses: Vec<String>) -> Result<(), String> {
         let Some(servers) = &self.servers else {
             return Err(
-                "the list of servers cannot be changed: this agent's client uses the server of the same process"
+                "the server list cannot be changed, because this agent's client uses the server in the same process"
                     .to_owned(),
             );
         };
         let port = self.config.ports.rpc;
         let replaced = servers.replace(addresses.iter().map(|address| join::with_port(address, port)).collect()).await;
-        replaced.map_err(|error| format!("none of these servers answers, and the list stays as it was: {error}"))
+        replaced.map_err(|error| format!("none of these servers responded, so the list is unchanged: {error}"))
     }
     fn prometheus(&self, read: &[Gauge]) -> String {
         self.gauge();
-        self.measures.prometheus(read)
+        self.recorder.prometheus(read)
     }
     fn metrics(&self, read: &[Gauge]) -> MetricsSummary {
         self.gauge();
-        self.measures.summary(self.runtime.clock.now(), read)
+        self.recorder.summary(self.runtime.clock.now(), read)
     }
 }
 

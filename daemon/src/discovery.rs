@@ -22,9 +22,9 @@ use nomadd_server::Server;
 use nomadd_server::watch::Subscription;
 
 use crate::consul_backend::ConsulBackend;
-use crate::folders::Folders;
-use crate::halves::{ClientHalf, ServerHalf};
+use crate::data_dir::DataDirs;
 use crate::integrations;
+use crate::roles::{ClientRole, ServerRole};
 
 /// The service discovery of a running agent.
 pub struct Discovery {
@@ -42,7 +42,7 @@ struct LocalSource(Server);
 
 impl Discovery {
     /// Binds the listeners. This comes before the client, whose restored tasks may need the resolver or claim a port.
-    pub async fn start(config: &Config, name: &str, folders: &Folders, runtime: &Runtime) -> Self {
+    pub async fn start(config: &Config, name: &str, dirs: &DataDirs, runtime: &Runtime) -> Self {
         let settings = &config.discovery;
         if settings.external_consul {
             tracing::info!("consul.address is set, so ports 8500 and 8600 are left to that Consul agent");
@@ -66,13 +66,14 @@ impl Discovery {
         let has_dns = listeners.address(Service::Dns).is_some();
         // With a real Consul the cache is fed from it, and tasks reach the cache on separate sockets.
         let resolver = match (has_dns || settings.external_consul) && isolates && settings.task_dns {
-            true => task_resolver(&listeners, bridge, config, folders, runtime).await,
+            true => task_resolver(&listeners, bridge, config, dirs, runtime).await,
             false => None,
         };
         let route = match has_dns && settings.systemd_resolved {
             true => Route::add(&listeners).await.unwrap_or_else(|error| {
                 tracing::warn!(
-                    "this host does not resolve .consul and .nomad names: {error}. Set discovery.systemd_resolved = false to do without"
+                    "this host does not resolve .consul and .nomad names: {error}. Set discovery.systemd_resolved = \
+                     false to disable this feature"
                 );
                 None
             }),
@@ -90,18 +91,18 @@ impl Discovery {
     pub fn serve(
         &self,
         config: &Config,
-        server: Option<&ServerHalf>,
-        client: Option<&ClientHalf>,
+        server: Option<&ServerRole>,
+        client: Option<&ClientRole>,
         runtime: &Runtime,
     ) -> anyhow::Result<()> {
         let (cache, connection): (_, Arc<dyn Connection>) = match (client, server) {
-            (Some(half), _) => (half.client.catalog(), Arc::clone(&half.connection)),
-            (None, Some(half)) => {
-                let mut source: Arc<dyn Source> = Arc::new(LocalSource(half.server.clone()));
+            (Some(role), _) => (role.client.catalog(), Arc::clone(&role.connection)),
+            (None, Some(role)) => {
+                let mut source: Arc<dyn Source> = Arc::new(LocalSource(role.server.clone()));
                 if let Some(consul) = integrations::consul(config) {
                     source = Consul::new(&consul).context("cannot use the consul block")?.source(source);
                 }
-                (Cache::new(source, runtime.clone()), Arc::new(InProcess::new(Arc::new(half.surface.clone()))))
+                (Cache::new(source, runtime.clone()), Arc::new(InProcess::new(Arc::new(role.surface.clone()))))
             }
             (None, None) => return Ok(()),
         };
@@ -125,7 +126,7 @@ async fn task_resolver(
     listeners: &Listeners,
     bridge: Option<Ipv4Net>,
     config: &Config,
-    folders: &Folders,
+    dirs: &DataDirs,
     runtime: &Runtime,
 ) -> Option<Arc<TaskResolver>> {
     let serve = |address: Ipv4Addr, peers| {
@@ -137,7 +138,7 @@ async fn task_resolver(
         let device = config.client.network.bridge_name.clone();
         Some(BridgeTarget { device, gateway: bridge.addr(), port: serve(bridge.addr(), Some(bridge))? })
     });
-    let file = folders.state.join("resolv.conf");
+    let file = dirs.state.join("resolv.conf");
     let settings = resolver::Config { file, host_port, bridge, forwarded_ttl: nomadd_discovery::FORWARDED_TTL };
     let resolver = TaskResolver::new(settings, runtime.pool.clone());
     resolver.resume().await;

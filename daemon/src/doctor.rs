@@ -4,18 +4,18 @@
 //! `gather` collects facts, `checks` evaluates them without I/O, and `report` prints the findings. The exit code is 0
 //! if there is at most advice, 1 if there are problems, and 2 if something could not be checked.
 
+mod checks;
 mod facts;
 mod gather;
-mod judge;
-mod show;
+mod report;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-pub use show::Form;
+pub use report::Format;
 
 /// The configuration directory of the packages.
-const USUAL: &str = "/etc/nomad.d";
+const DEFAULT_CONFIG_DIR: &str = "/etc/nomad.d";
 
 /// The options of `nomadd doctor`.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -23,20 +23,20 @@ pub struct Options {
     /// The agent's configuration files and directories; the packages' directory if empty.
     pub files: Vec<PathBuf>,
     /// The output format.
-    pub form: Form,
+    pub form: Format,
 }
 
 /// Collects facts, checks them and prints the findings.
 pub fn run(options: &Options) -> ExitCode {
     let mut files = options.files.clone();
-    if files.is_empty() && PathBuf::from(USUAL).exists() {
-        files.push(USUAL.into());
+    if files.is_empty() && PathBuf::from(DEFAULT_CONFIG_DIR).exists() {
+        files.push(DEFAULT_CONFIG_DIR.into());
     }
-    let facts = gather::everything(&files);
-    let mut findings = judge::judge(&facts);
+    let facts = gather::collect_facts(&files);
+    let mut findings = checks::run_checks(&facts);
     for finding in &mut findings {
         finding.message = nomadd_text::without_errno(&finding.message).into_owned();
     }
-    show::write(&findings, options.form);
-    ExitCode::from(judge::exit_code(&findings))
+    report::write(&findings, options.form);
+    ExitCode::from(checks::exit_code(&findings))
 }

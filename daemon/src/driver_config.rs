@@ -9,9 +9,9 @@ use nomadd_driver::registry::{Selection, Switch};
 use serde_json::Value;
 
 /// The `plugin` block names of the container driver, which replaces both of Nomad's.
-const OF_CONTAINERS: [&str; 4] = ["docker", "oci", "podman", "nomad-driver-podman"];
+const CONTAINER_PLUGINS: [&str; 4] = ["docker", "oci", "podman", "nomad-driver-podman"];
 /// The `plugin` block names of the other drivers.
-const OF_PROCESSES: [&str; 5] = ["raw_exec", "exec", "java", "qemu", "mock_driver"];
+const PROCESS_PLUGINS: [&str; 5] = ["raw_exec", "exec", "java", "qemu", "mock_driver"];
 
 /// Applies the `plugin` blocks and legacy options such as `driver.raw_exec.enable` to `drivers`. Returns a warning for
 /// each setting without effect.
@@ -31,20 +31,21 @@ pub fn apply(config: &Config, drivers: &mut DriverConfig) -> anyhow::Result<Vec<
     for isolation in [&mut drivers.exec, &mut drivers.java] {
         isolation.chroot_env.clone_from(&config.client.chroot_env);
     }
-    let mut of_containers = config.plugins.keys().filter(|name| OF_CONTAINERS.contains(&name.as_str()));
+    let mut of_containers = config.plugins.keys().filter(|name| CONTAINER_PLUGINS.contains(&name.as_str()));
     if let (Some(one), Some(other)) = (of_containers.next(), of_containers.next()) {
         anyhow::bail!(
-            "plugin {one:?} and plugin {other:?} are settings of the same driver here, which runs all containers: put them into one plugin \"docker\" block"
+            "plugin {one:?} and plugin {other:?} configure the same driver, which runs all containers; merge them \
+             into one plugin \"docker\" block"
         );
     }
     for (driver, settings) in &config.plugins {
-        if OF_CONTAINERS.contains(&driver.as_str()) {
+        if CONTAINER_PLUGINS.contains(&driver.as_str()) {
             let (docker, without_effect) = nomadd_driver::DockerConfig::read(driver, settings)?;
             drivers.docker = docker;
             warnings.extend(without_effect);
             continue;
         }
-        if !OF_PROCESSES.contains(&driver.as_str()) {
+        if !PROCESS_PLUGINS.contains(&driver.as_str()) {
             warnings.push(format!(
                 "plugin {driver:?}: this agent has no such driver or device, so the block has no effect"
             ));
@@ -55,12 +56,12 @@ pub fn apply(config: &Config, drivers: &mut DriverConfig) -> anyhow::Result<Vec<
             let place = format!("plugin {driver:?}: config key {key:?}");
             let flag = || value.as_bool().with_context(|| format!("{place} must be true or false, not {value}"));
             let text =
-                || value.as_str().map(str::to_owned).with_context(|| format!("{place} must be a text, not {value}"));
+                || value.as_str().map(str::to_owned).with_context(|| format!("{place} must be a string, not {value}"));
             let texts = || {
                 let names = value.as_array().map(|list| list.iter().map(|name| name.as_str().map(str::to_owned)));
                 names
                     .and_then(Iterator::collect::<Option<Vec<String>>>)
-                    .with_context(|| format!("{place} must be a list of texts, not {value}"))
+                    .with_context(|| format!("{place} must be a list of strings, not {value}"))
             };
             match (driver.as_str(), key.as_str()) {
                 ("raw_exec", "enabled") => drivers.raw_exec.enabled = flag()?,
@@ -108,10 +109,10 @@ pub fn apply(config: &Config, drivers: &mut DriverConfig) -> anyhow::Result<Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::describe::tests::loaded;
+    use crate::component_config::tests::loaded;
 
     #[test]
-    fn a_driver_that_the_operator_does_not_list_is_not_there() {
+    fn the_allowlist_and_denylist_select_drivers() {
         let text = r#"
             client { options { "driver.allowlist" = "raw_exec, mock_driver", "driver.denylist" = "mock_driver" } }
             plugin "raw_exec" { config { enabled = true } }

@@ -22,9 +22,9 @@ use nomadd_server::members::hosts as issuer;
 use tokio::sync::watch;
 
 use self::store::Store;
-use crate::folders::Folders;
-use crate::halves::{ClientHalf, ServerHalf};
-use crate::own_address::told;
+use crate::advertise::preferred_address;
+use crate::data_dir::DataDirs;
+use crate::roles::{ClientRole, ServerRole};
 
 /// The port of an agent that has the default HTTP port. Other agents share their host, so they take a free one.
 const DEFAULT_PORT: u16 = 4649;
@@ -66,11 +66,11 @@ struct Membership {
 impl HostPort {
     /// Binds the port. A failure is fatal only for an explicitly configured port, because an agent works without
     /// gossip.
-    pub async fn bind(config: &Config, folders: &Folders) -> anyhow::Result<Option<Self>> {
+    pub async fn bind(config: &Config, dirs: &DataDirs) -> anyhow::Result<Option<Self>> {
         if config.mode == Mode::Development {
             return Ok(None);
         }
-        match Self::try_bind(config, folders).await {
+        match Self::try_bind(config, dirs).await {
             Ok(port) => Ok(Some(port)),
             Err(error) if config.ports.gossip.is_some() => Err(error),
             Err(error) => {
@@ -80,11 +80,11 @@ impl HostPort {
         }
     }
 
-    async fn try_bind(config: &Config, folders: &Folders) -> anyhow::Result<Self> {
-        let store = Store::open(config, folders);
+    async fn try_bind(config: &Config, dirs: &DataDirs) -> anyhow::Result<Self> {
+        let store = Store::open(config, dirs);
         let ip = config.serf.first().map_or([0, 0, 0, 0].into(), SocketAddr::ip);
         let found = tokio::net::lookup_host(&config.advertise_serf).await;
-        let advertise = found.ok().and_then(|found| told(SocketAddr::new(ip, 0), found));
+        let advertise = found.ok().and_then(|found| preferred_address(SocketAddr::new(ip, 0), found));
         let mut advertise =
             advertise.with_context(|| format!("advertise.serf {:?} has no address", config.advertise_serf))?;
         let (preferred, last) = candidate_ports(config, store.saved().port);
@@ -127,7 +127,7 @@ impl Hosts {
         config: &Config,
         name: &str,
         port: Option<HostPort>,
-        (server, client): (Option<&ServerHalf>, Option<&ClientHalf>),
+        (server, client): (Option<&ServerRole>, Option<&ClientRole>),
         network: &Network,
         runtime: &Runtime,
     ) -> Self {
@@ -136,12 +136,12 @@ impl Hosts {
             region: config.region.clone(),
             datacenter: config.datacenter.clone(),
             version: crate::VERSION.to_owned(),
-            server_id: server.map(|half| half.raft.id().to_string()),
-            node_id: client.map(|half| half.client.node_id().to_string()),
+            server_id: server.map(|role| role.raft.id().to_string()),
+            node_id: client.map(|role| role.client.node_id().to_string()),
         };
-        let server = server.map(|half| half.server.clone());
-        let node = client.map(|half| {
-            (Arc::clone(&half.connection), Credentials { node: half.client.node_id(), secret: half.client.secret().0 })
+        let server = server.map(|role| role.server.clone());
+        let node = client.map(|role| {
+            (Arc::clone(&role.connection), Credentials { node: role.client.node_id(), secret: role.client.secret().0 })
         });
         let Some(HostPort { sockets, advertise, store }) = port else {
             return Self { local, pool: None, server, node };
@@ -153,9 +153,9 @@ impl Hosts {
         if let Some(server) = &server {
             runtime.tasks.spawn(TaskKind::Gossip, Arc::clone(&member).follow_own_server(server.clone()));
         }
-        if let (Some(half), Some((connection, credentials))) = (client, node.clone()) {
+        if let (Some(role), Some((connection, credentials))) = (client, node.clone()) {
             let subscriber = subscription::Subscriber {
-                client: half.client.clone(),
+                client: role.client.clone(),
                 connection,
                 credentials,
                 network: network.clone(),
@@ -164,7 +164,7 @@ impl Hosts {
             };
             runtime.tasks.spawn(TaskKind::Gossip, subscriber.run());
         }
-        if let Some(servers) = client.and_then(|half| half.servers.clone()) {
+        if let Some(servers) = client.and_then(|role| role.servers.clone()) {
             runtime.tasks.spawn(TaskKind::Gossip, follow::run(member, servers, config.region.clone()));
         }
         Self { local, pool: Some(pool), server, node }

@@ -79,9 +79,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bridge_for_containers_leads_nowhere_else_and_one_over_a_device_does() {
-        let folder = tempfile::tempdir().unwrap();
-        let of = |name: &str| folder.path().join(name);
+    fn only_a_bridge_without_a_device_is_internal() {
+        let directory = tempfile::tempdir().unwrap();
+        let of = |name: &str| directory.path().join(name);
         for path in ["docker0/bridge", "veth1", "br0/bridge", "bond0", "eth0/device"] {
             create_dir_all(of(path)).unwrap();
         }

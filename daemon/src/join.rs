@@ -11,15 +11,15 @@ use nomadd_gossip::{Gossip, JoinReport, Status};
 use nomadd_runtime::{Runtime, TaskKind};
 use nomadd_server::Server;
 
-use crate::folders::MAX_STATE_FILE_BYTES;
+use crate::data_dir::MAX_STATE_FILE_BYTES;
 
 /// The timeout of an `exec:` command.
-const COMMAND: Duration = Duration::from_secs(20);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 /// A few fast retries precede the configured ones, because all servers of a cluster start at about the same time.
-const QUICK: Duration = Duration::from_secs(1);
-const QUICK_TRIES: u64 = 15;
+const FAST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const FAST_RETRIES: u64 = 15;
 /// How long a client waits for one of its servers to respond.
-const ANSWER: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Expands the configured addresses: runs `exec:` commands, and adds the default port where there is none.
 pub async fn addresses(written: &[String], port: u16) -> anyhow::Result<Vec<String>> {
@@ -29,7 +29,7 @@ pub async fn addresses(written: &[String], port: u16) -> anyhow::Result<Vec<Stri
             None => found.push(with_port(text, port)),
             Some(command) => match printed(command).await {
                 Ok(printed) => found.extend(printed.split_whitespace().map(|address| with_port(address, port))),
-                Err(error) => failed = Some(error.context(format!("{text:?} gives no addresses"))),
+                Err(error) => failed = Some(error.context(format!("cannot get addresses from {text:?}"))),
             },
         }
     }
@@ -45,11 +45,11 @@ pub async fn addresses(written: &[String], port: u16) -> anyhow::Result<Vec<Stri
 
 async fn printed(command: &str) -> anyhow::Result<String> {
     let run = tokio::process::Command::new("/bin/sh").args(["-c", command]).kill_on_drop(true).output();
-    let output = tokio::time::timeout(COMMAND, run)
+    let output = tokio::time::timeout(COMMAND_TIMEOUT, run)
         .await
-        .with_context(|| format!("the command did not end within {} s", COMMAND.as_secs()))??;
+        .with_context(|| format!("the command timed out after {} s", COMMAND_TIMEOUT.as_secs()))??;
     if !output.status.success() {
-        anyhow::bail!("the command ended with {}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
+        anyhow::bail!("the command failed with {}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
@@ -72,12 +72,12 @@ pub async fn start(gossip: &Gossip, join: &Join, port: u16) -> anyhow::Result<()
         return Ok(());
     }
     let report = gossip.join(&addresses(&join.start, port).await?).await;
-    anyhow::ensure!(report.joined > 0 || report.own, "joined none of the servers of start_join: {}", reasons(&report));
-    tell(&report);
+    anyhow::ensure!(report.joined > 0 || report.own, "cannot join any server in start_join: {}", reasons(&report));
+    log_joined(&report);
     Ok(())
 }
 
-fn tell(report: &JoinReport) {
+fn log_joined(report: &JoinReport) {
     if report.joined > 0 {
         tracing::info!(servers = report.joined, "joined");
     }
@@ -89,7 +89,7 @@ pub async fn once(gossip: &Gossip, written: &[String], port: u16) -> anyhow::Res
     // If all servers name the same first server, that one is joined by the others.
     let has_company = gossip.members().iter().filter(|member| member.status == Status::Alive).count() > 1;
     anyhow::ensure!(report.joined > 0 || has_company, reasons(&report));
-    tell(&report);
+    log_joined(&report);
     Ok(())
 }
 
@@ -97,8 +97,8 @@ pub async fn once(gossip: &Gossip, written: &[String], port: u16) -> anyhow::Res
 fn reasons(report: &JoinReport) -> String {
     if report.errors.is_empty() {
         let told = match report.own {
-            true => "only this server itself is named there: add the addresses of the others",
-            false => "no address is named there",
+            true => "the list names only this server; add the addresses of the others",
+            false => "the list has no addresses",
         };
         return told.to_owned();
     }
@@ -120,32 +120,30 @@ pub fn retry(server: Server, gossip: Gossip, join: Join, port: u16, runtime: &Ru
             }
             joined
         };
-        insist(&join, QUICK_TRIES, &runtime, attempt).await;
+        retry_until_joined(&join, FAST_RETRIES, &runtime, attempt).await;
     });
 }
 
 /// Fills a client's server list in a background task. While no server responds, `exec:` commands are run again, since
 /// their output may change. Servers that responded are saved to a file for the next start.
-pub fn find(servers: Servers, written: Vec<String>, mut join: Join, port: u16, kept: PathBuf, runtime: &Runtime) {
+pub fn find(servers: Servers, written: Vec<String>, mut join: Join, port: u16, saved: PathBuf, runtime: &Runtime) {
     if written.is_empty() {
-        tracing::warn!(
-            "this agent knows no server: name some in client.servers, or set them with nomadctl node config -update-servers"
-        );
+        tracing::warn!("no servers are configured; set client.servers, or run nomadctl node config -update-servers");
         return;
     }
     let (tasks, runtime) = (runtime.tasks.clone(), runtime.clone());
-    let last = found_last(&kept, &written);
+    let last = saved_servers(&saved, &written);
     tasks.spawn(TaskKind::Background, async move {
         let (mut answering, mut noted) = (servers.answering(), Vec::new());
         loop {
-            insist(&join, 0, &runtime, || look(&servers, &written, port, &last)).await;
+            retry_until_joined(&join, 0, &runtime, || try_servers(&servers, &written, port, &last)).await;
             // Once a node has joined, it retries forever.
             join.retry_max = 0;
             while *answering.borrow_and_update() {
                 let mut found = servers.addresses();
                 found.sort();
                 if found != noted {
-                    let (path, text) = (kept.clone(), format!("{written:?}\n{}\n", found.join("\n")));
+                    let (path, text) = (saved.clone(), format!("{written:?}\n{}\n", found.join("\n")));
                     // If the write fails, the next start uses only the configured addresses.
                     let write = move || nomadd_fs::write_atomic(path, text.as_bytes(), 0o600, Durability::Unsynced);
                     drop(runtime.pool.run(write).await);
@@ -161,15 +159,15 @@ pub fn find(servers: Servers, written: Vec<String>, mut join: Join, port: u16, k
 }
 
 /// The servers that an earlier run saved for the same configured addresses.
-fn found_last(kept: &Path, written: &[String]) -> Vec<String> {
-    let text = nomadd_fs::read_text(kept, MAX_STATE_FILE_BYTES).unwrap_or_default();
+fn saved_servers(saved: &Path, written: &[String]) -> Vec<String> {
+    let text = nomadd_fs::read_text(saved, MAX_STATE_FILE_BYTES).unwrap_or_default();
     let found = text.strip_prefix(&format!("{written:?}\n")).unwrap_or_default();
     found.lines().map(str::to_owned).collect()
 }
 
 /// Tries the configured addresses, unless a server already responds, and then the saved ones. The configured names may
 /// not resolve if the DNS server is a job that has yet to start, as after a power cut.
-async fn look(servers: &Servers, written: &[String], port: u16, last: &[String]) -> anyhow::Result<()> {
+async fn try_servers(servers: &Servers, written: &[String], port: u16, last: &[String]) -> anyhow::Result<()> {
     let mut answering = servers.answering();
     if *answering.borrow() {
         return Ok(());
@@ -183,17 +181,17 @@ async fn look(servers: &Servers, written: &[String], port: u16, last: &[String])
         }
         known.extend(new);
         servers.configure(known.clone());
-        let answered = tokio::time::timeout(ANSWER, answering.wait_for(|answers| *answers)).await.is_ok();
+        let answered = tokio::time::timeout(RESPONSE_TIMEOUT, answering.wait_for(|answers| *answers)).await.is_ok();
         if answered {
             return Ok(());
         }
     }
     found?;
-    anyhow::bail!("none of {:?} answers", servers.addresses())
+    anyhow::bail!("none of {:?} responded", servers.addresses())
 }
 
 /// Retries until an attempt succeeds. When `retry_max` is reached, the agent exits.
-async fn insist<F>(join: &Join, quick: u64, runtime: &Runtime, attempt: impl Fn() -> F)
+async fn retry_until_joined<F>(join: &Join, quick: u64, runtime: &Runtime, attempt: impl Fn() -> F)
 where
     F: Future<Output = anyhow::Result<()>>,
 {
@@ -201,21 +199,21 @@ where
     while let Err(error) = attempt().await {
         let reason = format!("{error:#}");
         failed += 1;
-        let Some(pause) = pause(failed, quick, join) else {
-            tracing::error!(failed, %reason, "no server was joined, and retry_max is reached: the agent ends");
+        let Some(pause) = retry_delay(failed, quick, join) else {
+            tracing::error!(failed, %reason, "cannot join a server and retry_max is reached; the agent is stopping");
             return runtime.tasks.fail();
         };
-        tracing::warn!(%reason, pause = pause.as_secs_f64(), "no server is joined yet");
+        tracing::warn!(%reason, pause = pause.as_secs_f64(), "cannot join a server; retrying");
         tokio::time::sleep(pause + runtime.seeds.jitter(pause / 8)).await;
     }
 }
 
 /// The delay after `failed` attempts; `None` once the fast retries, the first regular attempt and `retry_max` more have
 /// failed.
-fn pause(failed: u64, quick: u64, join: &Join) -> Option<Duration> {
+fn retry_delay(failed: u64, quick: u64, join: &Join) -> Option<Duration> {
     let configured = join.retry_interval.to_std();
     match failed.checked_sub(quick + 1) {
-        None => Some(QUICK.min(configured)),
+        None => Some(FAST_RETRY_INTERVAL.min(configured)),
         Some(again) if join.retry_max > 0 && again >= join.retry_max => None,
         Some(_) => Some(configured),
     }
@@ -248,13 +246,13 @@ mod tests {
     }
 
     #[test]
-    fn the_quick_tries_do_not_count_for_retry_max() {
+    fn fast_retries_do_not_count_for_retry_max() {
         let join = Join { retry_max: 3, retry_interval: nomadd_model::Duration::from_secs(15), ..Join::default() };
         let pauses = |quick| -> Vec<u64> {
-            (1..).map_while(|failed| pause(failed, quick, &join)).map(|pause| pause.as_secs()).collect()
+            (1..).map_while(|failed| retry_delay(failed, quick, &join)).map(|pause| pause.as_secs()).collect()
         };
         assert_eq!((pauses(0), pauses(2)), (vec![15, 15, 15], vec![1, 1, 15, 15, 15]));
-        assert_eq!(pause(1_000_000, 2, &Join { retry_max: 0, ..join }), Some(Duration::from_secs(15)));
+        assert_eq!(retry_delay(1_000_000, 2, &Join { retry_max: 0, ..join }), Some(Duration::from_secs(15)));
     }
 
     /// A dialer whose servers respond at only one address.
@@ -284,14 +282,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_asks_its_command_until_a_server_answers() {
-        let folder = tempfile::tempdir().unwrap();
-        let printed = folder.path().join("servers");
+    async fn a_client_reruns_its_command_until_a_server_responds() {
+        let directory = tempfile::tempdir().unwrap();
+        let printed = directory.path().join("servers");
         let runtime = Runtime::real(1);
         let servers = Servers::start(Vec::new(), "global", Arc::new(Only("b:7")), runtime.clone());
         let join = Join { retry_interval: nomadd_model::Duration(1_000_000), ..Join::default() };
-        let kept = folder.path().join("kept");
-        find(servers.clone(), vec![format!("exec:cat {}", printed.display())], join, 7, kept, &runtime);
+        let saved = directory.path().join("kept");
+        find(servers.clone(), vec![format!("exec:cat {}", printed.display())], join, 7, saved, &runtime);
         // The command fails a few times before it prints the servers.
         tokio::time::sleep(Duration::from_millis(50)).await;
         std::fs::write(&printed, "b").unwrap();
@@ -299,27 +297,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_finds_its_servers_where_they_were_last_when_nobody_says_where_they_are() {
-        let folder = tempfile::tempdir().unwrap();
-        let [printed, kept] = ["printed", "kept"].map(|name| folder.path().join(name));
+    async fn a_client_falls_back_to_its_saved_servers() {
+        let directory = tempfile::tempdir().unwrap();
+        let [printed, saved] = ["printed", "kept"].map(|name| directory.path().join(name));
         std::fs::write(&printed, "b").unwrap();
         let written = vec![format!("exec:cat {}", printed.display())];
         let start = || {
             let runtime = Runtime::real(1);
             let servers = Servers::start(Vec::new(), "global", Arc::new(Only("b:7")), runtime.clone());
             let join = Join { retry_interval: nomadd_model::Duration(1_000_000), ..Join::default() };
-            find(servers.clone(), written.clone(), join, 7, kept.clone(), &runtime);
+            find(servers.clone(), written.clone(), join, 7, saved.clone(), &runtime);
             servers.answering()
         };
         let _first = start();
-        while found_last(&kept, &written).is_empty() {
+        while saved_servers(&saved, &written).is_empty() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         std::fs::remove_file(&printed).unwrap();
         let mut answering = start();
         let answered = tokio::time::timeout(Duration::from_secs(60), answering.wait_for(|answers| *answers)).await;
         assert!(answered.is_ok());
-        assert!(found_last(&kept, &["other".into()]).is_empty(), "those may be another cluster's");
+        assert!(saved_servers(&saved, &["other".into()]).is_empty(), "those may be another cluster's");
     }
 
     #[tokio::test]

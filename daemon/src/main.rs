@@ -3,33 +3,33 @@
 //! It is a multi-call binary: under their names it also runs as the CLI, the image helper and the template worker. They
 //! share most of their code, so packages install it once.
 
+mod advertise;
 mod agent;
+mod agent_self;
+mod allocator;
 mod cli;
+mod component_config;
 mod config_check;
 mod consul_backend;
 mod control;
-mod describe;
+mod data_dir;
 mod discovery;
 mod doctor;
 mod driver_config;
-mod effective;
-mod farewell;
-mod folders;
-mod halves;
-mod heap;
+mod forwarding;
 mod hosts;
 mod integrations;
 mod interfaces;
 mod join;
-mod measure;
+mod metrics_recorder;
 mod network;
-mod own_address;
-mod power;
 mod reload;
+mod roles;
 mod sd_notify;
+mod shutdown;
 mod signals;
 mod snapshot;
-mod ways;
+mod stop_reason;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -98,7 +98,7 @@ impl Security {
         let Some(files) = files(tls) else {
             anyhow::ensure!(
                 !tls.rpc && !tls.http,
-                "ca_file, cert_file and key_file are not all there any more; whether TLS is spoken changes only when the agent is restarted"
+                "ca_file, cert_file or key_file is no longer set; disabling TLS needs a restart of the agent"
             );
             return Ok(());
         };

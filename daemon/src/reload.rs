@@ -8,10 +8,10 @@ use nomadd_runtime::log::{Level, Log};
 use crate::agent;
 use crate::cli::Options;
 use crate::network::Security;
-use crate::{config_check, describe, interfaces};
+use crate::{component_config, config_check, interfaces};
 
 /// The reloadable keys. A block includes all its keys.
-const READ_AGAIN: [&str; 7] = [
+const RELOADABLE_KEYS: [&str; 7] = [
     "log_level",
     "tls.ca_file",
     "tls.cert_file",
@@ -40,11 +40,11 @@ pub struct Reload {
 impl Reload {
     /// Reloads the configuration. An invalid part is logged and keeps its old value.
     pub async fn run(&self) {
-        agent::say(format_args!("==> Reloading configuration..."));
+        agent::print_line(format_args!("==> Reloading configuration..."));
         let loaded = match agent::configure(&self.options, &interfaces::read()) {
             Ok(loaded) => loaded,
             Err(problems) => {
-                return tracing::error!("configuration not reloaded, the old one stays: {problems}");
+                return tracing::error!("cannot reload the configuration; keeping the old one: {problems}");
             }
         };
         match config_check::check(&loaded) {
@@ -55,15 +55,15 @@ impl Reload {
         // Enabling or disabling TLS needs a restart.
         let tls = Tls { http: self.config.tls.http, rpc: self.config.tls.rpc, ..new.tls };
         if let Err(error) = self.security.reload(&tls) {
-            tracing::error!("the certificates were not read again, the old ones stay: {error:#}");
+            tracing::error!("cannot reload the certificates; keeping the old ones: {error:#}");
         }
         if let Some(client) = &self.client {
-            let diff = client.reload_host_volumes(describe::host_volumes(&new.client)).await;
+            let diff = client.reload_host_volumes(component_config::host_volumes(&new.client)).await;
             if !diff.changed.is_empty() {
-                tracing::info!("host volumes are there now: {}", diff.changed.join(", "));
+                tracing::info!("host volumes added or changed: {}", diff.changed.join(", "));
             }
             if !diff.removed.is_empty() {
-                tracing::info!("host volumes are gone; tasks that run keep them: {}", diff.removed.join(", "));
+                tracing::info!("host volumes removed; running tasks keep their mounts: {}", diff.removed.join(", "));
             }
         }
         let level = Level::parse(&new.log.level).unwrap_or_default();
@@ -82,7 +82,7 @@ impl Reload {
 /// even after a restart.
 fn needing_restart(mut changed: Vec<String>, has_keyring: bool) -> Vec<String> {
     let is_read = |key: &str| {
-        READ_AGAIN
+        RELOADABLE_KEYS
             .iter()
             .any(|read| key.strip_prefix(read).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
     };
@@ -95,14 +95,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_not_read_again_needs_a_restart() {
+    fn only_keys_that_are_not_reloadable_need_a_restart() {
         let changed = ["log_level", "log_json", "client.host_volume.data.path", "client.host_volumes_dir", "tls.rpc"];
         let waiting = needing_restart(changed.map(str::to_owned).to_vec(), false);
         assert_eq!(waiting, ["log_json", "client.host_volumes_dir", "tls.rpc"]);
     }
 
     #[test]
-    fn the_key_of_gossip_needs_a_restart_only_without_a_keyring() {
+    fn the_gossip_key_needs_a_restart_only_without_a_keyring() {
         let changed = vec!["server.encrypt".to_owned()];
         assert_eq!(needing_restart(changed.clone(), false), ["server.encrypt"]);
         assert!(needing_restart(changed, true).is_empty());

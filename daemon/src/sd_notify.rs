@@ -6,12 +6,12 @@ use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 /// Whether a service manager started this process and expects notifications.
-pub fn is_heard() -> bool {
+pub fn is_enabled() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
 /// Sends a state such as `READY=1`. It does nothing if there is no socket.
-pub fn tell(state: &str) {
+pub fn notify(state: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let Ok(socket) = UnixDatagram::unbound() else { return };
     let text = path.to_string_lossy();
@@ -24,25 +24,25 @@ pub fn tell(state: &str) {
         None => socket.send_to(state.as_bytes(), path.as_os_str()),
     };
     if let Err(error) = sent {
-        tracing::debug!(%error, "systemd does not listen");
+        tracing::debug!(%error, "cannot notify systemd");
     }
 }
 
 /// Reports that a reload has started. `READY=1` ends it.
-pub fn tell_reloading() {
+pub fn notify_reloading() {
     // `Type=notify-reload` matches this timestamp to its reload request; older systemd versions ignore it.
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-    tell(&format!("RELOADING=1\nMONOTONIC_USEC={}", now.tv_sec * 1_000_000 + now.tv_nsec / 1_000));
+    notify(&format!("RELOADING=1\nMONOTONIC_USEC={}", now.tv_sec * 1_000_000 + now.tv_nsec / 1_000));
 }
 
 /// The interval between watchdog pings; `None` if the watchdog is off.
-pub fn watchdog_pause() -> Option<Duration> {
+pub fn watchdog_interval() -> Option<Duration> {
     let read = |name| std::env::var(name).ok();
-    pause(read("WATCHDOG_USEC")?.as_str(), read("WATCHDOG_PID").as_deref(), std::process::id())
+    interval(read("WATCHDOG_USEC")?.as_str(), read("WATCHDOG_PID").as_deref(), std::process::id())
 }
 
 /// Half of the watchdog timeout (sd_watchdog_enabled(3)), if the watchdog applies to this process.
-fn pause(microseconds: &str, pid: Option<&str>, own: u32) -> Option<Duration> {
+fn interval(microseconds: &str, pid: Option<&str>, own: u32) -> Option<Duration> {
     let meant = pid.is_none_or(|pid| pid.parse() == Ok(own));
     let limit: u64 = microseconds.parse().ok().filter(|limit| *limit > 1)?;
     meant.then(|| Duration::from_micros(limit / 2))
@@ -53,12 +53,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_watchdog_is_fed_twice_in_its_time_and_only_by_the_process_it_means() {
-        assert_eq!(pause("60000000", Some("7"), 7), Some(Duration::from_secs(30)));
-        assert_eq!(pause("60000000", None, 7), Some(Duration::from_secs(30)));
-        assert_eq!(pause("60000000", Some("8"), 7), None);
-        assert_eq!(pause("60000000", Some("x"), 7), None);
-        assert_eq!(pause("0", None, 7), None);
-        assert_eq!(pause("soon", None, 7), None);
+    fn the_watchdog_interval_is_half_the_timeout_of_this_process() {
+        assert_eq!(interval("60000000", Some("7"), 7), Some(Duration::from_secs(30)));
+        assert_eq!(interval("60000000", None, 7), Some(Duration::from_secs(30)));
+        assert_eq!(interval("60000000", Some("8"), 7), None);
+        assert_eq!(interval("60000000", Some("x"), 7), None);
+        assert_eq!(interval("0", None, 7), None);
+        assert_eq!(interval("soon", None, 7), None);
     }
 }

@@ -6,7 +6,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The action that a signal requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum SignalAction {
     /// SIGINT.
     Interrupt,
     /// SIGTERM.
@@ -32,16 +32,16 @@ impl Signals {
         })
     }
     /// Waits for the next signal.
-    pub async fn next(&mut self) -> Wish {
+    pub async fn next(&mut self) -> SignalAction {
         tokio::select! {
-            _ = self.interrupt.recv() => Wish::Interrupt,
-            _ = self.terminate.recv() => Wish::Terminate,
-            _ = self.hangup.recv() => Wish::Reload,
+            _ = self.interrupt.recv() => SignalAction::Interrupt,
+            _ = self.terminate.recv() => SignalAction::Terminate,
+            _ = self.hangup.recv() => SignalAction::Reload,
         }
     }
     /// Waits for a stop signal, ignoring reloads.
     pub async fn end(&mut self) {
-        while self.next().await == Wish::Reload {}
+        while self.next().await == SignalAction::Reload {}
     }
 }
 
@@ -51,13 +51,13 @@ mod tests {
 
     use rustix::process::{Signal, getpid, kill_process};
 
-    use super::{Signals, Wish};
+    use super::{SignalAction, Signals};
 
     #[tokio::test]
-    async fn a_reload_ends_nothing() {
+    async fn a_reload_is_not_a_stop_signal() {
         let mut signals = Signals::listen().unwrap();
         kill_process(getpid(), Signal::HUP).unwrap();
-        assert_eq!(signals.next().await, Wish::Reload);
+        assert_eq!(signals.next().await, SignalAction::Reload);
         kill_process(getpid(), Signal::HUP).unwrap();
         tokio::time::timeout(Duration::from_millis(200), signals.end()).await.unwrap_err();
         kill_process(getpid(), Signal::TERM).unwrap();

@@ -32,7 +32,7 @@ pub struct Blocking {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogError {
     /// The key is not cached, and no server answers.
-    #[error("no server has answered yet; check this agent's connection to its servers")]
+    #[error("no server has responded yet; check this agent's connection to its servers")]
     Unavailable,
     /// Too many keys are in use.
     #[error(transparent)]

@@ -29,10 +29,10 @@ pub enum Error {
     #[error("cannot set up the link {LINK}: {0}")]
     Link(#[from] io::Error),
     /// resolved itself.
-    #[error("systemd-resolved did not take the settings: {0}")]
+    #[error("systemd-resolved rejected the settings: {0}")]
     Bus(#[from] Box<zbus::Error>),
     /// One of the steps hangs.
-    #[error("no answer within {} s", TIMEOUT.as_secs())]
+    #[error("no response within {} s", TIMEOUT.as_secs())]
     Timeout,
 }
 

@@ -5,7 +5,7 @@ use std::cell::Cell;
 
 use serde_json::Value;
 
-use super::{Expression, FilterError, Test, truth};
+use super::{Expression, FilterError, Test, parse_bool};
 
 /// Fields that are maps with user-defined keys, where a missing key is not an error.
 const MAPS: &[&str] = &[
@@ -93,7 +93,7 @@ pub(super) fn expression(
 }
 
 fn spend(steps: &Cell<usize>, some: usize) -> Result<(), FilterError> {
-    steps.set(steps.get().checked_sub(some).ok_or(FilterError::TooMuch)?);
+    steps.set(steps.get().checked_sub(some).ok_or(FilterError::TooManySteps)?);
     Ok(())
 }
 
@@ -158,7 +158,7 @@ fn equal(selector: &[String], value: &Value, wanted: &str) -> Result<bool, Filte
             (Some(number), Ok(wanted)) => number == wanted,
             _ => number.as_f64() == wanted.parse::<f64>().ok(),
         }),
-        Value::Bool(flag) => Ok(truth(wanted) == Some(*flag)),
+        Value::Bool(flag) => Ok(parse_bool(wanted) == Some(*flag)),
         Value::Null => Ok(wanted.is_empty()),
         other => Err(mismatch("==", selector, other)),
     }
@@ -202,9 +202,9 @@ fn text<'a>(selector: &[String], value: &'a Value) -> Result<Cow<'a, str>, Filte
 fn mismatch(operator: &'static str, selector: &[String], value: &Value) -> FilterError {
     let found = match value {
         Value::Null => "nothing",
-        Value::Bool(_) => "true or false",
+        Value::Bool(_) => "a boolean",
         Value::Number(_) => "a number",
-        Value::String(_) => "a text",
+        Value::String(_) => "a string",
         Value::Array(_) => "a list",
         Value::Object(_) => "an object",
     };

@@ -25,7 +25,7 @@ const MAX_LENGTH: usize = 4096;
 /// The deepest nesting of `not`, parentheses, `any` and `all`.
 const MAX_DEPTH: usize = 32;
 /// The step budget per object. Nested `any` and `all` multiply the steps, and the caller waits for all of them.
-const MOST_STEPS: usize = 10_000;
+const MAX_STEPS: usize = 10_000;
 
 /// A filter that cannot be parsed or evaluated.
 #[derive(Debug, thiserror::Error)]
@@ -42,8 +42,8 @@ pub enum FilterError {
     #[error("failed to read filter expression: it has {0} bytes; at most {MAX_LENGTH} are allowed")]
     TooLong(usize),
     /// The evaluation exceeded its step budget.
-    #[error("the filter takes more than {MOST_STEPS} steps for one object: nest fewer \"any\" and \"all\"")]
-    TooMuch,
+    #[error("the filter takes more than {MAX_STEPS} steps for one object: nest fewer \"any\" and \"all\"")]
+    TooManySteps,
     /// The object has no such field.
     #[error(
         "error finding value in datum: /{path} at part {part}: couldn't find key: struct field with name {name:?}{hint}"
@@ -84,7 +84,7 @@ impl Filter {
         Ok(Self { expression, names })
     }
     /// Whether the expression refers to this top-level field.
-    pub fn looks_at(&self, field: &str) -> bool {
+    pub fn uses_field(&self, field: &str) -> bool {
         self.names.iter().any(|name| name.eq_ignore_ascii_case(field))
     }
     /// Serializes only the fields of `object` that the expression refers to.
@@ -93,7 +93,7 @@ impl Filter {
     }
     /// Whether the JSON form of an object matches.
     pub fn matches(&self, object: &Value) -> Result<bool, FilterError> {
-        evaluate::expression(&self.expression, object, &[], &Cell::new(MOST_STEPS))
+        evaluate::expression(&self.expression, object, &[], &Cell::new(MAX_STEPS))
     }
 }
 
@@ -138,7 +138,7 @@ enum Test {
 }
 
 /// Parses a boolean in any spelling that Nomad accepts.
-pub fn truth(text: &str) -> Option<bool> {
+pub fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "true" | "1" | "t" | "T" | "TRUE" | "True" => Some(true),
         "false" | "0" | "f" | "F" | "FALSE" | "False" => Some(false),
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_decide_as_people_expect() {
+    fn expressions_evaluate_as_in_go_bexpr() {
         for (text, expected) in [
             (r#"NodePool == "gpu""#, true),
             (r#"NodePool != gpu"#, false),
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_say_what_and_where() {
+    fn errors_name_the_cause_and_position() {
         let failed = |text: &str| match Filter::parse(text) {
             Err(error) => error.to_string(),
             Ok(filter) => filter.matches(&node()).unwrap_err().to_string(),
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn no_filter_takes_an_agents_time_or_memory() {
+    fn filter_time_and_memory_are_bounded() {
         let nested = format!("{}ID == x{}", "any Datacenters as a { ".repeat(20), " }".repeat(20));
         let error = Filter::parse(&nested).unwrap().matches(&node()).unwrap_err().to_string();
         assert!(error.contains("more than 10000 steps"), "{error}");

@@ -8,14 +8,14 @@ use super::{Expression, FilterError, MAX_DEPTH, Test};
 const MAX_REGEX: usize = 1 << 18;
 /// The maximum number of regular expressions. A short one such as `\w{9}` compiles to a large program, which stays in
 /// memory while a query blocks.
-const MOST_PATTERNS: usize = 8;
+const MAX_PATTERNS: usize = 8;
 
 pub(super) fn expression(text: &str) -> Result<Expression, FilterError> {
     let mut parser = Parser { text, at: 0, depth: 0, patterns: 0 };
     let parsed = parser.or()?;
     parser.space();
     if parser.at < text.len() {
-        return Err(parser.wrong("an operator or the end of the expression was expected"));
+        return Err(parser.syntax_error("an operator or the end of the expression was expected"));
     }
     Ok(parsed)
 }
@@ -31,7 +31,7 @@ impl<'a> Parser<'a> {
     fn rest(&self) -> &'a str {
         &self.text[self.at..]
     }
-    fn wrong(&self, reason: impl Into<String>) -> FilterError {
+    fn syntax_error(&self, reason: impl Into<String>) -> FilterError {
         FilterError::Syntax { at: self.at, reason: reason.into() }
     }
     fn space(&mut self) {
@@ -57,7 +57,11 @@ impl<'a> Parser<'a> {
     }
     fn deeper(&mut self) -> Result<(), FilterError> {
         self.depth += 1;
-        if self.depth > MAX_DEPTH { Err(self.wrong(format!("nested more than {MAX_DEPTH} deep"))) } else { Ok(()) }
+        if self.depth > MAX_DEPTH {
+            Err(self.syntax_error(format!("nested more than {MAX_DEPTH} deep")))
+        } else {
+            Ok(())
+        }
     }
 
     fn or(&mut self) -> Result<Expression, FilterError> {
@@ -81,7 +85,7 @@ impl<'a> Parser<'a> {
         } else if self.symbol("(") {
             let inner = self.or()?;
             if !self.symbol(")") {
-                return Err(self.wrong("\")\" was expected"));
+                return Err(self.syntax_error("\")\" was expected"));
             }
             inner
         } else if self.word("any") {
@@ -97,18 +101,18 @@ impl<'a> Parser<'a> {
     fn each(&mut self, all: bool) -> Result<Expression, FilterError> {
         let selector = self.selector()?;
         if !self.word("as") {
-            return Err(self.wrong("\"as\" was expected"));
+            return Err(self.syntax_error("\"as\" was expected"));
         }
         let mut names = vec![self.name()?];
         if self.symbol(",") {
             names.push(self.name()?);
         }
         if !self.symbol("{") {
-            return Err(self.wrong("\"{\" was expected"));
+            return Err(self.syntax_error("\"{\" was expected"));
         }
         let inner = Box::new(self.or()?);
         if !self.symbol("}") {
-            return Err(self.wrong("\"}\" was expected"));
+            return Err(self.syntax_error("\"}\" was expected"));
         }
         Ok(Expression::Each { all, selector, names, inner })
     }
@@ -144,7 +148,7 @@ impl<'a> Parser<'a> {
                 Test::NotEmpty
             } else {
                 self.space();
-                return Err(self.wrong("no match found, expected: \"empty\", \"nil\", \"not\" or [ \\t\\r\\n]"));
+                return Err(self.syntax_error("no match found, expected: \"empty\", \"nil\", \"not\" or [ \\t\\r\\n]"));
             }
         } else if self.word("not") {
             if self.word("contains") {
@@ -152,11 +156,11 @@ impl<'a> Parser<'a> {
             } else if self.word("matches") {
                 Test::NotMatches(self.regex()?)
             } else {
-                return Err(self.wrong("no match found, expected: \"contains\", \"in\" or \"matches\""));
+                return Err(self.syntax_error("no match found, expected: \"contains\", \"in\" or \"matches\""));
             }
         } else {
             self.space();
-            return Err(self.wrong(
+            return Err(self.syntax_error(
                 "no match found, expected: \"!=\", \"==\", \"contains\", \"in\", \"is\", \"matches\" or \"not\"",
             ));
         };
@@ -168,7 +172,7 @@ impl<'a> Parser<'a> {
         let rest = self.rest();
         let end = rest.find(|c: char| !is_name(c)).unwrap_or(rest.len());
         if end == 0 || rest.starts_with(|c: char| c.is_ascii_digit()) {
-            return Err(self.wrong("a name was expected"));
+            return Err(self.syntax_error("a name was expected"));
         }
         self.at += end;
         Ok(rest[..end].to_owned())
@@ -189,7 +193,7 @@ impl<'a> Parser<'a> {
                 self.space();
                 parts.push(self.quoted()?);
                 if !self.symbol("]") {
-                    return Err(self.wrong("\"]\" was expected"));
+                    return Err(self.syntax_error("\"]\" was expected"));
                 }
             } else {
                 return Ok(parts);
@@ -200,7 +204,7 @@ impl<'a> Parser<'a> {
         let rest = self.rest();
         let end = rest.find(|c: char| !is_name(c)).unwrap_or(rest.len());
         if end == 0 {
-            return Err(self.wrong("a name was expected"));
+            return Err(self.syntax_error("a name was expected"));
         }
         self.at += end;
         Ok(rest[..end].to_owned())
@@ -208,7 +212,7 @@ impl<'a> Parser<'a> {
     fn quoted(&mut self) -> Result<String, FilterError> {
         let rest = self.rest();
         let Some(quote @ ('"' | '`')) = rest.chars().next() else {
-            return Err(self.wrong("a quoted text was expected"));
+            return Err(self.syntax_error("a quoted string was expected"));
         };
         let mut text = String::new();
         let mut escaped = false;
@@ -229,7 +233,7 @@ impl<'a> Parser<'a> {
                 _ => text.push(c),
             }
         }
-        Err(self.wrong("the quote is not closed"))
+        Err(self.syntax_error("the quote is not closed"))
     }
     fn value(&mut self) -> Result<String, FilterError> {
         self.space();
@@ -239,7 +243,7 @@ impl<'a> Parser<'a> {
         }
         let end = rest.find(|c: char| !(is_name(c) || matches!(c, '-' | '.' | '+'))).unwrap_or(rest.len());
         if end == 0 {
-            return Err(self.wrong("a value was expected"));
+            return Err(self.syntax_error("a value was expected"));
         }
         self.at += end;
         Ok(rest[..end].to_owned())
@@ -247,8 +251,8 @@ impl<'a> Parser<'a> {
     fn regex(&mut self) -> Result<regex::Regex, FilterError> {
         self.space();
         self.patterns += 1;
-        if self.patterns > MOST_PATTERNS {
-            return Err(self.wrong(format!("more than {MOST_PATTERNS} regular expressions")));
+        if self.patterns > MAX_PATTERNS {
+            return Err(self.syntax_error(format!("more than {MAX_PATTERNS} regular expressions")));
         }
         let start = self.at;
         let pattern = self.value()?;

@@ -11,9 +11,9 @@ use nomadd_server::{Caller, Server};
 
 use crate::authorize::{self, Authorizer};
 pub use crate::cache::Cache;
-use crate::call::Call;
-use crate::failure::Failure;
-use crate::forward::{Idle, Ways};
+use crate::error::ApiError;
+use crate::forward::{ConnectionPool, Forwarder};
+use crate::request::ApiRequest;
 
 /// Static facts about the agent, supplied by the agent binary.
 #[derive(Clone, Debug)]
@@ -103,43 +103,43 @@ pub struct App {
     /// Resolves tokens.
     pub access: Arc<Authorizer>,
     /// Forwards requests to other agents. Without it, every request is served locally.
-    pub ways: Option<Arc<dyn Ways>>,
+    pub forwarder: Option<Arc<dyn Forwarder>>,
     /// Idle connections to other agents.
-    pub idle: Arc<Idle>,
+    pub idle: Arc<ConnectionPool>,
 }
 
 impl App {
     /// The server, or an error if this agent runs none.
-    pub fn server(&self) -> Result<&Server, Failure> {
+    pub fn server(&self) -> Result<&Server, ApiError> {
         self.server.as_ref().ok_or_else(|| {
-            Failure::new(
+            ApiError::new(
                 axum::http::StatusCode::NOT_IMPLEMENTED,
-                "this agent is no server: ask the agent of one, with -address",
+                "this agent is not a server; use -address to send the request to one",
             )
         })
     }
     /// The client, or an error if this agent runs none.
-    pub fn client(&self) -> Result<&Client, Failure> {
+    pub fn client(&self) -> Result<&Client, ApiError> {
         self.client
             .as_ref()
-            .ok_or_else(|| Failure::new(axum::http::StatusCode::NOT_IMPLEMENTED, "this agent is no client"))
+            .ok_or_else(|| ApiError::new(axum::http::StatusCode::NOT_IMPLEMENTED, "this agent is not a client"))
     }
     /// The client, for a request about an allocation. Requests for allocations on other nodes were forwarded before, so
     /// on an agent without a client the allocation is unknown.
-    pub fn client_for_allocation(&self, id: &str) -> Result<&Client, Failure> {
-        self.client.as_ref().ok_or_else(|| Failure::unknown_allocation(id))
+    pub fn client_for_allocation(&self, id: &str) -> Result<&Client, ApiError> {
+        self.client.as_ref().ok_or_else(|| ApiError::unknown_allocation(id))
     }
     /// Rejects a region other than this agent's.
-    pub fn check_region(&self, region: &str) -> Result<(), Failure> {
+    pub fn check_region(&self, region: &str) -> Result<(), ApiError> {
         if region.is_empty() || region == self.info.region {
             Ok(())
         } else {
-            Err(Failure::internal("No path to region"))
+            Err(ApiError::internal("No path to region"))
         }
     }
     /// The caller to pass to server endpoints. The route's access rule has already been enforced.
-    pub fn caller(&self, call: &Call) -> Result<Caller, Failure> {
-        self.check_region(call.text("region"))?;
-        Ok(Caller::with_token(authorize::secret(&call.headers)))
+    pub fn caller(&self, req: &ApiRequest) -> Result<Caller, ApiError> {
+        self.check_region(req.text("region"))?;
+        Ok(Caller::with_token(authorize::secret(&req.headers)))
     }
 }

@@ -17,8 +17,8 @@ pub(crate) use resolve::resolve;
 pub(crate) use stream::Guard;
 
 use crate::app::App;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
 use crate::route::{Access, AnyOf, Object};
 
 /// The caller's identity and permissions. The default permits nothing.
@@ -42,7 +42,7 @@ pub(crate) static UNRESTRICTED: LazyLock<Authorization> = LazyLock::new(|| Autho
 
 impl Authorization {
     /// Rejects a caller that has none of the capabilities in the namespace.
-    pub fn require(&self, namespace: &str, capabilities: AnyOf) -> Result<(), Failure> {
+    pub fn require(&self, namespace: &str, capabilities: AnyOf) -> Result<(), ApiError> {
         // Used as a name, `*` would match the wildcard rule and bypass rules that deny a single namespace.
         if self.acl.is_management() || (namespace != "*" && self.allows(namespace, capabilities)) {
             return Ok(());
@@ -59,19 +59,19 @@ impl Authorization {
 /// The namespaces that a list covers: the requested one, or with `*` all that the caller may read.
 #[derive(Clone, Debug)]
 pub struct Scope {
-    asked: Text,
+    requested: Text,
     rule: Access,
     caller: Authorization,
 }
 
 impl Scope {
-    pub(crate) fn new(asked: Text, rule: Access, caller: &Authorization) -> Self {
-        Self { asked, rule, caller: caller.clone() }
+    pub(crate) fn new(requested: Text, rule: Access, caller: &Authorization) -> Self {
+        Self { requested, rule, caller: caller.clone() }
     }
 
     /// Whether the objects of a namespace are listed.
     pub fn includes(&self, namespace: &str) -> bool {
-        (self.asked == "*" || self.asked == namespace) && self.may_read(namespace)
+        (self.requested == "*" || self.requested == namespace) && self.may_read(namespace)
     }
 
     /// Whether the caller may read the listed kind of object in a namespace.
@@ -99,7 +99,7 @@ pub(crate) fn secret(headers: &HeaderMap) -> &str {
 }
 
 /// Resolves a secret. While ACLs are off, every caller is unrestricted.
-pub(crate) async fn authenticate(app: &App, secret: &str) -> Result<Authorization, Failure> {
+pub(crate) async fn authenticate(app: &App, secret: &str) -> Result<Authorization, ApiError> {
     if !app.info.acl_enabled {
         return Ok(UNRESTRICTED.clone());
     }
@@ -110,29 +110,34 @@ pub(crate) async fn authenticate(app: &App, secret: &str) -> Result<Authorizatio
 
 /// Enforces a rule and stores the authorization in the request. `name` is the first capture of the path. Returns a
 /// guard if the permission can be revoked while the request is open.
-pub(crate) async fn enforce(app: &App, call: &mut Call, rule: Access, name: &str) -> Result<Option<Guard>, Failure> {
-    call.rule = rule;
+pub(crate) async fn enforce(
+    app: &App,
+    req: &mut ApiRequest,
+    rule: Access,
+    name: &str,
+) -> Result<Option<Guard>, ApiError> {
+    req.rule = rule;
     if app.info.acl_enabled && matches!(rule, Access::Public | Access::Exec) {
         return Ok(None);
     }
-    call.access = authenticate(app, secret(&call.headers)).await?;
+    req.access = authenticate(app, secret(&req.headers)).await?;
     if !app.info.acl_enabled {
         return Ok(None);
     }
     let subject = match rule {
-        _ if call.access.acl.is_management() => Subject::default(),
-        Access::Of(Object::Allocation, [Capability::ReadJob]) if is_of_callers_node(app, &call.access, name) => {
+        _ if req.access.acl.is_management() => Subject::default(),
+        Access::Of(Object::Allocation, [Capability::ReadJob]) if is_of_callers_node(app, &req.access, name) => {
             return Ok(None);
         }
         Access::Of(object, capabilities) => {
-            decide(Access::InBody(capabilities), &Subject::default(), &call.access)?;
+            decide(Access::InBody(capabilities), &Subject::default(), &req.access)?;
             subject_of(app, object, name)?
         }
         Access::AllocationData => subject_of(app, Object::Allocation, name)?,
-        _ => Subject { namespace: call.namespace(), name: name.into(), ..Subject::default() },
+        _ => Subject { namespace: req.namespace(), name: name.into(), ..Subject::default() },
     };
-    decide(rule, &subject, &call.access)?;
-    Ok(Some(Guard::new(app, rule, subject, &call.access)))
+    decide(rule, &subject, &req.access)?;
+    Ok(Some(Guard::new(app, rule, subject, &req.access)))
 }
 
 /// Whether the caller is a node that runs this allocation's job. Such a node watches the allocation in order to migrate
@@ -140,13 +145,15 @@ pub(crate) async fn enforce(app: &App, call: &mut Call, rule: Access, name: &str
 fn is_of_callers_node(app: &App, caller: &Authorization, id: &str) -> bool {
     let (Some(node), Some(server), Ok(id)) = (caller.grant.node, &app.server, id.parse()) else { return false };
     let state = server.state();
-    state.allocation(id).is_some_and(|asked| {
-        state.allocations_by_node(node).any(|own| (&own.namespace, &own.job_id) == (&asked.namespace, &asked.job_id))
+    state.allocation(id).is_some_and(|requested| {
+        state
+            .allocations_by_node(node)
+            .any(|own| (&own.namespace, &own.job_id) == (&requested.namespace, &requested.job_id))
     })
 }
 
 /// The namespace and job of an object. A deleted object is not found, even if others still refer to it.
-fn subject_of(app: &App, object: Object, id: &str) -> Result<Subject, Failure> {
+fn subject_of(app: &App, object: Object, id: &str) -> Result<Subject, ApiError> {
     let state = app.server.as_ref().map(nomadd_server::Server::state);
     let subject =
         |namespace: &Text, job: &Text| Subject { namespace: namespace.clone(), job: job.clone(), name: id.into() };
@@ -170,11 +177,11 @@ fn subject_of(app: &App, object: Object, id: &str) -> Result<Subject, Failure> {
             (found.map(|found| subject(&found.namespace, &found.job_id)), "deployment")
         }
     };
-    found.ok_or_else(|| Failure::not_found(format!("{missing} not found")))
+    found.ok_or_else(|| ApiError::not_found(format!("{missing} not found")))
 }
 
 /// Authorizes `alloc exec` in a task on this node. Without file system isolation, it also needs `alloc-node-exec`.
-pub(crate) async fn exec(app: &App, secret: &str, id: &str, task: &str) -> Result<Option<Guard>, Failure> {
+pub(crate) async fn exec(app: &App, secret: &str, id: &str, task: &str) -> Result<Option<Guard>, ApiError> {
     const EXEC: AnyOf = &[Capability::AllocExec];
     const ISOLATED: [&str; 5] = ["exec", "java", "docker", "oci", "podman"];
     if !app.info.acl_enabled {

@@ -8,36 +8,36 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use nomadd_runtime::Pool;
 
-use crate::crowd::Crowd;
 use crate::resource::{allocations, jobs};
+use crate::watch_throttle::WatchThrottle;
 
 /// The maximum number of entries of one type.
-const MOST: usize = 128;
+const MAX_ENTRIES: usize = 128;
 /// The longest key that is cached, in bytes. Dashboards name each job that they show in the request.
-const LONGEST: usize = 8 << 10;
+const MAX_KEY_BYTES: usize = 8 << 10;
 /// The number of concurrent scans of the state. Each occupies a core, and the scheduler needs some too.
-const LOOKS: usize = 2;
+const SCAN_THREADS: usize = 2;
 
 /// A value that can be cached.
-pub(crate) trait Kept: Clone {
+pub(crate) trait Cacheable: Clone {
     /// The largest value that is cached, in bytes.
-    const LARGEST: usize = 4 << 20;
+    const MAX_ENTRY_BYTES: usize = 4 << 20;
     /// The maximum total size of the cached values of this type, in bytes.
-    const TOGETHER: usize = 16 << 20;
+    const MAX_TOTAL_BYTES: usize = 16 << 20;
     /// The approximate size, in bytes.
     fn size(&self) -> usize;
 }
 
 /// A serialized response body and its paging token.
 #[derive(Clone, Debug)]
-pub struct Made {
+pub struct CachedBody {
     /// The JSON.
     pub bytes: Bytes,
     /// The token of the next page.
     pub next: Option<String>,
 }
 
-impl Kept for Made {
+impl Cacheable for CachedBody {
     fn size(&self) -> usize {
         self.bytes.len()
     }
@@ -48,32 +48,32 @@ type Slot<T> = Arc<Mutex<Option<(u64, T)>>>;
 
 /// The cached values of one type, by key and index.
 #[derive(Debug)]
-pub(crate) struct Shelf<T> {
+pub(crate) struct IndexedCache<T> {
     slots: Mutex<BTreeMap<String, Slot<T>>>,
 }
 
 /// The response caches, the watch throttle, and the pool for expensive reads.
 #[derive(Debug)]
 pub struct Cache {
-    answers: Shelf<Made>,
+    answers: IndexedCache<CachedBody>,
     /// The allocation IDs of long lists.
-    pub(crate) allocations: Shelf<allocations::Chosen>,
+    pub(crate) allocations: IndexedCache<allocations::Selection>,
     /// The pages of `/v1/jobs/statuses`.
-    pub(crate) statuses: Shelf<jobs::Page>,
+    pub(crate) statuses: IndexedCache<jobs::Page>,
     /// Throttles the watchers of lists.
-    pub(crate) crowd: Crowd,
+    pub(crate) throttle: WatchThrottle,
     /// Runs scans of the state, off the reactor and apart from the scheduler's pool.
-    pub(crate) looks: Pool,
+    pub(crate) scan_pool: Pool,
 }
 
 impl Default for Cache {
     fn default() -> Self {
         Self {
-            answers: Shelf::default(),
-            allocations: Shelf::default(),
-            statuses: Shelf::default(),
-            crowd: Crowd::default(),
-            looks: Pool::threads(LOOKS),
+            answers: IndexedCache::default(),
+            allocations: IndexedCache::default(),
+            statuses: IndexedCache::default(),
+            throttle: WatchThrottle::default(),
+            scan_pool: Pool::threads(SCAN_THREADS),
         }
     }
 }
@@ -84,36 +84,36 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Cache {
     /// Returns the body for `key` at `index`, building it with `make` on a miss.
-    pub fn get<E>(&self, key: &str, index: u64, make: impl FnOnce() -> Result<Made, E>) -> Result<Made, E> {
+    pub fn get<E>(&self, key: &str, index: u64, make: impl FnOnce() -> Result<CachedBody, E>) -> Result<CachedBody, E> {
         self.answers.get(key, index, |_| make())
     }
 }
 
-impl<T> Default for Shelf<T> {
+impl<T> Default for IndexedCache<T> {
     fn default() -> Self {
         Self { slots: Mutex::default() }
     }
 }
 
-impl<T: Kept> Shelf<T> {
+impl<T: Cacheable> IndexedCache<T> {
     /// Returns the value for `key` at `index`. On a miss, `make` builds it and receives the value cached for another
     /// index, if any.
     pub(crate) fn get<E>(&self, key: &str, index: u64, make: impl FnOnce(Option<&T>) -> Result<T, E>) -> Result<T, E> {
-        if key.len() > LONGEST {
+        if key.len() > MAX_KEY_BYTES {
             return make(None);
         }
         let slot = self.slot(key);
-        let mut kept = lock(&slot);
-        match &*kept {
+        let mut cached = lock(&slot);
+        match &*cached {
             Some((of, made)) if *of == index => return Ok(made.clone()),
             // A newer value is cached: serve this late request without replacing it.
             Some((of, newer)) if *of > index => return make(Some(newer)),
             _ => {}
         }
-        let made = make(kept.as_ref().map(|(_, older)| older))?;
+        let made = make(cached.as_ref().map(|(_, older)| older))?;
         // An evicted entry's memory is freed when its last reader drops it.
-        *kept = Some((index, made.clone())).filter(|(_, made)| made.size() <= T::LARGEST);
-        drop(kept);
+        *cached = Some((index, made.clone())).filter(|(_, made)| made.size() <= T::MAX_ENTRY_BYTES);
+        drop(cached);
         self.trim(made.size());
         Ok(made)
     }
@@ -123,7 +123,7 @@ impl<T: Kept> Shelf<T> {
         if let Some(slot) = slots.get(key) {
             return Arc::clone(slot);
         }
-        if slots.len() >= MOST {
+        if slots.len() >= MAX_ENTRIES {
             slots.clear();
         }
         Arc::clone(slots.entry(key.to_owned()).or_default())
@@ -131,12 +131,13 @@ impl<T: Kept> Shelf<T> {
 
     /// Evicts everything if the total size is over the limit. Small additions skip the check.
     fn trim(&self, added: usize) {
-        if added <= T::TOGETHER / MOST {
+        if added <= T::MAX_TOTAL_BYTES / MAX_ENTRIES {
             return;
         }
         let mut slots = lock(&self.slots);
-        let size = |slot: &Slot<T>| slot.try_lock().map_or(0, |kept| kept.as_ref().map_or(0, |(_, made)| made.size()));
-        if slots.values().map(size).sum::<usize>() > T::TOGETHER {
+        let size =
+            |slot: &Slot<T>| slot.try_lock().map_or(0, |cached| cached.as_ref().map_or(0, |(_, made)| made.size()));
+        if slots.values().map(size).sum::<usize>() > T::MAX_TOTAL_BYTES {
             slots.clear();
         }
     }
@@ -149,12 +150,12 @@ mod tests {
 
     use super::*;
 
-    fn made(text: &str) -> Result<Made, Infallible> {
-        Ok(Made { bytes: Bytes::copy_from_slice(text.as_bytes()), next: None })
+    fn made(text: &str) -> Result<CachedBody, Infallible> {
+        Ok(CachedBody { bytes: Bytes::copy_from_slice(text.as_bytes()), next: None })
     }
 
     #[test]
-    fn many_who_ask_at_once_share_one_serialisation() {
+    fn concurrent_requests_share_one_serialization() {
         let (cache, count) = (Cache::default(), AtomicUsize::new(0));
         let barrier = std::sync::Barrier::new(8);
         std::thread::scope(|scope| {
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_of_another_index_is_never_given() {
+    fn an_entry_for_another_index_is_never_returned() {
         let cache = Cache::default();
         assert_eq!(cache.get("jobs", 7, || made("seven")).unwrap().bytes, "seven");
         assert_eq!(cache.get("jobs", 8, || made("eight")).unwrap().bytes, "eight");
@@ -182,14 +183,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
+    fn the_cache_is_bounded() {
         let cache = Cache::default();
         let large = "x".repeat(3 << 20);
         for number in 0..20 {
             cache.get(&format!("list {number}"), 1, || made(&large)).unwrap();
         }
         let slots = lock(&cache.answers.slots);
-        let kept: usize = slots.values().map(|slot| lock(slot).as_ref().map_or(0, |(_, made)| made.size())).sum();
-        assert!(kept <= Made::TOGETHER, "{kept} bytes");
+        let cached: usize = slots.values().map(|slot| lock(slot).as_ref().map_or(0, |(_, made)| made.size())).sum();
+        assert!(cached <= CachedBody::MAX_TOTAL_BYTES, "{cached} bytes");
     }
 }

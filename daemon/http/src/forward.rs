@@ -20,31 +20,31 @@ use nomadd_rpc::Tunnel;
 use nomadd_runtime::TaskKind;
 use tokio::time::Instant;
 
-use crate::answer::Answered;
 use crate::app::App;
-use crate::call::{Call, asks_for_stale, unescape};
-pub use crate::direct::Standing;
-use crate::direct::{About, Asked, Target, direct};
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::{ApiRequest, asks_for_stale, unescape};
+use crate::response::ApiResult;
 use crate::route;
+pub use crate::target::AgentRole;
+use crate::target::{NodeRef, RequestInfo, Target, target};
 
 /// The header that counts how many times a request has been forwarded.
-const HOPS: HeaderName = HeaderName::from_static("x-nomad-forwarded");
+const HOPS_HEADER: HeaderName = HeaderName::from_static("x-nomad-forwarded");
 /// The longest valid chain is a client, a server of its region, two servers of another region, and a node.
-const MOST_HOPS: u8 = 4;
+const MAX_HOPS: u8 = 4;
 /// How long forwarding is retried while the request has not been sent.
-const PATIENCE: Duration = Duration::from_secs(7);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(7);
 /// The interval between retries.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for the leader's response before probing it. The probe's timeout is twice as long.
-const LOOK: Duration = Duration::from_millis(300);
+const LEADER_PROBE_INTERVAL: Duration = Duration::from_millis(300);
 /// The maximum number of idle connections per agent. Group commit answers hundreds of writes at once, and connections
 /// beyond this limit must be reopened for the next batch.
-const IDLE: usize = 512;
+const MAX_IDLE_CONNECTIONS: usize = 512;
 
 /// An agent that a request can be forwarded to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum Peer {
     /// The target resolved to this agent.
     Here,
     /// A server, by `HOST:PORT` of its RPC port.
@@ -57,7 +57,7 @@ pub enum Place {
 
 /// The reason that a request cannot be forwarded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoWay {
+pub enum ForwardError {
     /// The servers have no leader.
     #[error("No cluster leader")]
     NoLeader,
@@ -65,8 +65,8 @@ pub enum NoWay {
     #[error("No cluster leader: {0}")]
     NoLeaderBecause(String),
     /// This agent's server is not participating in Raft and so knows no leader. The other servers may have one.
-    #[error("server {name} is out: ask the agent of another one, with -address; {reason}")]
-    Out {
+    #[error("server {name} is unavailable; use -address to send the request to another server: {reason}")]
+    Unavailable {
         /// The server's name.
         name: String,
         /// The reason that it is not participating.
@@ -89,50 +89,50 @@ pub enum NoWay {
     Unreachable(String),
 }
 
-impl NoWay {
+impl ForwardError {
     /// Whether a retry may succeed.
-    fn passes(&self) -> bool {
-        matches!(self, Self::NoLeader | Self::NoLeaderBecause(_) | Self::Out { .. } | Self::Unreachable(_))
+    fn is_retryable(&self) -> bool {
+        matches!(self, Self::NoLeader | Self::NoLeaderBecause(_) | Self::Unavailable { .. } | Self::Unreachable(_))
     }
 }
 
 /// Finds and connects to other agents. The agent binary implements it.
 #[async_trait]
-pub trait Ways: Send + Sync {
+pub trait Forwarder: Send + Sync {
     /// This agent's current role.
-    fn standing(&self) -> Standing;
+    fn role(&self) -> AgentRole;
     /// The leader.
-    fn leader(&self) -> Result<Place, NoWay>;
+    fn leader(&self) -> Result<Peer, ForwardError>;
     /// The currently preferred server.
-    fn any_server(&self) -> Result<Place, NoWay>;
+    fn any_server(&self) -> Result<Peer, ForwardError>;
     /// A server by name or id.
-    fn server(&self, name: &str) -> Result<Place, NoWay>;
+    fn server(&self, name: &str) -> Result<Peer, ForwardError>;
     /// A server of a region.
-    fn region(&self, name: &str) -> Result<Place, NoWay>;
+    fn region(&self, name: &str) -> Result<Peer, ForwardError>;
     /// The agent of a node, or the server that can reach it.
-    async fn node(&self, id: NodeId) -> Result<Place, NoWay>;
+    async fn node(&self, id: NodeId) -> Result<Peer, ForwardError>;
     /// Opens a stream over which the other agent serves its API.
-    async fn open(&self, place: &Place) -> Result<Tunnel, NoWay>;
+    async fn open(&self, peer: &Peer) -> Result<Tunnel, ForwardError>;
     /// Waits until this server has applied all writes acknowledged before the call.
-    async fn catch_up(&self) -> Result<(), NoWay>;
+    async fn catch_up(&self) -> Result<(), ForwardError>;
 }
 
 /// The pool of idle connections, by peer.
 #[derive(Default)]
-pub struct Idle(Mutex<BTreeMap<Place, Vec<SendRequest<Body>>>>);
+pub struct ConnectionPool(Mutex<BTreeMap<Peer, Vec<SendRequest<Body>>>>);
 
-impl Idle {
-    fn take(&self, place: &Place) -> Option<SendRequest<Body>> {
+impl ConnectionPool {
+    fn take(&self, peer: &Peer) -> Option<SendRequest<Body>> {
         let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let waiting = idle.get_mut(place)?;
+        let waiting = idle.get_mut(peer)?;
         waiting.retain(|sender| !sender.is_closed());
         let at = waiting.iter().position(SendRequest::is_ready)?;
         Some(waiting.swap_remove(at))
     }
-    fn put(&self, place: &Place, sender: SendRequest<Body>) {
+    fn put(&self, peer: &Peer, sender: SendRequest<Body>) {
         let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let waiting = idle.entry(place.clone()).or_default();
-        if waiting.len() < IDLE {
+        let waiting = idle.entry(peer.clone()).or_default();
+        if waiting.len() < MAX_IDLE_CONNECTIONS {
             waiting.push(sender);
         }
         // Drop closed connections, and with them the peers that have gone.
@@ -144,46 +144,47 @@ impl Idle {
 }
 
 /// The outcome of forwarding.
-pub(crate) enum Passed {
+pub(crate) enum Routed {
     /// This agent must serve the request.
     Here(Request<Body>),
     /// Another agent responded.
-    Answered(Response<Body>),
+    Forwarded(Response<Body>),
 }
 
 /// Forwards a request, unless this agent serves it.
-pub(crate) async fn pass(app: &App, request: Request<Body>) -> Result<Passed, Failure> {
-    let Some(ways) = &app.ways else { return Ok(Passed::Here(request)) };
+pub(crate) async fn dispatch(app: &App, request: Request<Body>) -> Result<Routed, ApiError> {
+    let Some(forwarder) = &app.forwarder else { return Ok(Routed::Here(request)) };
     let query = request.uri().query().unwrap_or_default();
     let hops = hops(request.headers());
     let (region, server) = (decoded_parameter(query, "region"), decoded_parameter(query, "server_id"));
-    let asked = Asked {
+    let info = RequestInfo {
         method: request.method(),
         path: request.uri().path(),
         region: &region,
         stale: parameter(query, "stale").is_some_and(asks_for_stale),
-        about: about(app, request.uri().path(), query),
+        node_ref: node_ref(app, request.uri().path(), query),
         server: &server,
         hops,
     };
-    let wanted = match direct(&asked, ways.standing(), &app.info.region) {
-        Target::Here => return Ok(Passed::Here(request)),
-        Target::AfterReadIndex => return after_read_index(ways, request).await,
-        Target::Leader => Wanted::Leader,
-        Target::AnyServer => Wanted::AnyServer,
-        Target::Server(name) => Wanted::Server(name.to_owned()),
-        Target::Node(id) => Wanted::Node(id),
-        Target::Region(name) => Wanted::Region(name.to_owned()),
+    let destination = match choose_target(&info, forwarder.role(), &app.info.region) {
+        Target::Here => return Ok(Routed::Here(request)),
+        Target::AfterReadIndex => return after_read_index(forwarder, request).await,
+        Target::Leader => Destination::Leader,
+        Target::AnyServer => Destination::AnyServer,
+        Target::Server(name) => Destination::Server(name.to_owned()),
+        Target::Node(id) => Destination::Node(id),
+        Target::Region(name) => Destination::Region(name.to_owned()),
     };
-    if hops >= MOST_HOPS {
-        return Err(Failure::internal(format!(
-            "the request was passed on {hops} times, and no agent answered it: the servers do not agree on who does; try again"
+    if hops >= MAX_HOPS {
+        return Err(ApiError::internal(format!(
+            "the request was forwarded {hops} times without being served, because the servers disagree on its \
+             target; try again"
         )));
     }
-    deliver(app, ways, &wanted, request, hops).await
+    deliver(app, forwarder, &destination, request, hops).await
 }
 
-enum Wanted {
+enum Destination {
     Leader,
     AnyServer,
     Server(String),
@@ -191,38 +192,40 @@ enum Wanted {
     Region(String),
 }
 
-async fn after_read_index(ways: &Arc<dyn Ways>, request: Request<Body>) -> Result<Passed, Failure> {
-    let deadline = Instant::now() + PATIENCE;
+async fn after_read_index(forwarder: &Arc<dyn Forwarder>, request: Request<Body>) -> Result<Routed, ApiError> {
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
-        match ways.catch_up().await {
-            Ok(()) => return Ok(Passed::Here(request)),
-            Err(reason) if reason.passes() && Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
-            Err(reason) => return Err(Failure::internal(reason)),
+        match forwarder.catch_up().await {
+            Ok(()) => return Ok(Routed::Here(request)),
+            Err(reason) if reason.is_retryable() && Instant::now() < deadline => {
+                tokio::time::sleep(RETRY_INTERVAL).await
+            }
+            Err(reason) => return Err(ApiError::internal(reason)),
         }
     }
 }
 
 /// Forwards a request to a region that is named only in its body.
-pub(crate) async fn to_region(app: &App, region: String, call: Call, body: Bytes) -> Answered {
-    let ways = app.ways.as_ref().ok_or_else(|| Failure::internal(NoWay::NoRegion))?;
+pub(crate) async fn to_region(app: &App, region: String, req: ApiRequest, body: Bytes) -> ApiResult {
+    let forwarder = app.forwarder.as_ref().ok_or_else(|| ApiError::internal(ForwardError::NoRegion))?;
     let mut request = Request::new(Body::from(body));
-    (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (call.method, call.uri, call.headers);
+    (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (req.method, req.uri, req.headers);
     // The hop count restarts: the request is local to that region, so it cannot loop back.
-    match deliver(app, ways, &Wanted::Region(region), request, 0).await? {
-        Passed::Answered(response) => Ok(response),
-        Passed::Here(_) => Err(Failure::internal(NoWay::NoRegion)),
+    match deliver(app, forwarder, &Destination::Region(region), request, 0).await? {
+        Routed::Forwarded(response) => Ok(response),
+        Routed::Here(_) => Err(ApiError::internal(ForwardError::NoRegion)),
     }
 }
 
 /// Forwards a request to a node that is named only in its body.
-pub(crate) async fn to_node(app: &App, id: NodeId, call: Call, body: Bytes) -> Answered {
-    let separator = if call.uri.query().is_some() { '&' } else { '?' };
-    let address: Uri = format!("{}{separator}node_id={id}", call.uri).parse().map_err(|_| Failure::no_path())?;
+pub(crate) async fn to_node(app: &App, id: NodeId, req: ApiRequest, body: Bytes) -> ApiResult {
+    let separator = if req.uri.query().is_some() { '&' } else { '?' };
+    let address: Uri = format!("{}{separator}node_id={id}", req.uri).parse().map_err(|_| ApiError::no_path())?;
     let mut request = Request::new(Body::from(body));
-    (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (call.method, address, call.headers);
-    match pass(app, request).await? {
-        Passed::Answered(response) => Ok(response),
-        Passed::Here(_) => Err(Failure::not_found(format!("Unknown node {id}"))),
+    (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (req.method, address, req.headers);
+    match dispatch(app, request).await? {
+        Routed::Forwarded(response) => Ok(response),
+        Routed::Here(_) => Err(ApiError::not_found(format!("Unknown node {id}"))),
     }
 }
 
@@ -230,55 +233,57 @@ pub(crate) async fn to_node(app: &App, id: NodeId, call: Call, body: Bytes) -> A
 /// connection breaks; only once, because the request itself may be what crashes the target.
 async fn deliver(
     app: &App,
-    ways: &Arc<dyn Ways>,
-    wanted: &Wanted,
+    forwarder: &Arc<dyn Forwarder>,
+    destination: &Destination,
     mut request: Request<Body>,
     hops: u8,
-) -> Result<Passed, Failure> {
+) -> Result<Routed, ApiError> {
     let ours = prepare(&mut request, hops);
-    let mut again = copy_of_read(&request).filter(|_| ours.is_none());
-    let mut deadline = Instant::now() + PATIENCE;
+    let mut resend = copy_of_read(&request).filter(|_| ours.is_none());
+    let mut deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
-        let place = match wanted {
-            Wanted::Leader => ways.leader(),
-            Wanted::AnyServer => ways.any_server(),
-            Wanted::Server(name) => ways.server(name),
-            Wanted::Region(name) => ways.region(name),
-            Wanted::Node(id) => ways.node(*id).await,
+        let peer = match destination {
+            Destination::Leader => forwarder.leader(),
+            Destination::AnyServer => forwarder.any_server(),
+            Destination::Server(name) => forwarder.server(name),
+            Destination::Region(name) => forwarder.region(name),
+            Destination::Node(id) => forwarder.node(*id).await,
         };
-        let reason = match place {
-            Ok(Place::Here) => {
+        let reason = match peer {
+            Ok(Peer::Here) => {
                 let upgrade = ours;
                 if let Some(upgrade) = upgrade {
                     request.extensions_mut().insert(upgrade);
                 }
-                return Ok(Passed::Here(request));
+                return Ok(Routed::Here(request));
             }
-            Ok(place) => match send(app, ways, wanted, &place, request).await {
-                Ok(Sent::Answered(response)) => return Ok(Passed::Answered(answered(app, response, ours))),
-                Ok(Sent::Nothing(unsent, reason)) => {
+            Ok(peer) => match send(app, forwarder, destination, &peer, request).await {
+                Ok(SendOutcome::Response(response)) => {
+                    return Ok(Routed::Forwarded(relay_response(app, response, ours)));
+                }
+                Ok(SendOutcome::Unsent(unsent, reason)) => {
                     request = unsent;
                     reason
                 }
                 Err(failure) => {
-                    request = again.take().ok_or(failure)?;
+                    request = resend.take().ok_or(failure)?;
                     // The pooled connections to an exiting agent break at the same moment; wait until they are seen as
                     // closed.
-                    tokio::time::sleep(PAUSE).await;
-                    deadline = Instant::now() + PATIENCE;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    deadline = Instant::now() + RETRY_TIMEOUT;
                     continue;
                 }
             },
             Err(reason) => reason,
         };
-        if !reason.passes() || Instant::now() >= deadline {
+        if !reason.is_retryable() || Instant::now() >= deadline {
             let status = match reason {
-                NoWay::NoNode(_) | NoWay::UnknownServer(_) => StatusCode::NOT_FOUND,
+                ForwardError::NoNode(_) | ForwardError::UnknownServer(_) => StatusCode::NOT_FOUND,
                 _ => StatusCode::INTERNAL_SERVER_ERROR,
             };
-            return Err(Failure::new(status, reason.to_string()));
+            return Err(ApiError::new(status, reason.to_string()));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -294,73 +299,74 @@ fn copy_of_read(request: &Request<Body>) -> Option<Request<Body>> {
 }
 
 /// The outcome of one attempt to send a request.
-enum Sent {
-    Answered(Response<Incoming>),
+enum SendOutcome {
+    Response(Response<Incoming>),
     /// Nothing was sent, so the request can be retried.
-    Nothing(Request<Body>, NoWay),
+    Unsent(Request<Body>, ForwardError),
 }
 
 /// Sends a request to an agent. An error means that it is unknown whether the request arrived.
 async fn send(
     app: &App,
-    ways: &Arc<dyn Ways>,
-    wanted: &Wanted,
-    place: &Place,
+    forwarder: &Arc<dyn Forwarder>,
+    destination: &Destination,
+    peer: &Peer,
     request: Request<Body>,
-) -> Result<Sent, Failure> {
-    let mut gone = std::pin::pin!(vanished(ways, wanted, place));
+) -> Result<SendOutcome, ApiError> {
+    let mut gone = std::pin::pin!(leader_lost(forwarder, destination, peer));
     let opened = tokio::select! {
-        opened = sender(app, ways, place) => opened,
+        opened = sender(app, forwarder, peer) => opened,
         reason = &mut gone => Err(reason),
     };
     let mut sender = match opened {
         Ok(sender) => sender,
-        Err(reason) => return Ok(Sent::Nothing(request, reason)),
+        Err(reason) => return Ok(SendOutcome::Unsent(request, reason)),
     };
     let sent = tokio::select! {
         sent = sender.try_send_request(request) => sent,
-        reason = &mut gone => return Err(uncertain(reason)),
+        reason = &mut gone => return Err(unknown_outcome(reason)),
     };
     match sent {
         Ok(response) => {
-            app.idle.put(place, sender);
-            Ok(Sent::Answered(response))
+            app.idle.put(peer, sender);
+            Ok(SendOutcome::Response(response))
         }
         Err(mut error) => match error.take_message() {
-            Some(unsent) => Ok(Sent::Nothing(unsent, NoWay::Unreachable(error.error().to_string()))),
-            None => Err(uncertain(error.error())),
+            Some(unsent) => Ok(SendOutcome::Unsent(unsent, ForwardError::Unreachable(error.error().to_string()))),
+            None => Err(unknown_outcome(error.error())),
         },
     }
 }
 
-fn uncertain(reason: impl std::fmt::Display) -> Failure {
-    Failure::internal(format!(
-        "the connection with the agent that answers broke off, and it is not known whether the request had an effect: {reason}"
+fn unknown_outcome(reason: impl std::fmt::Display) -> ApiError {
+    ApiError::internal(format!(
+        "the connection to the agent that serves the request was lost, so it is not known whether the request took \
+         effect: {reason}"
     ))
 }
 
 /// Completes once another server is the leader and the old one does not respond. The connection itself times out much
 /// later, because a peer that drops all packets looks like a slow one.
-async fn vanished(ways: &Arc<dyn Ways>, wanted: &Wanted, place: &Place) -> NoWay {
-    if !matches!(wanted, Wanted::Leader) {
+async fn leader_lost(forwarder: &Arc<dyn Forwarder>, destination: &Destination, peer: &Peer) -> ForwardError {
+    if !matches!(destination, Destination::Leader) {
         return std::future::pending().await;
     }
     loop {
-        tokio::time::sleep(LOOK).await;
-        let deposed = ways.leader().is_ok_and(|leader| leader != *place);
-        if deposed && tokio::time::timeout(2 * LOOK, ways.open(place)).await.is_err() {
-            return NoWay::Unreachable("the server that led until now leads no more".to_owned());
+        tokio::time::sleep(LEADER_PROBE_INTERVAL).await;
+        let deposed = forwarder.leader().is_ok_and(|leader| leader != *peer);
+        if deposed && tokio::time::timeout(2 * LEADER_PROBE_INTERVAL, forwarder.open(peer)).await.is_err() {
+            return ForwardError::Unreachable("the server is no longer the leader".to_owned());
         }
     }
 }
 
 /// Returns an idle connection to an agent, or opens a new one.
-async fn sender(app: &App, ways: &Arc<dyn Ways>, place: &Place) -> Result<SendRequest<Body>, NoWay> {
-    if let Some(sender) = app.idle.take(place) {
+async fn sender(app: &App, forwarder: &Arc<dyn Forwarder>, peer: &Peer) -> Result<SendRequest<Body>, ForwardError> {
+    if let Some(sender) = app.idle.take(peer) {
         return Ok(sender);
     }
-    let stream = ways.open(place).await?;
-    let unreachable = |error: hyper::Error| NoWay::Unreachable(error.to_string());
+    let stream = forwarder.open(peer).await?;
+    let unreachable = |error: hyper::Error| ForwardError::Unreachable(error.to_string());
     let options = Options { title_case_headers: true, ..Options::default() };
     let (sender, connection) = nomadd_http1::handshake(stream, options).await.map_err(unreachable)?;
     app.runtime.tasks.spawn(TaskKind::HttpConnection, connection);
@@ -382,7 +388,7 @@ fn prepare(request: &mut Request<Body>, hops: u8) -> Option<hyper::upgrade::OnUp
     if !headers.contains_key(header::HOST) {
         headers.insert(header::HOST, HeaderValue::from_static("nomadd"));
     }
-    headers.insert(HOPS, HeaderValue::from(u16::from(hops) + 1));
+    headers.insert(HOPS_HEADER, HeaderValue::from(u16::from(hops) + 1));
     *request.version_mut() = axum::http::Version::HTTP_11;
     if let Some(path) = request.uri().path_and_query().cloned() {
         *request.uri_mut() = path.into();
@@ -391,7 +397,11 @@ fn prepare(request: &mut Request<Body>, hops: u8) -> Option<hyper::upgrade::OnUp
 }
 
 /// Converts the peer's response. After an upgrade, it proxies bytes in both directions.
-fn answered(app: &App, mut response: Response<Incoming>, ours: Option<hyper::upgrade::OnUpgrade>) -> Response<Body> {
+fn relay_response(
+    app: &App,
+    mut response: Response<Incoming>,
+    ours: Option<hyper::upgrade::OnUpgrade>,
+) -> Response<Body> {
     if let (Some(ours), StatusCode::SWITCHING_PROTOCOLS) = (ours, response.status()) {
         let theirs = hyper::upgrade::on(&mut response);
         app.runtime.tasks.spawn(TaskKind::Request, async move {
@@ -408,7 +418,7 @@ fn answered(app: &App, mut response: Response<Incoming>, ours: Option<hyper::upg
 }
 
 fn hops(headers: &HeaderMap) -> u8 {
-    headers.get(HOPS).and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok()).unwrap_or(0)
+    headers.get(HOPS_HEADER).and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 /// The first value of a query parameter, percent-decoded; empty if it is absent or not UTF-8.
@@ -425,7 +435,7 @@ fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// The node that a request refers to.
-fn about(app: &App, path: &str, query: &str) -> About {
+fn node_ref(app: &App, path: &str, query: &str) -> NodeRef {
     if route::is_action(path) {
         return of_allocation(app, parameter(query, "allocID").unwrap_or_default());
     }
@@ -433,7 +443,7 @@ fn about(app: &App, path: &str, query: &str) -> About {
         || path.strip_prefix("/v1/").filter(|rest| rest.starts_with("allocation/") && rest.ends_with("/checks"));
     let Some(rest) = path.strip_prefix("/v1/client/").or_else(checks) else {
         let of_agent = path.starts_with("/v1/agent/") || path == "/v1/metrics";
-        return if of_agent { named_node(app, query) } else { About::Nobody };
+        return if of_agent { named_node(app, query) } else { NodeRef::NoNode };
     };
     let mut parts = rest.split('/');
     let id = match (parts.next(), parts.next(), parts.next()) {
@@ -443,30 +453,30 @@ fn about(app: &App, path: &str, query: &str) -> About {
     of_allocation(app, id)
 }
 
-fn of_allocation(app: &App, id: &str) -> About {
-    let Ok(id) = id.parse::<AllocationId>() else { return About::Unknown };
+fn of_allocation(app: &App, id: &str) -> NodeRef {
+    let Ok(id) = id.parse::<AllocationId>() else { return NodeRef::Unknown };
     if app.client.as_ref().is_some_and(|client| client.allocation_status(id).is_ok()) {
-        return About::ThisNode;
+        return NodeRef::ThisNode;
     }
     match app.server.as_ref().and_then(|server| server.state().allocation(id).map(|found| found.node_id)) {
         Some(node) => of_node(app, node),
-        None => About::Unknown,
+        None => NodeRef::Unknown,
     }
 }
 
-fn named_node(app: &App, query: &str) -> About {
+fn named_node(app: &App, query: &str) -> NodeRef {
     match parameter(query, "node_id").filter(|id| !id.is_empty()).map(str::parse::<NodeId>) {
-        None => About::Nobody,
+        None => NodeRef::NoNode,
         Some(Ok(id)) => of_node(app, id),
         // The handler rejects a malformed ID.
-        Some(Err(_)) => About::ThisNode,
+        Some(Err(_)) => NodeRef::ThisNode,
     }
 }
 
-fn of_node(app: &App, id: NodeId) -> About {
+fn of_node(app: &App, id: NodeId) -> NodeRef {
     match app.client.as_ref().map(nomadd_client::Client::node_id) {
-        Some(own) if own == id => About::ThisNode,
-        _ => About::Node(id),
+        Some(own) if own == id => NodeRef::ThisNode,
+        _ => NodeRef::Node(id),
     }
 }
 

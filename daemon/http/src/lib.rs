@@ -3,31 +3,31 @@
 //! The crate decodes requests, calls this agent's server or client, and responds with Nomad's JSON, status codes and
 //! messages. It holds no scheduling logic. The agent binary starts it with [`serve`].
 
-mod answer;
 mod app;
 mod authorize;
 mod blocking;
 mod cache;
-mod call;
-mod crowd;
-mod direct;
-mod failure;
+mod error;
 mod forward;
-mod identify;
+mod ids;
 mod linger;
+mod list_stream;
 mod listen;
-mod long;
-mod own;
+mod loopback;
 mod page;
 mod park;
+mod request;
 mod request_log;
 mod resource;
+mod response;
 pub mod route;
+mod target;
 mod view;
+mod watch_throttle;
 
 pub use app::{AgentInfo, App, Cache, Control, Gauge, Labels};
 pub use authorize::Authorizer;
-pub use forward::{Idle, NoWay, Place, Standing, Ways};
+pub use forward::{AgentRole, ConnectionPool, ForwardError, Forwarder, Peer};
 pub use listen::{Encryption, Limits, ListenError, Listener, is_valid_header, serve, serve_stream, serve_task_api};
+pub use loopback::{Method, request};
 pub use nomadd_filter as filter;
-pub use own::{Method, ask};

@@ -26,16 +26,16 @@ use tower_http::compression::predicate::{Predicate, SizeAbove};
 
 use crate::app::App;
 use crate::authorize::{self, Authorization};
-use crate::call::{Call, parameters};
-use crate::failure::Failure;
-use crate::forward::{self, Passed};
+use crate::error::ApiError;
+use crate::forward::{self, Routed};
 use crate::linger::Lingering;
-use crate::park::{self, Spot};
+use crate::park::{self, ParkHandle};
+use crate::request::{ApiRequest, parameters};
 use crate::{request_log, route};
 
 /// The timeout for a request head, and for an idle connection. It exceeds clients' idle timeouts (90 s in Go), so that
 /// none reuses a connection that is being closed.
-const HEAD_TIME: Duration = Duration::from_secs(120);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum size of a request head, which also limits body read-ahead, in bytes.
 const MAX_HEAD: usize = 64 << 10;
 
@@ -46,7 +46,7 @@ const KEEPALIVE: u32 = 15;
 /// How long a connection over the per-client limit waits for another one to close.
 const GRACE: Duration = Duration::from_millis(200);
 /// The maximum number of connections that wait for a slot, across all clients.
-const MOST_WAITING: usize = 1024;
+const MAX_WAITING: usize = 1024;
 
 /// The limits of the listener.
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +68,9 @@ pub struct ListenError {
 
 fn advice(error: &std::io::Error) -> &'static str {
     match error.kind() {
-        std::io::ErrorKind::AddrNotAvailable => "this host has no such address: change bind_addr or addresses.http",
+        std::io::ErrorKind::AddrNotAvailable => {
+            "this host does not have that address; change bind_addr or addresses.http"
+        }
         _ => "is another agent running there? Choose another port with ports.http",
     }
 }
@@ -107,7 +109,7 @@ pub type Encryption = Arc<dyn Fn() -> (Arc<rustls::ServerConfig>, Arc<Trust>) + 
 /// Serves the API until the runtime is shut down.
 pub fn serve(app: App, listener: Listener, limits: Limits, encryption: Option<Encryption>) {
     let tasks = app.runtime.tasks.clone();
-    let shared = Shared::new(app);
+    let shared = ListenerState::new(app);
     let clients = Clients::new(limits.connections_per_client);
     tasks.clone().spawn(TaskKind::HttpListener, async move {
         loop {
@@ -154,7 +156,7 @@ pub fn serve(app: App, listener: Listener, limits: Limits, encryption: Option<En
 const TLS_RECORD: u8 = 0x16;
 
 /// Serves HTTPS. A plain HTTP request gets an explanatory 400, as in Nomad.
-async fn encrypted(socket: TcpStream, encryption: Encryption, limit: Duration, shared: Arc<Shared>) {
+async fn encrypted(socket: TcpStream, encryption: Encryption, limit: Duration, shared: Arc<ListenerState>) {
     const PLAIN: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
     let mut first = [0];
     if !matches!(tokio::time::timeout(limit, socket.peek(&mut first)).await, Ok(Ok(1))) {
@@ -162,7 +164,7 @@ async fn encrypted(socket: TcpStream, encryption: Encryption, limit: Duration, s
     }
     if first[0] != TLS_RECORD {
         // Read the request before closing; otherwise a TCP reset would discard the response.
-        let told = async {
+        let reject = async {
             let mut socket = socket;
             socket.write_all(PLAIN).await?;
             socket.shutdown().await?;
@@ -170,7 +172,7 @@ async fn encrypted(socket: TcpStream, encryption: Encryption, limit: Duration, s
             while socket.read(&mut rest).await? > 0 {}
             std::io::Result::Ok(())
         };
-        let _best_effort = tokio::time::timeout(Duration::from_secs(1), told).await;
+        let _best_effort = tokio::time::timeout(Duration::from_secs(1), reject).await;
         return;
     }
     let (config, trust) = encryption();
@@ -181,7 +183,7 @@ async fn encrypted(socket: TcpStream, encryption: Encryption, limit: Duration, s
             () = trust.over() => {}
         },
         Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
-        Err(_) => tracing::debug!("a TLS handshake took too long"),
+        Err(_) => tracing::debug!("a TLS handshake timed out"),
     }
 }
 
@@ -201,52 +203,52 @@ pub fn is_valid_header(name: &str, value: &str) -> bool {
 /// Serves the API on one byte stream, such as a tunnel from another agent, until it closes.
 pub async fn serve_stream(app: App, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
     let stream = Lingering::new(stream, app.runtime.tasks.clone());
-    connection(stream, Shared::new(app)).await;
+    connection(stream, ListenerState::new(app)).await;
 }
 
 /// Serves one connection of the Task API, which needs a valid token even while ACLs are off.
 pub async fn serve_task_api(app: App, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
-    connection(stream, Arc::new(Shared { always: headers(&app), app, needs_token: true })).await;
+    connection(stream, Arc::new(ListenerState { response_headers: headers(&app), app, needs_token: true })).await;
 }
 
-async fn require_token(app: &App, secret: &str) -> Result<(), Failure> {
+async fn require_token(app: &App, secret: &str) -> Result<(), ApiError> {
     if secret.is_empty() {
         let text = "Unauthorized: the Task API needs a token, such as the task's own (identity { env = true })";
-        return Err(Failure::new(axum::http::StatusCode::UNAUTHORIZED, text));
+        return Err(ApiError::new(axum::http::StatusCode::UNAUTHORIZED, text));
     }
     authorize::resolve(app, secret).await.map(drop)
 }
 
 /// The state shared by all connections of a listener.
-struct Shared {
+struct ListenerState {
     app: App,
-    always: Vec<(HeaderName, HeaderValue)>,
+    response_headers: Vec<(HeaderName, HeaderValue)>,
     needs_token: bool,
 }
 
-impl Shared {
+impl ListenerState {
     fn new(app: App) -> Arc<Self> {
-        let always = headers(&app);
-        Arc::new(Self { app, always, needs_token: false })
+        let response_headers = headers(&app);
+        Arc::new(Self { app, response_headers, needs_token: false })
     }
 }
 
 /// Serves one connection.
-async fn connection(socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, shared: Arc<Shared>) {
+async fn connection(socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, shared: Arc<ListenerState>) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIME)
+        .header_read_timeout(HEAD_TIMEOUT)
         .max_headers(128)
         .max_buf_size(MAX_HEAD)
         .title_case_headers(true);
-    park::serve(socket, http, move |request, spot| {
+    park::serve(socket, http, move |request, park_handle| {
         let shared = Arc::clone(&shared);
         async move {
             let zip = wants_gzip(request.headers());
             let answered = async {
-                let started = spot.as_ref().map_or_else(Instant::now, |spot| spot.started);
+                let started = park_handle.as_ref().map_or_else(Instant::now, |park_handle| park_handle.started);
                 let (method, uri) = (request.method().clone(), request.uri().clone());
-                let response = answer(&shared, request, spot).await;
+                let response = handle(&shared, request, park_handle).await;
                 request_log::log(&method, &uri, response.status(), started.elapsed());
                 response
             };
@@ -267,7 +269,7 @@ pub(crate) fn wants_gzip(headers: &HeaderMap) -> bool {
 /// Compresses a response with gzip if that is worthwhile.
 async fn compressed(answered: impl Future<Output = Response<Body>> + Send) -> Result<Response<Body>, Infallible> {
     // Small responses gain nothing, and file, event and log streams must not be buffered.
-    let worth_it = SizeAbove::new(1024).and(Whole);
+    let worth_it = SizeAbove::new(1024).and(KnownLength);
     let mut request = hyper::Request::new(());
     request.headers_mut().insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
     let mut answered = Some(answered);
@@ -286,9 +288,9 @@ async fn compressed(answered: impl Future<Output = Response<Body>> + Send) -> Re
 
 /// Selects responses of known length, which excludes streams.
 #[derive(Clone, Copy, Debug)]
-struct Whole;
+struct KnownLength;
 
-impl Predicate for Whole {
+impl Predicate for KnownLength {
     fn should_compress<B: hyper::body::Body>(&self, response: &Response<B>) -> bool {
         response.body().size_hint().exact().is_some()
     }
@@ -312,21 +314,26 @@ fn refuse(socket: TcpStream) {
 
 #[derive(Clone)]
 struct Clients {
-    most: usize,
+    max_per_client: usize,
     open: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
     /// Notified whenever a connection closes.
     over: Arc<Notify>,
     /// Limits the connections that wait for a slot.
     waiting: Arc<Semaphore>,
 }
-struct Open(IpAddr, Clients);
+struct ConnectionSlot(IpAddr, Clients);
 
 impl Clients {
-    fn new(most: usize) -> Self {
-        Self { most, open: Arc::default(), over: Arc::default(), waiting: Arc::new(Semaphore::new(MOST_WAITING)) }
+    fn new(max_per_client: usize) -> Self {
+        Self {
+            max_per_client,
+            open: Arc::default(),
+            over: Arc::default(),
+            waiting: Arc::new(Semaphore::new(MAX_WAITING)),
+        }
     }
     /// Waits briefly for a slot. Connections that the client has just closed still count until their tasks notice.
-    async fn open_soon(&self, peer: IpAddr) -> Option<Open> {
+    async fn open_soon(&self, peer: IpAddr) -> Option<ConnectionSlot> {
         let _one_of_few = self.waiting.try_acquire().ok()?;
         let until = Instant::now() + GRACE;
         loop {
@@ -340,17 +347,17 @@ impl Clients {
             tokio::time::timeout_at(until, over).await.ok()?;
         }
     }
-    fn open(&self, peer: IpAddr) -> Option<Open> {
+    fn open(&self, peer: IpAddr) -> Option<ConnectionSlot> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let count = open.entry(peer).or_default();
-        if self.most > 0 && *count >= self.most {
+        if self.max_per_client > 0 && *count >= self.max_per_client {
             return None;
         }
         *count += 1;
-        Some(Open(peer, self.clone()))
+        Some(ConnectionSlot(peer, self.clone()))
     }
 }
-impl Drop for Open {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut open = self.1.open.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count) = open.get_mut(&self.0) {
@@ -365,12 +372,18 @@ impl Drop for Open {
 }
 
 /// The error for a cross-origin write. It also advises operators of reverse proxies.
-const FOREIGN_PAGE: &str = "a web page of another address may only read here (its Origin is not this Host); a proxy before the agent must pass the Host header on as it is, or http_api_response_headers name the page as Access-Control-Allow-Origin";
+const CROSS_ORIGIN_ERROR: &str = "cross-origin requests may only read (Origin does not match Host); a reverse proxy must pass the Host header on \
+     unchanged, or set Access-Control-Allow-Origin in http_api_response_headers";
 
 /// Whether a request is a cross-origin write (CSRF). Any web page can make a browser send requests to whatever it can
 /// reach, including an agent on loopback. Browsers send `Origin`; other clients do not. Origins allowed by the
 /// configured response headers pass.
-fn is_of_foreign_page(method: &Method, path: &str, headers: &HeaderMap, always: &[(HeaderName, HeaderValue)]) -> bool {
+fn is_cross_origin_write(
+    method: &Method,
+    path: &str,
+    headers: &HeaderMap,
+    response_headers: &[(HeaderName, HeaderValue)],
+) -> bool {
     // Nomad also runs GC on a GET, which a page can trigger with an image tag and no `Origin`.
     let collects = path.starts_with("/v1/client/")
         && percent_encoding::percent_decode_str(path).decode_utf8_lossy().ends_with("/gc");
@@ -379,7 +392,9 @@ fn is_of_foreign_page(method: &Method, path: &str, headers: &HeaderMap, always: 
         return collects
             && site.map_or(headers.contains_key(header::REFERER), |site| site != "same-origin" && site != "none");
     };
-    if always.iter().any(|(name, value)| name == header::ACCESS_CONTROL_ALLOW_ORIGIN && (value == "*" || value == page))
+    if response_headers
+        .iter()
+        .any(|(name, value)| name == header::ACCESS_CONTROL_ALLOW_ORIGIN && (value == "*" || value == page))
     {
         return false;
     }
@@ -394,10 +409,14 @@ fn is_of_foreign_page(method: &Method, path: &str, headers: &HeaderMap, always: 
 }
 
 /// Handles every request: origin check, forwarding, routing and response headers.
-async fn answer(shared: &Shared, request: hyper::Request<hyper::body::Incoming>, spot: Option<Spot>) -> Response<Body> {
-    let Shared { app, always, needs_token } = shared;
-    if is_of_foreign_page(request.method(), request.uri().path(), request.headers(), always) {
-        return Failure::forbidden(FOREIGN_PAGE).into_response();
+async fn handle(
+    shared: &ListenerState,
+    request: hyper::Request<hyper::body::Incoming>,
+    park_handle: Option<ParkHandle>,
+) -> Response<Body> {
+    let ListenerState { app, response_headers, needs_token } = shared;
+    if is_cross_origin_write(request.method(), request.uri().path(), request.headers(), response_headers) {
+        return ApiError::forbidden(CROSS_ORIGIN_ERROR).into_response();
     }
     if *needs_token {
         let secret = authorize::secret(request.headers()).to_owned();
@@ -405,10 +424,10 @@ async fn answer(shared: &Shared, request: hyper::Request<hyper::body::Incoming>,
             return failure.into_response();
         }
     }
-    let request = match forward::pass(app, request.map(Body::new)).await {
-        Ok(Passed::Here(request)) => request,
+    let request = match forward::dispatch(app, request.map(Body::new)).await {
+        Ok(Routed::Here(request)) => request,
         // A forwarded response keeps the headers of the agent that served it.
-        Ok(Passed::Answered(response)) => return response,
+        Ok(Routed::Forwarded(response)) => return response,
         Err(failure) => return failure.into_response(),
     };
     let (mut parts, body) = request.into_parts();
@@ -421,27 +440,27 @@ async fn answer(shared: &Shared, request: hyper::Request<hyper::body::Incoming>,
     let answered = async {
         let path = percent_encoding::percent_decode_str(parts.uri.path())
             .decode_utf8()
-            .map_err(|_| Failure::bad_request("the path is not UTF-8"))?;
-        let call = Call {
+            .map_err(|_| ApiError::bad_request("the path is not UTF-8"))?;
+        let req = ApiRequest {
             method: parts.method,
             uri: parts.uri.clone(),
             parameters: parameters(parts.uri.query().unwrap_or_default())?,
             headers: parts.headers,
             body: Mutex::new(body),
             upgrade,
-            spot,
+            park_handle,
             access: Authorization::default(),
             rule: route::Access::Management,
         };
-        route::answer(app, &path, call).await
+        route::handle(app, &path, req).await
     };
-    let mut response = answered.await.unwrap_or_else(Failure::into_response);
+    let mut response = answered.await.unwrap_or_else(ApiError::into_response);
     let headers = response.headers_mut();
     headers.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
     if of_client {
         headers.append(header::VARY, HeaderValue::from_static("Origin"));
     }
-    for (name, value) in always {
+    for (name, value) in response_headers {
         headers.insert(name.clone(), value.clone());
     }
     response
@@ -454,7 +473,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_that_is_silent_is_asked_whether_it_is_still_there() {
+    async fn accepted_connections_have_tcp_keepalive() {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let _client = TcpStream::connect(listener.address()).await.unwrap();
         let (socket, _) = listener.socket.accept().await.unwrap();
@@ -464,7 +483,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_ends_just_now_makes_room_for_the_next() {
+    async fn a_closing_connection_frees_its_slot_for_a_waiting_one() {
         let (clients, peer) = (Clients::new(1), IpAddr::from([127, 0, 0, 1]));
         let first = clients.open(peer).unwrap();
         assert!(clients.open(peer).is_none());

@@ -10,9 +10,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
 use crate::filter::Filter;
+use crate::request::ApiRequest;
 
 /// Marks a paging token that is base64url-encoded.
 const ENCODED_TOKEN_PREFIX: char = '~';
@@ -29,27 +29,27 @@ pub struct Paging {
 
 impl Paging {
     /// Parses the parameters.
-    pub fn of(call: &Call) -> Result<Self, Failure> {
-        let filter = match call.text("filter") {
+    pub fn of(req: &ApiRequest) -> Result<Self, ApiError> {
+        let filter = match req.text("filter") {
             "" => None,
             text => Some(
                 Filter::parse(text)
-                    .map_err(|error| Failure::bad_request(format!("failed to create result paginator: {error}")))?,
+                    .map_err(|error| ApiError::bad_request(format!("failed to create result paginator: {error}")))?,
             ),
         };
-        let per_page = match call.text("per_page") {
+        let per_page = match req.text("per_page") {
             "" => 0,
             text => text
                 .parse::<u32>()
-                .map_err(|_| Failure::bad_request("Expect a number for `per_page` query string parameter"))?
+                .map_err(|_| ApiError::bad_request("Expect a number for `per_page` query string parameter"))?
                 as usize,
         };
-        let next_token = decode_token(call.text("next_token"));
-        Ok(Self { filter, per_page, next_token, reverse: call.switch("reverse")? })
+        let next_token = decode_token(req.text("next_token"));
+        Ok(Self { filter, per_page, next_token, reverse: req.flag("reverse")? })
     }
 
     /// Whether the request asks for the complete list, without filter or paging.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_unpaged(&self) -> bool {
         self.filter.is_none() && self.per_page == 0 && self.next_token.is_empty()
     }
 
@@ -59,7 +59,7 @@ impl Paging {
     }
 
     /// The same parameters with the order inverted.
-    pub fn turned_round(&self) -> Self {
+    pub fn reversed(&self) -> Self {
         Self { reverse: !self.reverse, ..self.clone() }
     }
 
@@ -67,31 +67,31 @@ impl Paging {
     ///
     /// `fields` lists all fields of the type, so that those omitted from its JSON count as empty and not as unknown.
     /// Only the fields that the filter refers to are serialized.
-    pub fn passes<T: Serialize>(&self, object: &T, fields: &[&str]) -> Result<bool, Failure> {
+    pub fn passes<T: Serialize>(&self, object: &T, fields: &[&str]) -> Result<bool, ApiError> {
         let Some(filter) = &self.filter else { return Ok(true) };
-        let mut value = Value::Object(filter.fields_of(object).map_err(Failure::internal)?);
-        fill(&mut value, fields, |field| filter.looks_at(field));
+        let mut value = Value::Object(filter.fields_of(object).map_err(ApiError::internal)?);
+        fill(&mut value, fields, |field| filter.uses_field(field));
         let decided = filter.matches(&value).or_else(|_| {
             // The error suggests a similar field name, which needs all fields to be present.
             fill(&mut value, fields, |_| true);
             filter.matches(&value)
         });
-        decided.map_err(|error| Failure::bad_request(format!("failed to read result page: {error}")))
+        decided.map_err(|error| ApiError::bad_request(format!("failed to read result page: {error}")))
     }
 
     /// Returns the requested page of a list sorted by `key`, and the token of the next page.
     ///
     /// `token` formats an object's token and `parse` turns a token into a key. `passes` applies the filter, and the
     /// last closure builds each entry of the page.
-    pub fn cut<I, T, K, R>(
+    pub fn page<I, T, K, R>(
         &self,
         mut objects: I,
         key: impl Fn(&T) -> K,
         token: impl Fn(&T) -> String,
         parse: impl Fn(&str) -> Option<K>,
-        passes: impl Fn(&Self, &T) -> Result<bool, Failure>,
+        passes: impl Fn(&Self, &T) -> Result<bool, ApiError>,
         made: impl Fn(&T) -> R,
-    ) -> Result<(Vec<R>, Option<String>), Failure>
+    ) -> Result<(Vec<R>, Option<String>), ApiError>
     where
         I: DoubleEndedIterator<Item = T>,
         K: PartialOrd,
@@ -99,7 +99,7 @@ impl Paging {
         let from = match self.next_token.as_str() {
             "" => None,
             text => Some(parse(text).ok_or_else(|| {
-                Failure::bad_request(format!(
+                ApiError::bad_request(format!(
                     "failed to create result paginator: invalid next_token {text:?}; use the value of the X-Nomad-NextToken header"
                 ))
             })?),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_filter_looks_at_is_written() {
+    fn only_fields_that_the_filter_uses_are_serialized() {
         let fields = ["Status", "TaskGroups", "Payload"];
         assert!(filtered("status == dead and Payload is empty").passes(&Heavy, &fields).unwrap());
         assert!(filtered("TaskGroups is empty").passes(&Heavy, &fields).is_err());
@@ -218,7 +218,7 @@ mod tests {
             let mut paging = Paging { per_page: 2, reverse, ..Paging::default() };
             let mut pages = Vec::new();
             loop {
-                let cut = paging.cut(
+                let cut = paging.page(
                     0..5,
                     |n| *n,
                     ToString::to_string,

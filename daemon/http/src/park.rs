@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 /// The maximum size of a parked request head, and of the input buffered while parked, in bytes.
-const MOST: usize = 8 << 10;
+const MAX_PARKED_BYTES: usize = 8 << 10;
 
 /// The future that a parked request waits for.
 pub(crate) type Wait = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -30,7 +30,7 @@ pub(crate) type Wait = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub(crate) async fn serve<S, A, F>(socket: S, http: http1::Builder, answer: A)
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    A: Fn(Request<Incoming>, Option<Spot>) -> F,
+    A: Fn(Request<Incoming>, Option<ParkHandle>) -> F,
     F: Future<Output = Result<Response<Body>, Infallible>>,
 {
     let parking = Arc::<Parking>::default();
@@ -40,7 +40,7 @@ where
         let busy = Box::pin(serve_until_parked(stream, &http, &parking, &answer));
         let Some((back, parked, ahead)) = busy.await else { return };
         stream = back;
-        if !stream.rest(parked, &ahead).await {
+        if !stream.wait_parked(parked, &ahead).await {
             return;
         }
     }
@@ -55,12 +55,12 @@ async fn serve_until_parked<S, A, F>(
 ) -> Option<(Stream<S>, Parked, Vec<u8>)>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    A: Fn(Request<Incoming>, Option<Spot>) -> F,
+    A: Fn(Request<Incoming>, Option<ParkHandle>) -> F,
     F: Future<Output = Result<Response<Body>, Infallible>>,
 {
     let service = hyper::service::service_fn(|request: Request<Incoming>| {
-        let spot = Spot::of(parking, &request);
-        answer(request, spot)
+        let park_handle = ParkHandle::of(parking, &request);
+        answer(request, park_handle)
     });
     let mut served = http.serve_connection(TokioIo::new(stream), service).with_upgrades();
     let parked = poll_fn(|context| match Pin::new(&mut served).poll(context) {
@@ -80,16 +80,16 @@ where
 /// The state through which a request asks its connection to park it.
 #[derive(Default)]
 struct Parking {
-    place: Mutex<Place>,
+    state: Mutex<ParkingState>,
     /// Whether the stream has written data that is not yet flushed.
     unsent: AtomicBool,
 }
 
 #[derive(Default)]
-struct Place {
+struct ParkingState {
     offered: Option<Parked>,
     /// The start and the deadline of the parked request that is read next.
-    again: Option<(Instant, Instant)>,
+    replay: Option<(Instant, Instant)>,
 }
 
 /// A parked request.
@@ -101,7 +101,7 @@ struct Parked {
 }
 
 /// The handle through which an eligible request can be parked.
-pub(crate) struct Spot {
+pub(crate) struct ParkHandle {
     parking: Arc<Parking>,
     head: Arc<[u8]>,
     /// When the request first arrived.
@@ -111,20 +111,20 @@ pub(crate) struct Spot {
 }
 
 impl Parking {
-    fn place(&self) -> MutexGuard<'_, Place> {
-        self.place.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, ParkingState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes the request offered for parking, once all earlier responses are flushed.
     fn take(&self) -> Option<Parked> {
-        if self.unsent.load(Ordering::Relaxed) { None } else { self.place().offered.take() }
+        if self.unsent.load(Ordering::Relaxed) { None } else { self.state().offered.take() }
     }
 }
 
-impl Spot {
+impl ParkHandle {
     /// Returns a handle for a blocking GET query, which can be replayed from its head alone.
     fn of(parking: &Arc<Parking>, request: &Request<Incoming>) -> Option<Self> {
-        let (started, until) = parking.place().again.take().unzip();
+        let (started, until) = parking.state().replay.take().unzip();
         let waits = |pair: &str| pair.strip_prefix("index=").is_some_and(|index| !matches!(index, "" | "0"));
         let plain = request.method() == Method::GET
             && request.uri().query().is_some_and(|query| query.split('&').any(waits))
@@ -136,15 +136,15 @@ impl Spot {
 
     /// Awaits `wait` until the connection parks the request. In that case this never returns, and the request is
     /// replayed.
-    pub(crate) async fn rest(&self, until: Instant, wait: Wait) {
-        self.parking.place().offered =
+    pub(crate) async fn wait_or_park(&self, until: Instant, wait: Wait) {
+        self.parking.state().offered =
             Some(Parked { head: Arc::clone(&self.head), started: self.started, until, wait });
         poll_fn(|context| {
-            let mut place = self.parking.place();
-            let Some(parked) = &mut place.offered else { return Poll::Pending };
+            let mut state = self.parking.state();
+            let Some(parked) = &mut state.offered else { return Poll::Pending };
             let done = parked.wait.as_mut().poll(context);
             if done.is_ready() {
-                place.offered = None;
+                state.offered = None;
             }
             done
         })
@@ -163,7 +163,7 @@ fn head(request: &Request<Incoming>) -> Option<Arc<[u8]>> {
         }
     }
     head.extend_from_slice(b"\r\n");
-    (head.len() <= MOST).then(|| head.into())
+    (head.len() <= MAX_PARKED_BYTES).then(|| head.into())
 }
 
 /// A connection's stream, with a buffer of bytes to replay before further input.
@@ -177,7 +177,7 @@ struct Stream<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
     /// Waits while a request is parked; `ahead` is the input read after it. Returns whether the client is still
     /// connected, in which case the request is queued for replay.
-    async fn rest(&mut self, parked: Parked, ahead: &[u8]) -> bool {
+    async fn wait_parked(&mut self, parked: Parked, ahead: &[u8]) -> bool {
         let Parked { head, started, until, mut wait } = parked;
         let mut ahead = [ahead, self.before.get(self.at..).unwrap_or_default()].concat();
         (self.before, self.at) = (Vec::new(), 0);
@@ -186,7 +186,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
                 return Poll::Ready(true);
             }
             // No input is expected, but reading detects a client that disconnects.
-            while ahead.len() < MOST {
+            while ahead.len() < MAX_PARKED_BYTES {
                 let mut bytes = [0; 256];
                 let mut buffer = ReadBuf::new(&mut bytes);
                 match Pin::new(&mut self.inner).poll_read(context, &mut buffer) {
@@ -201,7 +201,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
             return false;
         }
         self.before = [&head[..], &ahead[..]].concat();
-        self.parking.place().again = Some((started, until));
+        self.parking.state().replay = Some((started, until));
         true
     }
 }

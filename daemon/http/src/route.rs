@@ -14,14 +14,14 @@ use axum::http::Method;
 use pattern::{Captures, Pattern, Segments};
 pub use table::ROUTES;
 
-use crate::answer::Answered;
 use crate::app::App;
 use crate::authorize;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
+use crate::response::ApiResult;
 
 /// A response that is being produced.
-pub(crate) type Pending<'a> = Pin<Box<dyn Future<Output = Answered> + Send + 'a>>;
+pub(crate) type Pending<'a> = Pin<Box<dyn Future<Output = ApiResult> + Send + 'a>>;
 
 /// One path of the API. No field has a default, so a new route does not compile without its access rules.
 pub struct Route {
@@ -35,7 +35,7 @@ pub struct Route {
     pub write: Access,
     /// The rule for DELETE.
     pub delete: Access,
-    handler: for<'a> fn(&'a App, Call, Captures<'a>) -> Pending<'a>,
+    handler: for<'a> fn(&'a App, ApiRequest, Captures<'a>) -> Pending<'a>,
 }
 
 /// Which agent serves a route.
@@ -102,18 +102,18 @@ pub(crate) fn served(raw: &str) -> Served {
 }
 
 /// Enforces the access rule of a request whose decoded path is `path`, and runs its handler.
-pub(crate) async fn answer(app: &App, path: &str, mut call: Call) -> Answered {
-    let (route, captures) = find(call.uri.path(), path).ok_or_else(Failure::no_path)?;
-    let rule = match call.method {
+pub(crate) async fn handle(app: &App, path: &str, mut req: ApiRequest) -> ApiResult {
+    let (route, captures) = find(req.uri.path(), path).ok_or_else(ApiError::no_path)?;
+    let rule = match req.method {
         Method::GET | Method::HEAD => route.read,
         Method::DELETE => route.delete,
         _ => route.write,
     };
-    let Some(guard) = authorize::enforce(app, &mut call, rule, captures[0]).await? else {
-        return (route.handler)(app, call, captures).await;
+    let Some(guard) = authorize::enforce(app, &mut req, rule, captures[0]).await? else {
+        return (route.handler)(app, req, captures).await;
     };
-    let may_wait = (call.is_get() || route.served == Served::Query) && call.parameter("index").is_some();
-    let response = (route.handler)(app, call, captures).await?;
+    let may_wait = (req.is_get() || route.served == Served::Query) && req.parameter("index").is_some();
+    let response = (route.handler)(app, req, captures).await?;
     if may_wait {
         guard.recheck().await?;
     }

@@ -8,7 +8,7 @@ use nomadd_model::{
 use nomadd_state::State;
 use serde_json::{Map, Value, json};
 
-use crate::failure::Failure;
+use crate::error::ApiError;
 
 /// A job's summary. A job without children shows zero counts for them.
 pub fn summary(summary: &JobSummary) -> JobSummary {
@@ -89,8 +89,8 @@ pub fn allocation_stub(state: &State, allocation: &Allocation, parts: Allocation
 }
 
 /// An allocation with its job and the resource forms that old clients read.
-pub fn allocation(state: &State, allocation: &Allocation) -> Result<Value, Failure> {
-    let mut value = serde_json::to_value(allocation).map_err(Failure::internal)?;
+pub fn allocation(state: &State, allocation: &Allocation) -> Result<Value, ApiError> {
+    let mut value = serde_json::to_value(allocation).map_err(ApiError::internal)?;
     let job = state.job_of(allocation);
     let held = &allocation.allocated_resources;
     let (disk_mb, networks) = (held.shared.disk_mb, held.shared.networks.clone());
@@ -102,13 +102,13 @@ pub fn allocation(state: &State, allocation: &Allocation) -> Result<Value, Failu
         total.memory_mb += memory;
         total.memory_max_mb += if most > 0 { most } else { memory };
         let resources = Resources { cpu, memory_mb: memory, memory_max_mb: most, ..Resources::default() };
-        tasks.insert(name.to_string(), serde_json::to_value(resources).map_err(Failure::internal)?);
+        tasks.insert(name.to_string(), serde_json::to_value(resources).map_err(ApiError::internal)?);
     }
     let shared_resources = Resources { disk_mb, networks, ..Resources::default() };
     if let Some(fields) = value.as_object_mut() {
-        fields.insert("Job".into(), serde_json::to_value(job).map_err(Failure::internal)?);
-        fields.insert("Resources".into(), serde_json::to_value(total).map_err(Failure::internal)?);
-        fields.insert("SharedResources".into(), serde_json::to_value(shared_resources).map_err(Failure::internal)?);
+        fields.insert("Job".into(), serde_json::to_value(job).map_err(ApiError::internal)?);
+        fields.insert("Resources".into(), serde_json::to_value(total).map_err(ApiError::internal)?);
+        fields.insert("SharedResources".into(), serde_json::to_value(shared_resources).map_err(ApiError::internal)?);
         fields.insert("TaskResources".into(), Value::Object(tasks));
         // The signing key is not stored with the allocation, so the field is empty.
         fields.insert("SigningKeyID".into(), Value::from(""));

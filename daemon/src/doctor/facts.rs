@@ -27,7 +27,7 @@ pub struct Facts {
     /// The CNI plugins that are missing.
     pub missing_plugins: Vec<String>,
     /// The directories searched for plugins.
-    pub plugin_folders: Vec<PathBuf>,
+    pub plugin_dirs: Vec<PathBuf>,
     /// The iptables version, or the reason that it does not work.
     pub firewall: Option<Result<String, String>>,
     /// The kernel modules that the rules of the bridge need and iptables cannot load.
@@ -49,7 +49,7 @@ pub struct Facts {
     /// How many files the agent may open.
     pub open_files: Limit,
     /// The paths searched for the executor, if it was not found.
-    pub executor_sought: Vec<PathBuf>,
+    pub executor_search_paths: Vec<PathBuf>,
     /// A message for each other helper binary that is missing.
     pub missing_helpers: Vec<String>,
     /// The configuration.
@@ -139,14 +139,14 @@ pub enum Configuration {
     #[default]
     None,
     /// The configuration is valid.
-    Sound {
+    Valid {
         /// Its files and directories.
         paths: Vec<PathBuf>,
         /// Its warnings.
         warnings: Vec<String>,
     },
     /// The configuration is invalid.
-    Wrong(String),
+    Invalid(String),
     /// A given path does not exist.
     Absent(PathBuf),
     /// The current user cannot read it.

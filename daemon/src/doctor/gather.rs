@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use nomadd_config::{Config, Mode};
 use nomadd_runtime::Runtime;
 
-use crate::agent::with_a_half;
+use crate::agent::require_role;
 use crate::doctor::facts::{Configuration, Facts};
 use crate::network::Security;
 use crate::{config_check, interfaces};
@@ -20,10 +20,10 @@ use crate::{config_check, interfaces};
 const DEFAULTS: &str = "data_dir = \"/var/lib/nomadd\"\nbind_addr = \"127.0.0.1\"\nserver {\n  enabled = true\n}\nclient {\n  enabled = true\n}\n";
 
 /// Collects all facts; `files` are the agent's configuration.
-pub fn everything(files: &[PathBuf]) -> Facts {
+pub fn collect_facts(files: &[PathBuf]) -> Facts {
     let (config, configuration) = configure(files);
     let network = config.as_ref().map(|config| config.client.network.clone());
-    let folders = network.as_ref().map(|network| network.cni_path.clone()).unwrap_or_default();
+    let dirs = network.as_ref().map(|network| network.cni_path.clone()).unwrap_or_default();
     let mut facts = Facts {
         family: host::family(),
         root: rustix::process::geteuid().is_root(),
@@ -34,8 +34,8 @@ pub fn everything(files: &[PathBuf]) -> Facts {
         cgroups: host::cgroups(),
         init: host::init(),
         bus: host::bus(),
-        missing_plugins: host::missing_plugins(&folders),
-        plugin_folders: folders,
+        missing_plugins: host::missing_plugins(&dirs),
+        plugin_dirs: dirs,
         firewall: host::firewall(),
         missing_modules: netfilter::missing_modules(),
         firewalld: network
@@ -50,7 +50,7 @@ pub fn everything(files: &[PathBuf]) -> Facts {
         ports: Vec::new(),
         open_files: agent::open_files(None),
         configuration,
-        executor_sought: agent::executor_sought(),
+        executor_search_paths: agent::executor_search_paths(),
         exposed: Vec::new(),
         absent: Vec::new(),
     };
@@ -60,8 +60,10 @@ pub fn everything(files: &[PathBuf]) -> Facts {
         facts.open_files = agent::open_files(pid);
         facts.exposed = agent::exposed(config, files);
         facts.absent = agent::absent(config);
-        facts.ahead_seconds = agent::kept(config).iter().map(|folder| disk::ahead(folder)).max().unwrap_or_default();
-        facts.disks = agent::folders(config).into_iter().map(|folder| (folder.clone(), disk::look(&folder))).collect();
+        facts.ahead_seconds =
+            agent::state_dirs(config).iter().map(|directory| disk::ahead(directory)).max().unwrap_or_default();
+        facts.disks =
+            agent::dirs(config).into_iter().map(|directory| (directory.clone(), disk::inspect(&directory))).collect();
     }
     facts
 }
@@ -84,18 +86,18 @@ fn configure(files: &[PathBuf]) -> (Option<Config>, Configuration) {
         Err(problem) => return (fallback(), Configuration::Unreadable(problem.to_string())),
     };
     let loaded = nomadd_config::load(Mode::Configured, &sources, &[], &interfaces);
-    let checked = loaded.map_err(|problems| problems.to_string()).and_then(with_a_half).and_then(|loaded| {
+    let checked = loaded.map_err(|problems| problems.to_string()).and_then(require_role).and_then(|loaded| {
         let warnings = config_check::check(&loaded)?;
         Ok((loaded.config, warnings))
     });
     let (config, warnings) = match checked {
         Ok(checked) => checked,
-        Err(problems) => return (fallback(), Configuration::Wrong(problems)),
+        Err(problems) => return (fallback(), Configuration::Invalid(problems)),
     };
     let configuration =
         match Security::new(&config, &Runtime::real(1)).map_err(|error| nomadd_text::error_chain(&*error)) {
-            Ok(_) => Configuration::Sound { paths: files.to_vec(), warnings },
-            Err(problem) if rustix::process::geteuid().is_root() => Configuration::Wrong(problem),
+            Ok(_) => Configuration::Valid { paths: files.to_vec(), warnings },
+            Err(problem) if rustix::process::geteuid().is_root() => Configuration::Invalid(problem),
             // Private keys are usually readable only by root.
             Err(problem) => Configuration::Unreadable(problem),
         };
@@ -107,18 +109,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_with_nothing_there_is_not_taken_for_one_that_only_root_may_read() {
+    fn a_missing_path_is_not_reported_as_unreadable() {
         let (_, configuration) = configure(&["/nowhere".into()]);
         assert!(matches!(configuration, Configuration::Absent(_)), "{configuration:?}");
     }
 
     #[test]
-    fn an_agent_is_not_said_to_start_with_certificates_that_are_not_there() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("agent.hcl");
+    fn missing_certificates_make_the_configuration_invalid() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("agent.hcl");
         let starts = |tls: &str| {
             std::fs::write(&file, format!("{DEFAULTS}{tls}")).unwrap();
-            matches!(configure(std::slice::from_ref(&file)).1, Configuration::Sound { .. })
+            matches!(configure(std::slice::from_ref(&file)).1, Configuration::Valid { .. })
         };
         assert!(starts(""));
         assert!(!starts("tls { http = true, ca_file = \"/no/ca\", cert_file = \"/no/cert\", key_file = \"/no/key\" }"));

@@ -17,9 +17,9 @@ use crate::join;
 /// How often the member list is checked while no server responds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Members are queried directly after 1, 2, 4 and more polls, up to this many.
-const MAX_POLLS_BETWEEN_QUESTIONS: u32 = 16;
+const MAX_POLLS_BETWEEN_QUERIES: u32 = 16;
 /// How many members are queried at a time.
-const MAX_ASKED: usize = 32;
+const MAX_QUERIED: usize = 32;
 
 pub(super) async fn run(member: Arc<Membership>, servers: Servers, region: String) {
     let mut answering = servers.answering();
@@ -27,16 +27,16 @@ pub(super) async fn run(member: Arc<Membership>, servers: Servers, region: Strin
     let mut rpc_addresses = BTreeSet::new();
     let mut has_warned = false;
     loop {
-        let (mut polls, mut next_question) = (0, 1);
+        let (mut polls, mut next_query) = (0, 1);
         loop {
             if tokio::time::timeout(POLL_INTERVAL, answering.wait_for(|answers| *answers)).await.is_ok() {
                 break;
             }
             let mut found: BTreeSet<String> = member.pool.servers().into_iter().map(|record| record.rpc).collect();
             polls += 1;
-            if polls >= next_question {
-                (polls, next_question) = (0, (next_question * 2).min(MAX_POLLS_BETWEEN_QUESTIONS));
-                let (trusted, was_offered) = ask_members(&member, &region, &rpc_addresses).await;
+            if polls >= next_query {
+                (polls, next_query) = (0, (next_query * 2).min(MAX_POLLS_BETWEEN_QUERIES));
+                let (trusted, was_offered) = query_members(&member, &region, &rpc_addresses).await;
                 if trusted.is_empty() && was_offered && !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(
                         "other hosts name servers that this node's cluster has not signed, or servers of another region; \
@@ -58,12 +58,12 @@ pub(super) async fn run(member: Arc<Membership>, servers: Servers, region: Strin
 
 /// Queries the configured and saved members. Returns the trusted servers that they name, and whether they named any at
 /// all.
-async fn ask_members(member: &Membership, region: &str, rpc_addresses: &BTreeSet<String>) -> (Vec<String>, bool) {
+async fn query_members(member: &Membership, region: &str, rpc_addresses: &BTreeSet<String>) -> (Vec<String>, bool) {
     let saved = member.store.saved();
     let mut addresses = join::addresses(&saved.configured, DEFAULT_PORT).await.unwrap_or_default();
     addresses.retain(|address| !rpc_addresses.contains(address));
     addresses.extend(saved.peers.iter().map(ToString::to_string));
-    let answers = join_all(addresses.iter().take(MAX_ASKED).map(|address| locate(address))).await;
+    let answers = join_all(addresses.iter().take(MAX_QUERIED).map(|address| locate(address))).await;
     let introductions: Vec<_> = answers.into_iter().flatten().filter(|introduction| !introduction.is_empty()).collect();
     let was_offered = !introductions.is_empty();
     let verify_keys = saved.credentials.map(|credentials| credentials.verify_keys).unwrap_or_default();

@@ -12,7 +12,7 @@ use nomadd_gossip::hosts::{HostPool, PoolCredentials};
 use nomadd_runtime::Runtime;
 use serde::{Deserialize, Serialize};
 
-use crate::folders::{Folders, MAX_STATE_FILE_BYTES};
+use crate::data_dir::{DataDirs, MAX_STATE_FILE_BYTES};
 
 /// How many members are remembered.
 const MAX_PEERS: usize = 16;
@@ -40,9 +40,9 @@ pub struct Store {
 
 impl Store {
     /// A file that is missing or damaged is like a first start.
-    pub fn open(config: &Config, folders: &Folders) -> Self {
+    pub fn open(config: &Config, dirs: &DataDirs) -> Self {
         let (client, is_server) = (&config.client, config.server.enabled);
-        let path = if is_server { &folders.server } else { &folders.state }.join("hosts.json");
+        let path = if is_server { &dirs.server } else { &dirs.state }.join("hosts.json");
         let configured = [&client.servers[..], &client.join.start, &client.join.retry].concat();
         let read = nomadd_fs::read_bytes(&path, MAX_STATE_FILE_BYTES)
             .ok()
@@ -76,11 +76,11 @@ impl Store {
         saved.clone_into(&mut self.saved.lock().unwrap_or_else(PoisonError::into_inner));
         let path = self.path.clone();
         if let Ok(Err(error)) = runtime.pool.run(move || write(&path, &saved)).await {
-            tracing::debug!(%error, path = %self.path.display(), "the members of the host pool were not saved");
+            tracing::debug!(%error, path = %self.path.display(), "cannot save the members of the host pool");
         }
     }
 }
 
 fn write(path: &Path, saved: &Saved) -> io::Result<()> {
-    nomadd_fs::write_atomic(path, &serde_json::to_vec(saved)?, 0o600, Durability::Unsynced)
+    nomadd_fs::write_atomic(path, serde_json::to_vec(saved)?, 0o600, Durability::Unsynced)
 }

@@ -59,7 +59,7 @@ async fn read_value(body: Incoming) -> Result<Vec<u8>, ApiError> {
     match tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, MAX_KV_VALUE_BYTES).collect()).await {
         Ok(Ok(value)) => Ok(value.to_bytes().to_vec()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(ApiError::TooLarge),
-        Ok(Err(_)) | Err(_) => Err(ApiError::BadRequest("the value did not arrive whole".to_owned())),
+        Ok(Err(_)) | Err(_) => Err(ApiError::BadRequest("the request body is incomplete".to_owned())),
     }
 }
 

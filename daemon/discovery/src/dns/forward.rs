@@ -84,7 +84,7 @@ impl Forwarder {
                 }
                 Ok(Ok(response)) => return Some(response),
                 Ok(Err(error)) => tracing::debug!(%recursor, %error, "a DNS recursor failed"),
-                Err(_) => tracing::debug!(%recursor, "a DNS recursor did not answer in time"),
+                Err(_) => tracing::debug!(%recursor, "a DNS recursor timed out"),
             }
         }
         last

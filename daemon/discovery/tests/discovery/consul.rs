@@ -108,7 +108,7 @@ async fn a_blocking_query_returns_at_a_change_or_when_its_time_is_up() {
 }
 
 #[tokio::test]
-async fn what_is_not_served_says_so() {
+async fn unsupported_requests_are_rejected_with_a_reason() {
     let agent = agent(vec![]);
     agent.listeners.set_backend(Arc::new(Fixed));
     for (line, status, text) in [

@@ -6,7 +6,7 @@ use nomadd_acl::Capability;
 use nomadd_model::Text;
 
 use super::Authorization;
-use crate::failure::Failure;
+use crate::error::ApiError;
 use crate::route::{Access, AnyOf};
 
 /// The object that a request refers to.
@@ -21,8 +21,8 @@ pub(crate) struct Subject {
 }
 
 /// Nomad's "Permission denied" error, followed by the missing permission.
-pub(crate) fn denied(needed: impl Display) -> Failure {
-    Failure::forbidden(format!("Permission denied: this needs {needed}"))
+pub(crate) fn denied(needed: impl Display) -> ApiError {
+    ApiError::forbidden(format!("Permission denied: this needs {needed}"))
 }
 
 pub(super) fn either(capabilities: AnyOf) -> String {
@@ -30,7 +30,7 @@ pub(super) fn either(capabilities: AnyOf) -> String {
     format!("the capability {}", names.join(" or "))
 }
 
-pub(crate) fn decide(rule: Access, subject: &Subject, caller: &Authorization) -> Result<(), Failure> {
+pub(crate) fn decide(rule: Access, subject: &Subject, caller: &Authorization) -> Result<(), ApiError> {
     let (acl, Subject { namespace, job, name }) = (&*caller.acl, subject);
     let unless = |allowed: bool, needed: std::fmt::Arguments<'_>| if allowed { Ok(()) } else { Err(denied(needed)) };
     let level = |allowed, block: &str, level| unless(allowed, format_args!("{block} {{ policy = \"{level}\" }}"));

@@ -4,14 +4,14 @@ use nomadd_acl::{Capability, Level, VolumeCapability};
 use nomadd_model::spec::{Job, TaskGroup, VolumeRequest};
 
 use super::{Authorization, denied};
-use crate::failure::Failure;
+use crate::error::ApiError;
 use crate::route::AnyOf;
 
 /// The most names of one indexed host volume that are checked against a token's rules.
 const MAX_COUNT: i64 = 50_000;
 
 /// Rejects a job that the caller may not submit. Its namespace must be filled in.
-pub(crate) fn authorize_job(caller: &Authorization, job: &Job, capabilities: AnyOf) -> Result<(), Failure> {
+pub(crate) fn authorize_job(caller: &Authorization, job: &Job, capabilities: AnyOf) -> Result<(), ApiError> {
     if caller.acl.is_management() {
         return Ok(());
     }
@@ -40,7 +40,7 @@ pub(crate) fn authorize_job(caller: &Authorization, job: &Job, capabilities: Any
     Ok(())
 }
 
-fn host_volume(caller: &Authorization, group: &TaskGroup, name: &str, volume: &VolumeRequest) -> Result<(), Failure> {
+fn host_volume(caller: &Authorization, group: &TaskGroup, name: &str, volume: &VolumeRequest) -> Result<(), ApiError> {
     let mut mounts = group.tasks.iter().flatten().flat_map(|task| task.volume_mounts.iter().flatten());
     let propagates = mounts.any(|mount| {
         mount.volume.as_deref() == Some(name) && mount.propagation_mode.as_deref() == Some("bidirectional")

@@ -10,8 +10,8 @@ use nomadd_model::{DataKey, Grant, Redacted, TokenRefusal};
 use tokio::time::timeout;
 
 use crate::app::App;
-use crate::failure::Failure;
-use crate::forward::Standing;
+use crate::error::ApiError;
+use crate::forward::AgentRole;
 
 /// The maximum length of a token, in bytes.
 const MAX_SECRET: usize = 16 << 10;
@@ -27,14 +27,15 @@ pub struct Authorizer {
 }
 
 /// The grant of a secret that is valid now, whether ACLs are on or not.
-pub(crate) async fn resolve(app: &App, secret: &str) -> Result<Arc<Grant>, Failure> {
+pub(crate) async fn resolve(app: &App, secret: &str) -> Result<Arc<Grant>, ApiError> {
     let grant = match &app.server {
         _ if secret.len() > MAX_SECRET => Arc::new(Grant::refused(TokenRefusal::Invalid)),
         Some(server) => {
             let mut grant = server.resolve_token(secret);
             if grant.refusal.is_some()
-                && let Some(ways) = app.ways.as_ref().filter(|ways| ways.standing() == Standing::Follower)
-                && matches!(timeout(REPLICATION_GRACE, ways.catch_up()).await, Ok(Ok(())))
+                && let Some(forwarder) =
+                    app.forwarder.as_ref().filter(|forwarder| forwarder.role() == AgentRole::Follower)
+                && matches!(timeout(REPLICATION_GRACE, forwarder.catch_up()).await, Ok(Ok(())))
             {
                 grant = server.resolve_token(secret);
             }
@@ -43,20 +44,20 @@ pub(crate) async fn resolve(app: &App, secret: &str) -> Result<Arc<Grant>, Failu
         None => subscribe(app, secret).await?,
     };
     match grant.refusal_at(app.runtime.clock.now()) {
-        Some(refusal) => Err(Failure::forbidden(refusal.message())),
+        Some(refusal) => Err(ApiError::forbidden(refusal.message())),
         None => Ok(grant),
     }
 }
 
-async fn subscribe(app: &App, secret: &str) -> Result<Arc<Grant>, Failure> {
+async fn subscribe(app: &App, secret: &str) -> Result<Arc<Grant>, ApiError> {
     let unavailable = |cause: &dyn std::fmt::Display| {
-        Failure::new(StatusCode::SERVICE_UNAVAILABLE, format!("cannot check the token: {cause}; try again"))
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, format!("cannot check the token: {cause}; try again"))
     };
     let key = DataKey::Token { secret: Redacted(secret.to_owned()) };
     let mut watch = app.client()?.catalog().watch_on_demand(key).map_err(|full| unavailable(&full))?;
-    let value = timeout(RESOLVE_TIMEOUT, watch.value()).await.map_err(|_| unavailable(&"no server answers"))?;
+    let value = timeout(RESOLVE_TIMEOUT, watch.value()).await.map_err(|_| unavailable(&"no server responded"))?;
     let is_unknown = value.grant.as_ref().is_some_and(|grant| grant.refusal == Some(TokenRefusal::NotFound));
     let arrived = is_unknown && timeout(REPLICATION_GRACE, watch.changed()).await.is_ok();
     let value = if arrived { watch.value().await } else { value };
-    value.grant.clone().ok_or_else(|| unavailable(&"the servers are of a release without ACLs"))
+    value.grant.clone().ok_or_else(|| unavailable(&"the servers run a release without ACLs"))
 }

@@ -10,7 +10,7 @@ use hyper::body::Body as _;
 
 use super::{Authorization, Subject, authenticate, decide};
 use crate::app::App;
-use crate::failure::Failure;
+use crate::error::ApiError;
 use crate::route::Access;
 
 /// How often an open stream's token is resolved again. That reads only local data.
@@ -30,7 +30,7 @@ impl Guard {
     }
 
     /// Checks the permission again.
-    pub(crate) async fn recheck(&self) -> Result<(), Failure> {
+    pub(crate) async fn recheck(&self) -> Result<(), ApiError> {
         let now = authenticate(&self.app, &self.caller.secret).await?;
         if Arc::ptr_eq(&now.grant, &self.caller.grant) || now.grant == self.caller.grant {
             return Ok(());
@@ -38,14 +38,14 @@ impl Guard {
         match self.rule {
             // The handler keeps using the rules that it started with.
             Access::PerItem | Access::List(_) | Access::Services | Access::Variables | Access::Kv => {
-                Err(Failure::forbidden("Permission denied: the token's policies have changed; repeat the request"))
+                Err(ApiError::forbidden("Permission denied: the token's policies have changed; repeat the request"))
             }
             rule => decide(rule, &self.subject, &now),
         }
     }
 
     /// Completes when the permission is revoked.
-    pub(crate) async fn revoked(self) -> Failure {
+    pub(crate) async fn revoked(self) -> ApiError {
         loop {
             tokio::time::sleep(RECHECK_INTERVAL).await;
             if let Err(failure) = self.recheck().await {

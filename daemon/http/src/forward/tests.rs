@@ -44,7 +44,7 @@ impl Control for NoControl {
 
 /// A forwarder to one mock server that describes each request, and echoes after an upgrade. The first `refusals`
 /// attempts fail.
-struct One {
+struct SingleServer {
     opened: std::sync::atomic::AtomicUsize,
     refusals: usize,
     /// Whether the server exits on the next request.
@@ -52,29 +52,29 @@ struct One {
 }
 
 #[async_trait]
-impl Ways for One {
-    fn standing(&self) -> Standing {
-        Standing::Client
+impl Forwarder for SingleServer {
+    fn role(&self) -> AgentRole {
+        AgentRole::Client
     }
-    fn leader(&self) -> Result<Place, NoWay> {
+    fn leader(&self) -> Result<Peer, ForwardError> {
         self.any_server()
     }
-    fn any_server(&self) -> Result<Place, NoWay> {
-        Ok(Place::Server("a:1".to_owned()))
+    fn any_server(&self) -> Result<Peer, ForwardError> {
+        Ok(Peer::Server("a:1".to_owned()))
     }
-    fn server(&self, name: &str) -> Result<Place, NoWay> {
-        Err(NoWay::UnknownServer(name.to_owned()))
+    fn server(&self, name: &str) -> Result<Peer, ForwardError> {
+        Err(ForwardError::UnknownServer(name.to_owned()))
     }
-    fn region(&self, name: &str) -> Result<Place, NoWay> {
-        if name == "eu" { Ok(Place::Region(name.to_owned(), "b:1".to_owned())) } else { Err(NoWay::NoRegion) }
+    fn region(&self, name: &str) -> Result<Peer, ForwardError> {
+        if name == "eu" { Ok(Peer::Region(name.to_owned(), "b:1".to_owned())) } else { Err(ForwardError::NoRegion) }
     }
-    async fn node(&self, id: NodeId) -> Result<Place, NoWay> {
-        Err(NoWay::NoNode(id.to_string()))
+    async fn node(&self, id: NodeId) -> Result<Peer, ForwardError> {
+        Err(ForwardError::NoNode(id.to_string()))
     }
-    async fn open(&self, _: &Place) -> Result<Tunnel, NoWay> {
+    async fn open(&self, _: &Peer) -> Result<Tunnel, ForwardError> {
         let before = self.opened.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         if before < self.refusals {
-            return Err(NoWay::Unreachable("a:1".to_owned()));
+            return Err(ForwardError::Unreachable("a:1".to_owned()));
         }
         let (near, mut far) = tokio::io::duplex(64 << 10);
         let ends = self.ends.swap(false, std::sync::atomic::Ordering::Relaxed);
@@ -89,7 +89,7 @@ impl Ways for One {
         });
         Ok(Box::new(near))
     }
-    async fn catch_up(&self) -> Result<(), NoWay> {
+    async fn catch_up(&self) -> Result<(), ForwardError> {
         Ok(())
     }
 }
@@ -121,8 +121,8 @@ async fn serve(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, 
     Ok(response)
 }
 
-fn agent(refusals: usize) -> (App, Arc<One>) {
-    let ways = Arc::new(One { opened: 0.into(), refusals, ends: false.into() });
+fn agent(refusals: usize) -> (App, Arc<SingleServer>) {
+    let forwarder = Arc::new(SingleServer { opened: 0.into(), refusals, ends: false.into() });
     let runtime = Runtime::real(1);
     let info = AgentInfo {
         region: "global".to_owned(),
@@ -152,14 +152,14 @@ fn agent(refusals: usize) -> (App, Arc<One>) {
         control: Arc::new(NoControl),
         cache: Arc::default(),
         access: Arc::default(),
-        ways: Some(Arc::clone(&ways) as _),
+        forwarder: Some(Arc::clone(&forwarder) as _),
         idle: Arc::default(),
     };
-    (app, ways)
+    (app, forwarder)
 }
 
 /// Sends a raw request to the API and returns everything received until the connection closes.
-async fn asked(app: &App, head: &str, body: &[u8]) -> String {
+async fn exchange(app: &App, head: &str, body: &[u8]) -> String {
     let (mut near, far) = tokio::io::duplex(1 << 20);
     let serving = tokio::spawn(crate::serve_stream(app.clone(), far));
     near.write_all(head.as_bytes()).await.unwrap();
@@ -171,36 +171,36 @@ async fn asked(app: &App, head: &str, body: &[u8]) -> String {
 }
 
 #[tokio::test]
-async fn a_request_is_passed_on_as_it_is_and_so_is_its_answer() {
-    let (app, ways) = agent(2);
+async fn request_and_response_are_forwarded_unchanged() {
+    let (app, forwarder) = agent(2);
     let head = format!(
         "PUT /v1/jobs?region=global HTTP/1.1\r\nHost: x\r\nX-Nomad-Token: secret\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
         3 << 20
     );
-    let answer = asked(&app, &head, &vec![b'x'; 3 << 20]).await;
+    let answer = exchange(&app, &head, &vec![b'x'; 3 << 20]).await;
     assert!(answer.starts_with("HTTP/1.1 202"), "{answer}");
     assert!(answer.contains("PUT /v1/jobs?region=global hops=1 token=Some(\"secret\") bytes=3145728"), "{answer}");
     assert!(answer.contains("7"), "{answer}");
-    let opened = || ways.opened.load(std::sync::atomic::Ordering::Relaxed);
+    let opened = || forwarder.opened.load(std::sync::atomic::Ordering::Relaxed);
     assert_eq!(opened(), 3, "two tries failed before anything was sent");
-    let again = asked(&app, "GET /v1/nodes HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"").await;
+    let again = exchange(&app, "GET /v1/nodes HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"").await;
     assert!(again.contains("GET /v1/nodes hops=1"), "{again}");
     assert_eq!(opened(), 3, "the connection is used again");
 }
 
 #[tokio::test]
-async fn a_read_is_asked_again_when_the_server_ends_and_a_write_is_not() {
+async fn a_read_is_retried_when_the_server_exits_and_a_write_is_not() {
     for (method, status) in [("GET", 202), ("PUT", 500)] {
-        let (app, ways) = agent(0);
-        ways.ends.store(true, std::sync::atomic::Ordering::Relaxed);
+        let (app, forwarder) = agent(0);
+        forwarder.ends.store(true, std::sync::atomic::Ordering::Relaxed);
         let head = format!("{method} /v1/jobs HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
-        let answer = asked(&app, &head, b"").await;
+        let answer = exchange(&app, &head, b"").await;
         assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{method}: {answer}");
     }
 }
 
 #[tokio::test]
-async fn a_web_page_of_another_address_may_only_read() {
+async fn cross_origin_requests_may_only_read() {
     let (app, _) = agent(0);
     for (asks, page, status) in [
         ("POST /v1/jobs HTTP/1.1", "http://elsewhere.example", 403),
@@ -211,37 +211,37 @@ async fn a_web_page_of_another_address_may_only_read() {
         ("POST /v1/jobs HTTP/1.1", "http://ui.example", 202),
     ] {
         let head = format!("{asks}\r\nHost: agent:4646\r\nOrigin: {page}\r\nConnection: close\r\n\r\n");
-        let answer = asked(&app, &head, b"").await;
+        let answer = exchange(&app, &head, b"").await;
         assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{asks} {page}: {answer}");
     }
 }
 
 /// The forwarder of a follower whose leader accepts a connection and then goes silent, after which another server
 /// leads.
-struct Vanished(std::sync::atomic::AtomicBool);
+struct SilentLeader(std::sync::atomic::AtomicBool);
 
 #[async_trait]
-impl Ways for Vanished {
-    fn standing(&self) -> Standing {
-        Standing::Follower
+impl Forwarder for SilentLeader {
+    fn role(&self) -> AgentRole {
+        AgentRole::Follower
     }
-    fn leader(&self) -> Result<Place, NoWay> {
+    fn leader(&self) -> Result<Peer, ForwardError> {
         let another = self.0.load(std::sync::atomic::Ordering::Relaxed);
-        Ok(Place::Server(if another { "new:1" } else { "old:1" }.to_owned()))
+        Ok(Peer::Server(if another { "new:1" } else { "old:1" }.to_owned()))
     }
-    fn any_server(&self) -> Result<Place, NoWay> {
-        Ok(Place::Here)
+    fn any_server(&self) -> Result<Peer, ForwardError> {
+        Ok(Peer::Here)
     }
-    fn server(&self, name: &str) -> Result<Place, NoWay> {
-        Err(NoWay::UnknownServer(name.to_owned()))
+    fn server(&self, name: &str) -> Result<Peer, ForwardError> {
+        Err(ForwardError::UnknownServer(name.to_owned()))
     }
-    fn region(&self, _: &str) -> Result<Place, NoWay> {
-        Err(NoWay::NoRegion)
+    fn region(&self, _: &str) -> Result<Peer, ForwardError> {
+        Err(ForwardError::NoRegion)
     }
-    async fn node(&self, id: NodeId) -> Result<Place, NoWay> {
-        Err(NoWay::NoNode(id.to_string()))
+    async fn node(&self, id: NodeId) -> Result<Peer, ForwardError> {
+        Err(ForwardError::NoNode(id.to_string()))
     }
-    async fn open(&self, _: &Place) -> Result<Tunnel, NoWay> {
+    async fn open(&self, _: &Peer) -> Result<Tunnel, ForwardError> {
         if self.0.swap(true, std::sync::atomic::Ordering::Relaxed) {
             return std::future::pending().await;
         }
@@ -249,50 +249,50 @@ impl Ways for Vanished {
         std::mem::forget(far);
         Ok(Box::new(near))
     }
-    async fn catch_up(&self) -> Result<(), NoWay> {
-        Err(NoWay::NoLeader)
+    async fn catch_up(&self) -> Result<(), ForwardError> {
+        Err(ForwardError::NoLeader)
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_write_does_not_wait_for_a_leader_that_vanished() {
     let (mut app, _) = agent(0);
-    app.ways = Some(Arc::new(Vanished(false.into())));
+    app.forwarder = Some(Arc::new(SilentLeader(false.into())));
     let head = "PUT /v1/jobs HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\nConnection: close\r\n\r\n";
-    let answer = asked(&app, head, b"{}").await;
+    let answer = exchange(&app, head, b"{}").await;
     assert!(answer.starts_with("HTTP/1.1 500"), "{answer}");
-    assert!(answer.contains("not known whether the request had an effect"), "{answer}");
+    assert!(answer.contains("not known whether the request took effect"), "{answer}");
 }
 
 #[test]
-fn a_server_that_is_out_is_waited_for_and_does_not_blame_the_cluster() {
-    let out = NoWay::Out { name: "s1".to_owned(), reason: "its log cannot be used".to_owned() };
+fn an_unavailable_server_is_retried_and_not_reported_as_no_leader() {
+    let out = ForwardError::Unavailable { name: "s1".to_owned(), reason: "its log cannot be used".to_owned() };
     let text = out.to_string();
-    assert!(out.passes() && text.contains("s1") && text.contains("its log cannot be used"), "{text}");
+    assert!(out.is_retryable() && text.contains("s1") && text.contains("its log cannot be used"), "{text}");
     assert!(!text.contains("No cluster leader"), "the command line would lead its reader to the other servers");
 }
 
 #[tokio::test]
-async fn what_was_passed_on_too_often_is_answered_here_and_the_agent_answers_for_itself() {
+async fn forwarded_requests_and_agent_routes_are_served_locally() {
     let (app, _) = agent(0);
-    let own = asked(&app, "GET /v1/agent/self HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"").await;
+    let own = exchange(&app, "GET /v1/agent/self HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"").await;
     assert!(own.starts_with("HTTP/1.1 200"), "{own}");
     let head = "GET /v1/nodes HTTP/1.1\r\nHost: x\r\nX-Nomad-Forwarded: 2\r\nConnection: close\r\n\r\n";
-    let back = asked(&app, head, b"").await;
-    assert!(back.contains("this agent is no server"), "{back}");
+    let back = exchange(&app, head, b"").await;
+    assert!(back.contains("this agent is not a server"), "{back}");
 }
 
 #[tokio::test]
-async fn what_is_not_there_yet_says_so() {
+async fn unimplemented_routes_say_so() {
     let (app, _) = agent(0);
     for (request, status, text) in [
-        ("GET /v1/acl/identity", "501", "/v1/acl/identity is not there yet"),
-        ("GET /v1/client/identity", "501", "/v1/client/identity is not there yet"),
+        ("GET /v1/acl/identity", "501", "/v1/acl/identity is not implemented"),
+        ("GET /v1/client/identity", "501", "/v1/client/identity is not implemented"),
         ("GET /v1/client/allocation/x/pause", "500", "Enterprise only"),
         ("GET /v1/nothing", "404", ""),
     ] {
         let head = format!("{request} HTTP/1.1\r\nHost: x\r\nX-Nomad-Forwarded: 2\r\nConnection: close\r\n\r\n");
-        let answer = asked(&app, &head, b"").await;
+        let answer = exchange(&app, &head, b"").await;
         assert!(answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains(text), "{request}: {answer}");
     }
 }
@@ -307,7 +307,7 @@ async fn a_job_goes_to_its_own_region_when_the_request_names_none() {
                 "PUT {path}?namespace=a{query} HTTP/1.1\r\nHost: x\r\nX-Nomad-Forwarded: 2\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
                 body.len()
             );
-            (asked(&app, &head, body.as_bytes()).await, body.len())
+            (exchange(&app, &head, body.as_bytes()).await, body.len())
         };
         let (there, length) = put("", "eu").await;
         let expected = format!("PUT {path}?namespace=a hops=1 token=None bytes={length}");
@@ -316,7 +316,7 @@ async fn a_job_goes_to_its_own_region_when_the_request_names_none() {
         assert!(nowhere.contains("No path to region"), "{nowhere}");
         for (query, region) in [("", "global"), ("", ""), ("&region=global", "global")] {
             let (here, _) = put(query, region).await;
-            assert!(here.contains("this agent is no server"), "{here}");
+            assert!(here.contains("this agent is not a server"), "{here}");
         }
     }
 }
@@ -330,13 +330,13 @@ async fn a_change_of_metadata_goes_to_the_node_that_its_body_names() {
         "POST /v1/client/metadata HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
         body.len()
     );
-    let there = asked(&app, &head, body.as_bytes()).await;
+    let there = exchange(&app, &head, body.as_bytes()).await;
     let expected = format!("POST /v1/client/metadata?node_id={id} hops=1 token=None bytes={}", body.len());
     assert!(there.starts_with("HTTP/1.1 202") && there.contains(&expected), "{there}");
 }
 
 #[tokio::test]
-async fn after_an_upgrade_both_sides_are_joined() {
+async fn an_upgraded_connection_is_proxied() {
     let (app, _) = agent(0);
     let (mut near, far) = tokio::io::duplex(1 << 16);
     tokio::spawn(crate::serve_stream(app, far));

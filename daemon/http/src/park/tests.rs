@@ -23,14 +23,14 @@ impl Peer {
         let (socket, theirs) = tokio::io::duplex(room);
         let (gate, begun) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
         let (of, count) = (Arc::clone(&gate), Arc::clone(&begun));
-        let answer = move |request: Request<Incoming>, spot: Option<Spot>| {
+        let answer = move |request: Request<Incoming>, park_handle: Option<ParkHandle>| {
             let (gate, count) = (Arc::clone(&of), Arc::clone(&count));
             async move {
                 let times = count.fetch_add(1, Ordering::Relaxed) + 1;
-                let again = spot.as_ref().is_some_and(|spot| spot.until.is_some());
+                let again = park_handle.as_ref().is_some_and(|park_handle| park_handle.until.is_some());
                 let wait = async move { gate.acquire().await.unwrap().forget() };
-                if let Some(spot) = spot.filter(|_| !again) {
-                    spot.rest(Instant::now(), Box::pin(wait)).await;
+                if let Some(park_handle) = park_handle.filter(|_| !again) {
+                    park_handle.wait_or_park(Instant::now(), Box::pin(wait)).await;
                 }
                 let agent = request.headers().get("User-Agent").map_or("", |value| value.to_str().unwrap());
                 Ok(Response::new(Body::from(format!("{times} {} {agent}{}", request.uri(), "x".repeat(1000)))))
@@ -67,7 +67,7 @@ impl Peer {
 const QUERY: &str = "GET /v1/job/a?index=7&wait=9s HTTP/1.1\r\nHost: h\r\nUser-Agent: me\r\n\r\n";
 
 #[tokio::test]
-async fn a_query_that_waits_is_read_again_as_it_was_and_the_connection_goes_on() {
+async fn a_parked_query_is_replayed_and_the_connection_stays_usable() {
     let mut peer = Peer::new(64 << 10);
     for round in 1..4 {
         peer.ask(QUERY).await;
@@ -79,7 +79,7 @@ async fn a_query_that_waits_is_read_again_as_it_was_and_the_connection_goes_on()
 }
 
 #[tokio::test]
-async fn requests_sent_ahead_are_answered_in_their_order() {
+async fn pipelined_requests_are_answered_in_order() {
     let mut peer = Peer::new(64 << 10);
     peer.ask(&format!("GET /first HTTP/1.1\r\nHost: h\r\n\r\n{QUERY}GET /third HTTP/1.1\r\nHost: h\r\n\r\nGET /fou"))
         .await;
@@ -94,7 +94,7 @@ async fn requests_sent_ahead_are_answered_in_their_order() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_not_taken_yet_is_not_lost_when_the_next_request_waits() {
+async fn an_unflushed_response_survives_parking_of_the_next_request() {
     let peer = Peer::new(256);
     let (mut reader, mut writer) = tokio::io::split(peer.socket);
     let asked = format!("GET /first HTTP/1.1\r\nHost: h\r\n\r\n{QUERY}");
@@ -116,7 +116,7 @@ async fn an_answer_that_is_not_taken_yet_is_not_lost_when_the_next_request_waits
 }
 
 #[tokio::test]
-async fn a_client_that_goes_away_ends_what_waits_for_it() {
+async fn a_disconnect_cancels_the_parked_request() {
     let mut peer = Peer::new(64 << 10);
     peer.ask(QUERY).await;
     peer.settle().await;
@@ -126,7 +126,7 @@ async fn a_client_that_goes_away_ends_what_waits_for_it() {
 }
 
 #[tokio::test]
-async fn what_has_a_body_or_does_not_wait_is_answered_in_its_place() {
+async fn requests_with_a_body_or_without_an_index_are_not_parked() {
     let mut peer = Peer::new(64 << 10);
     for head in [
         "GET /v1/jobs?index=0 HTTP/1.1\r\nHost: h\r\n\r\n",

@@ -16,89 +16,91 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::answer::{self, Answered, Meta};
 use crate::app::App;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
 use crate::resource::namespaces::done;
+use crate::response::{self, ApiResult, Meta};
 use crate::{blocking, forward};
 
 /// A write request with its body, which is retained in case it must be forwarded to the authoritative region.
 struct Write<'a> {
     app: &'a App,
     server: &'a Server,
-    call: Call,
+    req: ApiRequest,
     body: Bytes,
 }
 
 impl<'a> Write<'a> {
-    async fn read(app: &'a App, mut call: Call) -> Result<Self, Failure> {
+    async fn read(app: &'a App, mut req: ApiRequest) -> Result<Self, ApiError> {
         let server = app.server()?;
         acl::require_enabled(server)?;
-        if !call.is_put() && call.method != Method::DELETE {
-            return Err(Failure::method());
+        if !req.is_put() && req.method != Method::DELETE {
+            return Err(ApiError::method());
         }
-        let body = call.bytes().await?;
-        Ok(Self { app, server, call, body })
+        let body = req.bytes().await?;
+        Ok(Self { app, server, req, body })
     }
 
     fn is_delete(&self) -> bool {
-        self.call.method == Method::DELETE
+        self.req.method == Method::DELETE
     }
 
     /// The body of a PUT. The decoder's message is left out where it quotes a value, which may be a secret.
-    fn json<T: DeserializeOwned + Default>(&self) -> Result<T, Failure> {
-        self.call.must_put()?;
+    fn json<T: DeserializeOwned + Default>(&self) -> Result<T, ApiError> {
+        self.req.must_put()?;
         if self.body.is_empty() {
             return Ok(T::default());
         }
         serde_json::from_slice(&self.body).map_err(|error| {
             let text = error.to_string();
             let cause = text.split(['"', '`']).next().unwrap_or_default().trim_end();
-            Failure::bad_request(format!("invalid JSON at line {}, column {}: {cause}", error.line(), error.column()))
+            ApiError::bad_request(format!("invalid JSON at line {}, column {}: {cause}", error.line(), error.column()))
         })
     }
 
     /// Responds with the written object.
-    async fn answer<T: Serialize>(self, written: Result<(u64, T), EndpointError>) -> Answered {
+    async fn answer<T: Serialize>(self, written: Result<(u64, T), EndpointError>) -> ApiResult {
         match written {
-            Ok((index, body)) => answer::written(&self.call, index, &body),
+            Ok((index, body)) => response::written(&self.req, index, &body),
             Err(error) => self.fail(error).await,
         }
     }
 
     /// Responds with only the index.
-    async fn done(self, written: Result<u64, EndpointError>) -> Answered {
+    async fn done(self, written: Result<u64, EndpointError>) -> ApiResult {
         match written {
             Ok(index) => Ok(done(index)),
             Err(error) => self.fail(error).await,
         }
     }
 
-    async fn fail(self, error: EndpointError) -> Answered {
-        let Self { app, mut call, body, .. } = self;
+    async fn fail(self, error: EndpointError) -> ApiResult {
+        let Self { app, mut req, body, .. } = self;
         if error.status != acl::MISDIRECTED {
             return Err(error.into());
         }
         // Two regions that each consider the other authoritative must not forward a request back and forth.
-        if call.parameter("authoritative").is_some() {
-            return Err(Failure::internal("the regions disagree on authoritative_region; set the same on all servers"));
+        if req.parameter("authoritative").is_some() {
+            return Err(ApiError::internal(
+                "the regions disagree on authoritative_region; set the same on all servers",
+            ));
         }
-        call.uri = format!("{}?authoritative", call.uri.path()).parse::<Uri>().map_err(Failure::internal)?;
-        Box::pin(forward::to_region(app, error.message, call, body)).await
+        req.uri = format!("{}?authoritative", req.uri.path()).parse::<Uri>().map_err(ApiError::internal)?;
+        Box::pin(forward::to_region(app, error.message, req, body)).await
     }
 }
 
 /// Blocks as requested, then returns the state for a read of the ACL tables.
-async fn read(app: &App, call: &Call, tables: &'static [Table]) -> Result<(Meta, Arc<State>), Failure> {
+async fn read(app: &App, req: &ApiRequest, tables: &'static [Table]) -> Result<(Meta, Arc<State>), ApiError> {
     acl::require_enabled(app.server()?)?;
-    call.must_get()?;
-    blocking::changed(app, call, tables).await
+    req.must_get()?;
+    blocking::changed(app, req, tables).await
 }
 
 /// Rejects a path whose last segment is empty, with Nomad's `message`.
-fn require_segment(segment: Option<&str>, message: &str) -> Result<(), Failure> {
-    if segment == Some("") { Err(Failure::bad_request(message)) } else { Ok(()) }
+fn require_segment(segment: Option<&str>, message: &str) -> Result<(), ApiError> {
+    if segment == Some("") { Err(ApiError::bad_request(message)) } else { Ok(()) }
 }
 
 /// An object's JSON without the given fields.
@@ -111,18 +113,18 @@ fn without(object: &impl Serialize, fields: &[&str]) -> Value {
 }
 
 /// The ID of a role or a binding rule in a path.
-fn object_id(id: &str, what: &str) -> Result<ObjectId, Failure> {
+fn object_id(id: &str, what: &str) -> Result<ObjectId, ApiError> {
     id.parse()
         .ok()
         .filter(|id: &ObjectId| id.is_some())
-        .ok_or_else(|| Failure::not_found(format!("ACL {what} not found")))
+        .ok_or_else(|| ApiError::not_found(format!("ACL {what} not found")))
 }
 
 /// Fills in a missing ID from the path, and rejects an ID that differs from it.
-fn match_id(written: &mut ObjectId, path: Option<&str>, what: &str) -> Result<(), Failure> {
+fn match_id(written: &mut ObjectId, path: Option<&str>, what: &str) -> Result<(), ApiError> {
     let Some(id) = path.map(|id| object_id(id, what)).transpose()? else { return Ok(()) };
     if written.is_some() && *written != id {
-        return Err(Failure::bad_request(format!("ACL {what} ID does not match request path")));
+        return Err(ApiError::bad_request(format!("ACL {what} ID does not match request path")));
     }
     *written = id;
     Ok(())

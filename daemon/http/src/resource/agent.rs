@@ -15,26 +15,26 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::broadcast::error::RecvError;
 
-use crate::answer::{self, Answered};
 use crate::app::App;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 
 /// The heartbeat interval of an idle stream.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// `GET /v1/agent/self`.
-pub async fn describe(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    answer::json(&call, &app.control.describe())
+pub async fn describe(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    response::json(&req, &app.control.describe())
 }
 
 /// `GET /v1/agent/health`; 500 if the requested server or client is unhealthy.
-pub async fn health(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    let kind = call.text("type");
+pub async fn health(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    let kind = req.text("type");
     if !matches!(kind, "" | "server" | "client") {
-        return Err(Failure::bad_request(format!("unknown type {kind:?}; server or client is expected")));
+        return Err(ApiError::bad_request(format!("unknown type {kind:?}; server or client is expected")));
     }
     let mut parts = serde_json::Map::new();
     let mut well = true;
@@ -56,7 +56,7 @@ pub async fn health(app: &App, call: Call) -> Answered {
         well &= state.is_ok();
         parts.insert("server".into(), health_of(state));
     }
-    let mut response = answer::json(&call, &parts)?;
+    let mut response = response::json(&req, &parts)?;
     if !well {
         *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
     }
@@ -68,74 +68,74 @@ fn health_of(state: Result<(), &str>) -> serde_json::Value {
 }
 
 /// `GET /v1/agent/hosts`, an addition: all hosts as this agent knows them. It needs no leader.
-pub async fn hosts(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    answer::json(&call, &app.control.hosts().await)
+pub async fn hosts(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    response::json(&req, &app.control.hosts().await)
 }
 
 /// `GET /v1/agent/members`.
-pub async fn members(app: &App, call: Call) -> Answered {
-    call.must_get()?;
+pub async fn members(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
     let info = &app.info;
     let members = app.control.members();
     let name = info.name.strip_suffix(&format!(".{}", info.region)).unwrap_or(&info.name);
-    answer::json(
-        &call,
+    response::json(
+        &req,
         &json!({ "ServerName": name, "ServerRegion": info.region, "ServerDC": info.datacenter, "Members": members }),
     )
 }
 
 /// `/v1/agent/servers`: reads or sets the client's server list.
-pub async fn servers(app: &App, call: Call) -> Answered {
-    if call.is_put() {
+pub async fn servers(app: &App, req: ApiRequest) -> ApiResult {
+    if req.is_put() {
         app.client()?;
         let addresses: Vec<String> =
-            call.parameters.iter().filter(|(key, _)| key == "address").map(|(_, value)| value.clone()).collect();
+            req.parameters.iter().filter(|(key, _)| key == "address").map(|(_, value)| value.clone()).collect();
         if addresses.is_empty() {
-            return Err(Failure::bad_request("missing server address"));
+            return Err(ApiError::bad_request("missing server address"));
         }
-        app.control.set_servers(addresses).await.map_err(Failure::internal)?;
-        return Ok(answer::empty());
+        app.control.set_servers(addresses).await.map_err(ApiError::internal)?;
+        return Ok(response::empty());
     }
-    call.must_get()?;
+    req.must_get()?;
     app.client()?;
-    answer::json(&call, &app.control.servers())
+    response::json(&req, &app.control.servers())
 }
 
 /// `PUT /v1/agent/join`: makes this agent's server join others.
-pub async fn join(app: &App, call: Call) -> Answered {
-    call.must_put()?;
-    let (server, caller) = (app.server()?, app.caller(&call)?);
+pub async fn join(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_put()?;
+    let (server, caller) = (app.server()?, app.caller(&req)?);
     let addresses: Vec<String> =
-        call.parameters.iter().filter(|(key, _)| key == "address").map(|(_, value)| value.clone()).collect();
+        req.parameters.iter().filter(|(key, _)| key == "address").map(|(_, value)| value.clone()).collect();
     if addresses.is_empty() {
-        return Err(Failure::bad_request("missing address to join"));
+        return Err(ApiError::bad_request("missing address to join"));
     }
     let (joined, errors) = servers_of_gossip::join(server, &caller, &addresses).await?;
     let error = if joined == 0 { nomadd_text::without_errno(&errors.join("; ")).into_owned() } else { String::new() };
     let warning = if joined == 0 { String::new() } else { nomadd_text::without_errno(&errors.join("; ")).into_owned() };
-    answer::json(&call, &json!({ "num_joined": joined, "error": error, "warning": warning }))
+    response::json(&req, &json!({ "num_joined": joined, "error": error, "warning": warning }))
 }
 
 /// `PUT /v1/agent/force-leave`.
-pub async fn force_leave(app: &App, call: Call) -> Answered {
-    call.must_put()?;
-    let (server, caller) = (app.server()?, app.caller(&call)?);
-    match call.text("node") {
-        "" => Err(Failure::bad_request("missing node to force leave")),
+pub async fn force_leave(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_put()?;
+    let (server, caller) = (app.server()?, app.caller(&req)?);
+    match req.text("node") {
+        "" => Err(ApiError::bad_request("missing node to force leave")),
         // As in Nomad, an unknown name is not an error, since that server is already not a member.
         name => {
             if server.cluster().is_some() {
-                servers_of_gossip::force_leave(server, &caller, name, call.switch("prune")?).await?;
+                servers_of_gossip::force_leave(server, &caller, name, req.flag("prune")?).await?;
             }
-            Ok(answer::empty())
+            Ok(response::empty())
         }
     }
 }
 
 /// `/v1/agent/keyring/list|install|use|remove`: the gossip keys on all servers.
-pub async fn keyring(app: &App, mut call: Call, operation: &str) -> Answered {
-    let (server, caller) = (app.server()?, app.caller(&call)?);
+pub async fn keyring(app: &App, mut req: ApiRequest, operation: &str) -> ApiResult {
+    let (server, caller) = (app.server()?, app.caller(&req)?);
     let keys = if operation == "list" {
         servers_of_gossip::keys(server, &caller).await?
     } else {
@@ -143,25 +143,25 @@ pub async fn keyring(app: &App, mut call: Call, operation: &str) -> Answered {
             "install" => KeyringChange::Install,
             "use" => KeyringChange::Use,
             "remove" => KeyringChange::Remove,
-            _ => return Err(Failure::no_path()),
+            _ => return Err(ApiError::no_path()),
         };
-        let delete = call.method == axum::http::Method::DELETE;
-        if !(call.is_put() || (delete && change == KeyringChange::Remove)) {
-            return Err(Failure::method());
+        let delete = req.method == axum::http::Method::DELETE;
+        if !(req.is_put() || (delete && change == KeyringChange::Remove)) {
+            return Err(ApiError::method());
         }
-        let request: serde_json::Value = call.json().await?;
+        let request: serde_json::Value = req.json().await?;
         let key = request["Key"].as_str().unwrap_or_default().to_owned();
         servers_of_gossip::change_keys(server, &caller, change, &key).await?
     };
-    answer::json(
-        &call,
+    response::json(
+        &req,
         &json!({ "Messages": keys.messages, "Keys": keys.keys, "PrimaryKeys": keys.primary, "NumNodes": keys.nodes }),
     )
 }
 
 /// `GET /v1/agent/schedulers`.
-pub async fn schedulers(app: &App, call: Call) -> Answered {
-    call.must_get()?;
+pub async fn schedulers(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
     let config = app.server()?.worker_config();
     let started = app.control.started_at();
     let workers: Vec<_> = (0..config.count)
@@ -172,7 +172,7 @@ pub async fn schedulers(app: &App, call: Call) -> Answered {
             })
         })
         .collect();
-    answer::json(&call, &json!({ "server_id": app.info.name, "schedulers": workers }))
+    response::json(&req, &json!({ "server_id": app.info.name, "schedulers": workers }))
 }
 
 /// The body of `PUT /v1/agent/schedulers/config`.
@@ -184,42 +184,42 @@ struct SchedulerWorkersRequest {
 }
 
 /// `/v1/agent/schedulers/config`: reads or sets this server's scheduler workers. A change lasts until the agent restarts.
-pub async fn scheduler_workers(app: &App, mut call: Call) -> Answered {
+pub async fn scheduler_workers(app: &App, mut req: ApiRequest) -> ApiResult {
     let server = app.server()?;
-    let config = if call.is_put() {
-        let request: SchedulerWorkersRequest = call.json().await?;
+    let config = if req.is_put() {
+        let request: SchedulerWorkersRequest = req.json().await?;
         server.set_worker_config(request.num_schedulers, request.enabled_schedulers.unwrap_or_default())?
     } else {
-        call.must_get()?;
+        req.must_get()?;
         server.worker_config()
     };
     let body =
         json!({ "server_id": app.info.name, "num_schedulers": config.count, "enabled_schedulers": config.enabled });
-    answer::json(&call, &body)
+    response::json(&req, &body)
 }
 
 /// `GET /v1/agent/pprof/…`.
-pub async fn debug_only(app: &App, call: Call) -> Answered {
-    call.must_get()?;
+pub async fn debug_only(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
     if !app.info.debug {
-        return Err(Failure::forbidden("Permission denied"));
+        return Err(ApiError::forbidden("Permission denied"));
     }
-    Err(Failure::not_implemented("profiles of a Go runtime are not there: see /v1/agent/tasks"))
+    Err(ApiError::not_implemented("Go runtime profiles are not available; see /v1/agent/tasks"))
 }
 
 /// `GET /v1/agent/monitor`: streams the log, as frames or plain text.
-pub async fn monitor(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    let level = match call.text("log_level") {
+pub async fn monitor(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    let level = match req.text("log_level") {
         "" => Level::Info,
-        text => Level::parse(text).ok_or_else(|| Failure::bad_request(format!("Unknown log level: {text}")))?,
+        text => Level::parse(text).ok_or_else(|| ApiError::bad_request(format!("Unknown log level: {text}")))?,
     };
-    if let Some(other) = call.parameter("node_id").filter(|id| !id.is_empty())
+    if let Some(other) = req.parameter("node_id").filter(|id| !id.is_empty())
         && app.client.as_ref().is_none_or(|client| client.node_id().to_string() != other)
     {
-        return Err(Failure::not_found(format!("Unknown node {other}")));
+        return Err(ApiError::not_found(format!("Unknown node {other}")));
     }
-    let (plain, as_json) = (call.switch("plain")?, call.switch("log_json")?);
+    let (plain, as_json) = (req.flag("plain")?, req.flag("log_json")?);
     let lines = app.log.subscribe();
     let body = stream::unfold(lines, move |mut lines| async move {
         loop {
@@ -244,5 +244,5 @@ pub async fn monitor(app: &App, call: Call) -> Answered {
         }
     });
     let kind = if plain { "text/plain" } else { "application/json" };
-    Ok(answer::typed(kind, Body::from_stream(body.fuse())))
+    Ok(response::typed(kind, Body::from_stream(body.fuse())))
 }

@@ -8,68 +8,65 @@ use nomadd_runtime::Tasks;
 use nomadd_server::allocations::{self, StopOptions};
 use nomadd_state::{State, Table, WatchKey};
 
-use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::authorize::Scope;
 use crate::blocking;
-use crate::cache::{Kept, Shelf};
-use crate::call::Call;
-use crate::failure::Failure;
-use crate::long::{self, Form};
+use crate::cache::{Cacheable, IndexedCache};
+use crate::error::ApiError;
+use crate::list_stream::{self, Format};
 use crate::page::Paging;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 use crate::view::AllocationParts;
-use crate::{identify, view};
+use crate::{ids, view};
 
 /// With more allocations than this, the list is streamed instead of built in memory.
-const SHORT: usize = 2_000;
+const STREAMING_THRESHOLD: usize = 2_000;
 
 /// The optional parts of allocation stubs that the request asks for.
-pub fn parts(call: &Call) -> Result<AllocationParts, Failure> {
-    let task_states = if call.parameter("task_states").is_some() { call.switch("task_states")? } else { true };
-    Ok(AllocationParts { resources: call.switch("resources")?, task_states })
+pub fn parts(req: &ApiRequest) -> Result<AllocationParts, ApiError> {
+    let task_states = if req.parameter("task_states").is_some() { req.flag("task_states")? } else { true };
+    Ok(AllocationParts { resources: req.flag("resources")?, task_states })
 }
 
 /// `GET /v1/allocations`: a short list is built in memory, and a long one is streamed.
-pub async fn list(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    let asked = Asked {
-        paging: Paging::of(&call)?,
-        prefix: identify::prefix(call.text("prefix"), "alloc")?,
-        scope: call.scope(),
-    };
-    let parts = parts(&call)?;
-    if app.server()?.state().allocation_count() > SHORT {
-        let form = Form::of(call.switch("pretty")?);
-        let (mut meta, state) = blocking::changed(app, &call, &[Table::Allocations]).await?;
+pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    let selector =
+        Selector { paging: Paging::of(&req)?, prefix: ids::prefix(req.text("prefix"), "alloc")?, scope: req.scope() };
+    let parts = parts(&req)?;
+    if app.server()?.state().allocation_count() > STREAMING_THRESHOLD {
+        let form = Format::of(req.flag("pretty")?);
+        let (mut meta, state) = blocking::changed(app, &req, &[Table::Allocations]).await?;
         let (cache, index) = (Arc::clone(&app.cache), meta.index);
-        let key = blocking::key("allocations", call.access.cache_key, &call.parameters);
+        let key = blocking::key("allocations", req.access.cache_key, &req.parameters);
         // Scanning a million allocations is slow, so it runs off the reactor and once for all identical requests.
-        let chosen = app.cache.looks.run(move || {
-            let chosen = asked.choose_once(&cache.allocations, &key, index, &state);
+        let chosen = app.cache.scan_pool.run(move || {
+            let chosen = selector.select_cached(&cache.allocations, &key, index, &state);
             (state, chosen)
         });
-        let (state, chosen) = chosen.await.map_err(Failure::internal)?;
-        let Chosen { ids, next } = chosen?;
+        let (state, chosen) = chosen.await.map_err(ApiError::internal)?;
+        let Selection { ids, next } = chosen?;
         meta.next_token = next;
-        return answer::read_bytes(&meta, stubs(&app.runtime.tasks, state, ids, form, parts));
+        return response::read_bytes(&meta, stubs(&app.runtime.tasks, state, ids, form, parts));
     }
-    blocking::list(app, &call, "allocations", &[Table::Allocations], |state| {
-        let (ids, next) = asked.choose(state)?;
+    blocking::list(app, &req, "allocations", &[Table::Allocations], |state| {
+        let (ids, next) = selector.select(state)?;
         let stubs = ids.iter().filter_map(|(_, id)| Some(view::allocation_stub(state, state.allocation(*id)?, parts)));
-        blocking::made(&call, (stubs.collect(), next))
+        blocking::serialize_page(&req, (stubs.collect(), next))
     })
     .await
 }
 
 /// Streams the stubs of the given allocations.
-fn stubs(tasks: &Tasks, state: Arc<State>, ids: Arc<Vec<Key>>, form: Form, parts: AllocationParts) -> Body {
-    long::body(tasks, state, ids, form, move |state, (_, id)| {
+fn stubs(tasks: &Tasks, state: Arc<State>, ids: Arc<Vec<Key>>, form: Format, parts: AllocationParts) -> Body {
+    list_stream::body(tasks, state, ids, form, move |state, (_, id)| {
         Some(form.entry(&view::allocation_stub(state, state.allocation(*id)?, parts)))
     })
 }
 
 /// The parameters that select allocations.
-struct Asked {
+struct Selector {
     paging: Paging,
     prefix: String,
     scope: Scope,
@@ -80,33 +77,39 @@ type Key = (u64, AllocationId);
 
 /// The sorted keys of a long list, and the token of the next page.
 #[derive(Clone, Debug)]
-pub struct Chosen {
+pub struct Selection {
     ids: Arc<Vec<Key>>,
     next: Option<String>,
 }
 
-impl Kept for Chosen {
+impl Cacheable for Selection {
     // Enough for a million allocations.
-    const LARGEST: usize = 32 << 20;
-    const TOGETHER: usize = 32 << 20;
+    const MAX_ENTRY_BYTES: usize = 32 << 20;
+    const MAX_TOTAL_BYTES: usize = 32 << 20;
     fn size(&self) -> usize {
         self.ids.len() * size_of::<Key>()
     }
 }
 
-impl Asked {
+impl Selector {
     /// Selects the page through the cache, once per `key` and index.
-    fn choose_once(&self, kept: &Shelf<Chosen>, key: &str, index: u64, state: &State) -> Result<Chosen, Failure> {
-        kept.get(key, index, |_| {
-            let (mut ids, next) = self.choose(state)?;
+    fn select_cached(
+        &self,
+        cached: &IndexedCache<Selection>,
+        key: &str,
+        index: u64,
+        state: &State,
+    ) -> Result<Selection, ApiError> {
+        cached.get(key, index, |_| {
+            let (mut ids, next) = self.select(state)?;
             // The vector has capacity for all allocations, and is about to be cached.
             ids.shrink_to_fit();
-            Ok(Chosen { ids: Arc::new(ids), next })
+            Ok(Selection { ids: Arc::new(ids), next })
         })
     }
 
     /// Returns the sorted keys of the page, and the token of the next one.
-    fn choose(&self, state: &State) -> Result<(Vec<Key>, Option<String>), Failure> {
+    fn select(&self, state: &State) -> Result<(Vec<Key>, Option<String>), ApiError> {
         let by_id = !self.prefix.is_empty();
         // Allocate once: growing would briefly need twice the memory, and untouched pages cost nothing.
         let mut found: Vec<Key> = Vec::with_capacity(if by_id { 0 } else { state.allocation_count() });
@@ -118,17 +121,17 @@ impl Asked {
                 .map(|allocation| (if by_id { 0 } else { allocation.create_index }, allocation.id)),
         );
         found.sort_unstable();
-        if self.paging.is_whole() {
+        if self.paging.is_unpaged() {
             if self.paging.reverse {
                 found.reverse();
             }
             return Ok((found, None));
         }
-        self.paging.cut(
+        self.paging.page(
             found.into_iter(),
             |key| *key,
-            |(index, id)| identify::token(by_id, *index, id),
-            |token| identify::parse_token(by_id, token),
+            |(index, id)| ids::token(by_id, *index, id),
+            |token| ids::parse_token(by_id, token),
             |paging, (_, id)| match state.allocation(*id) {
                 Some(allocation) => paging.passes(&**allocation, nomadd_model::Allocation::FIELDS),
                 None => Ok(false),
@@ -139,38 +142,38 @@ impl Asked {
 }
 
 /// `GET /v1/allocation/ID`.
-pub async fn read(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let id: AllocationId = identify::whole(id, "alloc")?;
-    let (meta, found) = blocking::query(app, &call, &[WatchKey::Allocation(id)], |state| {
+pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let id: AllocationId = ids::parse(id, "alloc")?;
+    let (meta, found) = blocking::query(app, &req, &[WatchKey::Allocation(id)], |state| {
         Ok(match state.allocation(id) {
             Some(allocation) => (allocation.modify_index, Some(view::allocation(state, allocation)?)),
             None => (state.table_index(Table::Allocations), None),
         })
     })
     .await?;
-    answer::read(&call, &meta, &found.ok_or_else(|| Failure::not_found("alloc not found").of(&meta))?)
+    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("alloc not found").of(&meta))?)
 }
 
 /// `PUT /v1/allocation/ID/stop`.
-pub async fn stop(app: &App, call: Call, id: &str) -> Answered {
-    call.must_put()?;
-    let id: AllocationId = identify::whole(id, "alloc")?;
+pub async fn stop(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_put()?;
+    let id: AllocationId = ids::parse(id, "alloc")?;
     let options =
-        StopOptions { no_shutdown_delay: call.switch("no_shutdown_delay")?, reschedule: call.switch("reschedule")? };
-    let (index, done) = allocations::stop_with(app.server()?, &app.caller(&call)?, id, options).await?;
-    answer::written_with(&call, index, &done)
+        StopOptions { no_shutdown_delay: req.flag("no_shutdown_delay")?, reschedule: req.flag("reschedule")? };
+    let (index, done) = allocations::stop_with(app.server()?, &app.caller(&req)?, id, options).await?;
+    response::written_with(&req, index, &done)
 }
 
 /// `GET /v1/allocation/ID/checks`: the results are on the allocation's node.
-pub async fn checks(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let parsed: AllocationId = identify::whole(id, "alloc")?;
+pub async fn checks(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let parsed: AllocationId = ids::parse(id, "alloc")?;
     let is_here = app.client.as_ref().is_some_and(|client| client.allocation_status(parsed).is_ok());
     if !is_here && app.server.as_ref().is_some_and(|server| server.state().allocation(parsed).is_none()) {
-        return Err(Failure::not_found("alloc not found"));
+        return Err(ApiError::not_found("alloc not found"));
     }
-    super::client::allocation_checks(app, call, id).await
+    super::client::allocation_checks(app, req, id).await
 }
 
 #[cfg(test)]
@@ -226,24 +229,24 @@ mod tests {
     /// The default parts of a list.
     const PARTS: AllocationParts = AllocationParts { resources: false, task_states: true };
 
-    fn asked() -> Asked {
-        Asked { paging: Paging::default(), prefix: String::new(), scope: Scope::all() }
+    fn selector() -> Selector {
+        Selector { paging: Paging::default(), prefix: String::new(), scope: Scope::all() }
     }
 
     #[test]
-    fn what_a_list_shows_is_chosen_once_for_all_who_ask_the_same() {
-        let (kept, state) = (Shelf::default(), state(3));
-        let choose = |index| asked().choose_once(&kept, "allocations", index, &state).unwrap().ids;
-        let first = choose(7);
-        assert!(first.len() == 3 && Arc::ptr_eq(&first, &choose(7)));
-        assert!(!Arc::ptr_eq(&first, &choose(8)), "something has changed since");
+    fn identical_requests_share_one_selection() {
+        let (cached, state) = (IndexedCache::default(), state(3));
+        let choose = |index| selector().select_cached(&cached, "allocations", index, &state).unwrap().ids;
+        let first = select(7);
+        assert!(first.len() == 3 && Arc::ptr_eq(&first, &select(7)));
+        assert!(!Arc::ptr_eq(&first, &select(8)), "something has changed since");
     }
 
     #[tokio::test]
     async fn a_long_list_has_every_allocation_once_and_in_order() {
         let state = Arc::new(state(3_000));
-        let ids = asked().choose_once(&Shelf::default(), "allocations", 1, &state).unwrap().ids;
-        let body = stubs(&Tasks::new(), state, Arc::clone(&ids), Form::Compact, PARTS);
+        let ids = selector().select_cached(&IndexedCache::default(), "allocations", 1, &state).unwrap().ids;
+        let body = stubs(&Tasks::new(), state, Arc::clone(&ids), Format::Compact, PARTS);
         let list: Vec<serde_json::Value> = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap();
         let shown: Vec<&str> = list.iter().map(|stub| stub["ID"].as_str().unwrap()).collect();
         let expected: Vec<String> = ids.iter().map(|(_, id)| id.to_string()).collect();
@@ -259,13 +262,13 @@ mod tests {
             let line = status.lines().find_map(|line| line.strip_prefix(key)).unwrap();
             line.split_whitespace().next().unwrap().parse::<f64>().unwrap() * 1024.0 / 1e6
         };
-        let (kept, state) = (Shelf::default(), Arc::new(state(1_000_000)));
+        let (cached, state) = (IndexedCache::default(), Arc::new(state(1_000_000)));
         std::fs::write("/proc/self/clear_refs", "5").unwrap();
         let (before, started) = (memory("VmRSS:"), std::time::Instant::now());
-        let ids = asked().choose_once(&kept, "allocations", 1, &state).unwrap().ids;
-        let again = asked().choose_once(&kept, "allocations", 1, &state).unwrap().ids;
+        let ids = selector().select_cached(&cached, "allocations", 1, &state).unwrap().ids;
+        let again = selector().select_cached(&cached, "allocations", 1, &state).unwrap().ids;
         assert!(Arc::ptr_eq(&ids, &again), "it is kept");
-        let mut body = stubs(&Tasks::new(), state, ids, Form::Compact, PARTS);
+        let mut body = stubs(&Tasks::new(), state, ids, Format::Compact, PARTS);
         let mut bytes = 0;
         while let Some(piece) = body.frame().await {
             bytes += piece.unwrap().into_data().unwrap().len();

@@ -7,13 +7,13 @@ use nomadd_model::{AllocSignalRequest, AllocationId, AllocationRestartRequest, N
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::answer::{self, Answered};
 use crate::app::App;
-use crate::call::{Call, decode};
-use crate::failure::Failure;
+use crate::error::ApiError;
 use crate::forward;
+use crate::request::{ApiRequest, decode};
+use crate::response::{self, ApiResult};
 
-impl From<RequestError> for Failure {
+impl From<RequestError> for ApiError {
     fn from(error: RequestError) -> Self {
         let status = match error {
             RequestError::UnknownAllocation(_) => StatusCode::NOT_FOUND,
@@ -24,42 +24,42 @@ impl From<RequestError> for Failure {
 }
 
 /// Parses the ID of an allocation on this node. A malformed ID is a 404, like an unknown one.
-fn allocation(app: &App, call: &Call, id: &str) -> Result<AllocationId, Failure> {
-    app.check_region(call.text("region"))?;
+fn allocation(app: &App, req: &ApiRequest, id: &str) -> Result<AllocationId, ApiError> {
+    app.check_region(req.text("region"))?;
     app.client_for_allocation(id)?;
-    id.parse().map_err(|_| Failure::unknown_allocation(id))
+    id.parse().map_err(|_| ApiError::unknown_allocation(id))
 }
 
 /// Rejects a request for a node other than this one.
-pub(super) fn this_node(app: &App, call: &Call) -> Result<(), Failure> {
-    app.check_region(call.text("region"))?;
-    is_this_node(app, call.text("node_id"))
+pub(super) fn this_node(app: &App, req: &ApiRequest) -> Result<(), ApiError> {
+    app.check_region(req.text("region"))?;
+    is_this_node(app, req.text("node_id"))
 }
 
-fn is_this_node(app: &App, id: &str) -> Result<(), Failure> {
+fn is_this_node(app: &App, id: &str) -> Result<(), ApiError> {
     match (id, &app.client) {
         ("", Some(_)) => Ok(()),
-        ("", None) => Err(Failure::bad_request("No local Node and node_id not provided")),
+        ("", None) => Err(ApiError::bad_request("No local Node and node_id not provided")),
         (id, Some(client)) if id == client.node_id().to_string() => Ok(()),
-        (id, _) => Err(Failure::not_found(format!("Unknown node {id}"))),
+        (id, _) => Err(ApiError::not_found(format!("Unknown node {id}"))),
     }
 }
 
 /// `GET /v1/client/stats`.
-pub async fn host_stats(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    this_node(app, &call)?;
-    answer::json(&call, &app.client()?.stats().await)
+pub async fn host_stats(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    this_node(app, &req)?;
+    response::json(&req, &app.client()?.stats().await)
 }
 
 /// `PUT /v1/client/gc`.
-pub async fn collect_garbage(app: &App, call: Call) -> Answered {
-    if !call.is_get() && !call.is_put() {
-        return Err(Failure::method());
+pub async fn collect_garbage(app: &App, req: ApiRequest) -> ApiResult {
+    if !req.is_get() && !req.is_put() {
+        return Err(ApiError::method());
     }
-    this_node(app, &call)?;
+    this_node(app, &req)?;
     app.client()?.collect_garbage().await;
-    Ok(answer::empty())
+    Ok(response::empty())
 }
 
 /// A change to a node's metadata; null removes a key.
@@ -73,91 +73,94 @@ struct MetadataChange {
 }
 
 /// `/v1/client/metadata`: reads the node's static and dynamic metadata, or changes the dynamic part.
-pub async fn metadata(app: &App, mut call: Call) -> Answered {
-    if call.is_get() {
-        this_node(app, &call)?;
-        return told(&call, app.client()?.metadata());
+pub async fn metadata(app: &App, mut req: ApiRequest) -> ApiResult {
+    if req.is_get() {
+        this_node(app, &req)?;
+        return metadata_response(&req, app.client()?.metadata());
     }
-    call.must_put()?;
-    let body = call.bytes().await?;
+    req.must_put()?;
+    let body = req.bytes().await?;
     let MetadataChange { node, meta } = decode(&body)?;
     let node = node.unwrap_or_default();
-    if let Some(other) = elsewhere(app, &call, &node) {
-        return Box::pin(forward::to_node(app, other, call, body)).await;
+    if let Some(other) = remote_node(app, &req, &node) {
+        return Box::pin(forward::to_node(app, other, req, body)).await;
     }
-    this_node(app, &call)?;
+    this_node(app, &req)?;
     is_this_node(app, &node)?;
     let changed = app.client()?.change_metadata(meta.unwrap_or_default()).await;
-    told(&call, changed.map_err(|error| Failure::new(status_of(&error), nomadd_text::error_chain(&error)))?)
+    metadata_response(
+        &req,
+        changed.map_err(|error| ApiError::new(status_of(&error), nomadd_text::error_chain(&error)))?,
+    )
 }
 
 /// The other node that only the body names, as Nomad's Go client sends it. Forwarding looks only at the URL, so the
 /// handler must forward such a request.
-fn elsewhere(app: &App, call: &Call, node: &str) -> Option<NodeId> {
+fn remote_node(app: &App, req: &ApiRequest, node: &str) -> Option<NodeId> {
     let id: NodeId = Some(node).filter(|node| !node.is_empty())?.parse().ok()?;
     let here = app.client.as_ref().is_some_and(|client| client.node_id() == id);
-    (!here && app.ways.is_some() && call.text("node_id").is_empty()).then_some(id)
+    (!here && app.forwarder.is_some() && req.text("node_id").is_empty()).then_some(id)
 }
 
 fn status_of(error: &MetadataError) -> StatusCode {
     if error.is_bad_request() { StatusCode::BAD_REQUEST } else { StatusCode::INTERNAL_SERVER_ERROR }
 }
 
-fn told(call: &Call, metadata: Metadata) -> Answered {
+fn metadata_response(req: &ApiRequest, metadata: Metadata) -> ApiResult {
     let Metadata { all, dynamic, fixed } = metadata;
-    answer::json(call, &json!({ "Dynamic": dynamic, "Meta": all, "Static": fixed }))
+    response::json(req, &json!({ "Dynamic": dynamic, "Meta": all, "Static": fixed }))
 }
 
 /// `GET /v1/client/allocation/ID/stats`.
-pub async fn allocation_stats(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let id = allocation(app, &call, id)?;
-    let task = Some(call.text("task")).filter(|task| !task.is_empty());
-    answer::json(&call, &app.client()?.allocation_stats(id, task).await?)
+pub async fn allocation_stats(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let id = allocation(app, &req, id)?;
+    let task = Some(req.text("task")).filter(|task| !task.is_empty());
+    response::json(&req, &app.client()?.allocation_stats(id, task).await?)
 }
 
 /// `GET /v1/client/allocation/ID/checks`.
-pub async fn allocation_checks(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let id = allocation(app, &call, id)?;
-    answer::json(&call, &app.client()?.allocation_checks(id)?)
+pub async fn allocation_checks(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let id = allocation(app, &req, id)?;
+    response::json(&req, &app.client()?.allocation_checks(id)?)
 }
 
 /// `PUT /v1/client/allocation/ID/restart`.
-pub async fn restart(app: &App, mut call: Call, id: &str) -> Answered {
-    call.must_put()?;
-    let id = allocation(app, &call, id)?;
-    let request: AllocationRestartRequest = call.json_or_default().await?;
+pub async fn restart(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
+    req.must_put()?;
+    let id = allocation(app, &req, id)?;
+    let request: AllocationRestartRequest = req.json_or_default().await?;
     if request.all_tasks && !request.task_name.is_empty() {
-        return Err(Failure::bad_request("the task name cannot be used together with all tasks"));
+        return Err(ApiError::bad_request("the task name cannot be used together with all tasks"));
     }
     let task = Some(request.task_name.as_str()).filter(|task| !task.is_empty());
     let client = app.client()?;
     let restarted = if request.all_tasks { client.restart_all(id).await } else { client.restart(id, task).await };
     restarted.map_err(|error| match error {
-        RequestError::UnknownTask(task) => Failure::internal(format!("Could not find task runner for task: {task}")),
+        RequestError::UnknownTask(task) => ApiError::internal(format!("Could not find task runner for task: {task}")),
         other => other.into(),
     })?;
-    answer::json(&call, &json!({ "Index": 0 }))
+    response::json(&req, &json!({ "Index": 0 }))
 }
 
 /// `PUT /v1/client/allocation/ID/signal`.
-pub async fn signal(app: &App, mut call: Call, id: &str) -> Answered {
-    call.must_put()?;
-    let id = allocation(app, &call, id)?;
-    let request: AllocSignalRequest = call.json().await?;
+pub async fn signal(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
+    req.must_put()?;
+    let id = allocation(app, &req, id)?;
+    let request: AllocSignalRequest = req.json().await?;
     let task = Some(request.task.as_str()).filter(|task| !task.is_empty());
     app.client()?.signal(id, task, &request.signal).await?;
-    answer::json(&call, &json!({ "Index": 0 }))
+    response::json(&req, &json!({ "Index": 0 }))
 }
 
 /// `PUT /v1/client/allocation/ID/gc`.
-pub async fn collect_allocation(app: &App, call: Call, id: &str) -> Answered {
-    if !call.is_get() && !call.is_put() {
-        return Err(Failure::method());
+pub async fn collect_allocation(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    if !req.is_get() && !req.is_put() {
+        return Err(ApiError::method());
     }
-    let id = allocation(app, &call, id)?;
+    let id = allocation(app, &req, id)?;
     app.client()?.collect(id).await?;
     // Clients expect a JSON object.
-    answer::json(&call, &json!({}))
+    response::json(&req, &json!({}))
 }

@@ -6,63 +6,63 @@ use nomadd_model::{
 use nomadd_server::deployments::{self, Progress};
 use nomadd_state::{Table, WatchKey};
 
-use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::blocking;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
 use crate::page::Paging;
-use crate::{identify, view};
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
+use crate::{ids, view};
 
 /// `GET /v1/deployments`.
-pub async fn list(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    let paging = Paging::of(&call)?;
-    let prefix = identify::prefix(call.text("prefix"), "deployment")?;
+pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    let paging = Paging::of(&req)?;
+    let prefix = ids::prefix(req.text("prefix"), "deployment")?;
     let by_id = !prefix.is_empty();
-    let scope = call.scope();
-    blocking::list(app, &call, "deployments", &[Table::Deployments], |state| {
+    let scope = req.scope();
+    blocking::list(app, &req, "deployments", &[Table::Deployments], |state| {
         let mut found: Vec<_> = state
             .deployments()
-            .filter(|deployment| identify::begins(&deployment.id.0, &prefix))
+            .filter(|deployment| ids::has_prefix(&deployment.id.0, &prefix))
             .filter(|deployment| scope.includes(&deployment.namespace))
             .collect();
         if !by_id {
             found.sort_by_key(|deployment| (deployment.create_index, deployment.id));
         }
-        let page = paging.cut(
+        let page = paging.page(
             found.into_iter(),
             |deployment| (if by_id { 0 } else { deployment.create_index }, deployment.id),
-            |deployment| identify::token(by_id, deployment.create_index, deployment.id),
-            |token| identify::parse_token(by_id, token),
+            |deployment| ids::token(by_id, deployment.create_index, deployment.id),
+            |token| ids::parse_token(by_id, token),
             |paging, deployment| paging.passes(&***deployment, nomadd_model::Deployment::FIELDS),
             |deployment| nomadd_model::Deployment::clone(deployment),
         )?;
-        blocking::made(&call, page)
+        blocking::serialize_page(&req, page)
     })
     .await
 }
 
 /// `GET /v1/deployment/ID`.
-pub async fn read(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let id: DeploymentId = identify::whole(id, "deployment")?;
-    let (meta, found) = blocking::query(app, &call, &[WatchKey::Deployment(id)], |state| {
+pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let id: DeploymentId = ids::parse(id, "deployment")?;
+    let (meta, found) = blocking::query(app, &req, &[WatchKey::Deployment(id)], |state| {
         Ok(match state.deployment(id) {
             Some(deployment) => (deployment.modify_index, Some(deployment.clone())),
             None => (state.table_index(Table::Deployments), None),
         })
     })
     .await?;
-    answer::read(&call, &meta, &*found.ok_or_else(|| Failure::not_found("deployment not found").of(&meta))?)
+    response::read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("deployment not found").of(&meta))?)
 }
 
 /// `GET /v1/deployment/allocations/ID`.
-pub async fn allocations(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let id: DeploymentId = identify::whole(id, "deployment")?;
-    let parts = super::allocations::parts(&call)?;
-    let (meta, page) = blocking::query(app, &call, &[WatchKey::Table(Table::Allocations)], |state| {
+pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let id: DeploymentId = ids::parse(id, "deployment")?;
+    let parts = super::allocations::parts(&req)?;
+    let (meta, page) = blocking::query(app, &req, &[WatchKey::Table(Table::Allocations)], |state| {
         let page: Vec<_> = state
             .allocations_by_deployment(id)
             .map(|allocation| view::allocation_stub(state, allocation, parts))
@@ -71,18 +71,18 @@ pub async fn allocations(app: &App, call: Call, id: &str) -> Answered {
         Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), page))
     })
     .await?;
-    answer::read(&call, &meta, &page)
+    response::read(&req, &meta, &page)
 }
 
 /// `PUT /v1/deployment/{fail,pause,promote,…}/ID`.
-pub async fn change(app: &App, mut call: Call, action: &str, id: &str) -> Answered {
-    call.must_put()?;
-    let id: DeploymentId = identify::whole(id, "deployment")?;
-    let (server, caller) = (app.server()?, app.caller(&call)?);
+pub async fn change(app: &App, mut req: ApiRequest, action: &str, id: &str) -> ApiResult {
+    req.must_put()?;
+    let id: DeploymentId = ids::parse(id, "deployment")?;
+    let (server, caller) = (app.server()?, app.caller(&req)?);
     let (index, done) = match action {
         "fail" => deployments::fail(server, &caller, id).await?,
         "pause" => {
-            let request: DeploymentPauseRequest = request_for(&mut call, id).await?;
+            let request: DeploymentPauseRequest = request_for(&mut req, id).await?;
             deployments::set_progress(
                 server,
                 &caller,
@@ -92,30 +92,30 @@ pub async fn change(app: &App, mut call: Call, action: &str, id: &str) -> Answer
             .await?
         }
         "promote" => {
-            let DeploymentPromoteRequest { all, groups, .. } = request_for(&mut call, id).await?;
+            let DeploymentPromoteRequest { all, groups, .. } = request_for(&mut req, id).await?;
             let groups = (!all).then(|| groups.into_iter().map(Into::into).collect());
             deployments::promote(server, &caller, id, groups).await?
         }
         "unblock" => deployments::unblock(server, &caller, id).await?,
         "allocation-health" => {
-            let request: DeploymentAllocHealthRequest = request_for(&mut call, id).await?;
-            let ids = |texts: &[String]| -> Result<Vec<AllocationId>, Failure> {
-                texts.iter().map(|text| identify::whole(text, "alloc")).collect()
+            let request: DeploymentAllocHealthRequest = request_for(&mut req, id).await?;
+            let ids = |texts: &[String]| -> Result<Vec<AllocationId>, ApiError> {
+                texts.iter().map(|text| ids::parse(text, "alloc")).collect()
             };
             let (healthy, unhealthy) = (ids(&request.healthy_allocation_ids)?, ids(&request.unhealthy_allocation_ids)?);
             deployments::set_health(server, &caller, id, healthy, unhealthy).await?
         }
-        _ => return Err(Failure::no_path()),
+        _ => return Err(ApiError::no_path()),
     };
-    answer::written_with(&call, index, &done)
+    response::written_with(&req, index, &done)
 }
 
 /// Reads the request body, and rejects one whose `DeploymentID` is not the deployment in the path.
-async fn request_for<T: serde::de::DeserializeOwned>(call: &mut Call, id: DeploymentId) -> Result<T, Failure> {
-    let body = call.bytes().await?;
-    let fields: serde_json::Value = crate::call::decode(&body)?;
+async fn request_for<T: serde::de::DeserializeOwned>(req: &mut ApiRequest, id: DeploymentId) -> Result<T, ApiError> {
+    let body = req.bytes().await?;
+    let fields: serde_json::Value = crate::request::decode(&body)?;
     match fields["DeploymentID"].as_str().unwrap_or_default() {
-        named if named.is_empty() || named.parse().ok() == Some(id) => crate::call::decode(&body),
-        _ => Err(Failure::bad_request("Deployment ID does not match")),
+        named if named.is_empty() || named.parse().ok() == Some(id) => crate::request::decode(&body),
+        _ => Err(ApiError::bad_request("Deployment ID does not match")),
     }
 }

@@ -4,43 +4,43 @@ use nomadd_model::{EvalCountResponse, EvalDeleteRequest, Evaluation, EvaluationI
 use nomadd_server::evaluations;
 use nomadd_state::{State, Table, WatchKey};
 
-use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::blocking;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
 use crate::page::Paging;
-use crate::{identify, view};
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
+use crate::{ids, view};
 
 /// `GET` and `DELETE /v1/evaluations`.
-pub async fn collection(app: &App, mut call: Call) -> Answered {
-    if call.method == axum::http::Method::DELETE {
-        let request: EvalDeleteRequest = call.json().await?;
-        let ids = chosen(&app.server()?.state(), &call.namespace(), &request)?;
-        let (index, done) = evaluations::delete(app.server()?, &app.caller(&call)?, &ids).await?;
-        return answer::written(&call, index, &done);
+pub async fn collection(app: &App, mut req: ApiRequest) -> ApiResult {
+    if req.method == axum::http::Method::DELETE {
+        let request: EvalDeleteRequest = req.json().await?;
+        let ids = selected(&app.server()?.state(), &req.namespace(), &request)?;
+        let (index, done) = evaluations::delete(app.server()?, &app.caller(&req)?, &ids).await?;
+        return response::written(&req, index, &done);
     }
-    list(app, call).await
+    list(app, req).await
 }
 
 /// The evaluations that a delete request selects: by ID, or by a filter within its namespace.
-fn chosen(state: &State, namespace: &str, request: &EvalDeleteRequest) -> Result<Vec<EvaluationId>, Failure> {
+fn selected(state: &State, namespace: &str, request: &EvalDeleteRequest) -> Result<Vec<EvaluationId>, ApiError> {
     if request.eval_ids.is_empty() == request.filter.is_empty() {
-        return Err(Failure::bad_request("evals must be deleted by either ID or filter"));
+        return Err(ApiError::bad_request("evals must be deleted by either ID or filter"));
     }
     if !request.eval_ids.is_empty() {
-        return request.eval_ids.iter().map(|id| identify::whole(id, "eval")).collect();
+        return request.eval_ids.iter().map(|id| ids::parse(id, "eval")).collect();
     }
-    let filter = crate::filter::Filter::parse(&request.filter).map_err(Failure::bad_request)?;
+    let filter = crate::filter::Filter::parse(&request.filter).map_err(ApiError::bad_request)?;
     let mut ids = Vec::new();
     for evaluation in state.evaluations().filter(|found| is_in(namespace, found)) {
-        let mut object = serde_json::to_value(&**evaluation).map_err(Failure::internal)?;
+        let mut object = serde_json::to_value(&**evaluation).map_err(ApiError::internal)?;
         for field in Evaluation::FIELDS {
             if object.get(field).is_none() {
                 object[field] = serde_json::Value::Null;
             }
         }
-        if filter.matches(&object).map_err(Failure::bad_request)? {
+        if filter.matches(&object).map_err(ApiError::bad_request)? {
             ids.push(evaluation.id);
         }
     }
@@ -52,35 +52,35 @@ fn is_in(namespace: &str, evaluation: &Evaluation) -> bool {
     namespace == "*" || evaluation.namespace == *namespace
 }
 
-async fn list(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    let paging = Paging::of(&call)?;
-    let prefix = identify::prefix(call.text("prefix"), "eval")?;
+async fn list(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    let paging = Paging::of(&req)?;
+    let prefix = ids::prefix(req.text("prefix"), "eval")?;
     let by_id = !prefix.is_empty();
-    blocking::list(app, &call, "evaluations", &[Table::Evaluations], |state| {
-        let mut found = matching(state, &call, &prefix);
+    blocking::list(app, &req, "evaluations", &[Table::Evaluations], |state| {
+        let mut found = matching(state, &req, &prefix);
         if !by_id {
             found.sort_by_key(|evaluation| (evaluation.create_index, evaluation.id));
         }
-        let page = paging.cut(
+        let page = paging.page(
             found.into_iter(),
             |evaluation| (if by_id { 0 } else { evaluation.create_index }, evaluation.id),
-            |evaluation| identify::token(by_id, evaluation.create_index, evaluation.id),
-            |token| identify::parse_token(by_id, token),
+            |evaluation| ids::token(by_id, evaluation.create_index, evaluation.id),
+            |token| ids::parse_token(by_id, token),
             |paging, evaluation| paging.passes(&***evaluation, Evaluation::FIELDS),
             |evaluation| Evaluation::clone(evaluation),
         )?;
-        blocking::made(&call, page)
+        blocking::serialize_page(&req, page)
     })
     .await
 }
 
 /// The evaluations of a request's namespace, job, status and prefix, by id.
-fn matching<'a>(state: &'a State, call: &Call, prefix: &str) -> Vec<&'a std::sync::Arc<Evaluation>> {
-    let (scope, job, status) = (call.scope(), call.text("job"), call.text("status"));
+fn matching<'a>(state: &'a State, req: &ApiRequest, prefix: &str) -> Vec<&'a std::sync::Arc<Evaluation>> {
+    let (scope, job, status) = (req.scope(), req.text("job"), req.text("status"));
     state
         .evaluations()
-        .filter(|evaluation| identify::begins(&evaluation.id.0, prefix))
+        .filter(|evaluation| ids::has_prefix(&evaluation.id.0, prefix))
         .filter(|evaluation| scope.includes(&evaluation.namespace))
         .filter(|evaluation| job.is_empty() || evaluation.job_id == job)
         .filter(|evaluation| status.is_empty() || evaluation.status.as_str() == status)
@@ -88,37 +88,37 @@ fn matching<'a>(state: &'a State, call: &Call, prefix: &str) -> Vec<&'a std::syn
 }
 
 /// `GET /v1/evaluations/count`.
-pub async fn count(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    let paging = Paging::of(&call)?;
-    let prefix = identify::prefix(call.text("prefix"), "eval")?;
-    let (meta, count) = blocking::query(app, &call, &[WatchKey::Table(Table::Evaluations)], |state| {
+pub async fn count(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    let paging = Paging::of(&req)?;
+    let prefix = ids::prefix(req.text("prefix"), "eval")?;
+    let (meta, count) = blocking::query(app, &req, &[WatchKey::Table(Table::Evaluations)], |state| {
         let mut count = 0;
-        for evaluation in matching(state, &call, &prefix) {
+        for evaluation in matching(state, &req, &prefix) {
             count += i64::from(paging.passes(&**evaluation, Evaluation::FIELDS)?);
         }
         Ok((state.table_index(Table::Evaluations), count))
     })
     .await?;
-    answer::read_with_meta(&call, &meta, &EvalCountResponse { count })
+    response::read_with_meta(&req, &meta, &EvalCountResponse { count })
 }
 
 /// `GET /v1/evaluation/ID`.
-pub async fn read(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let id: EvaluationId = identify::whole(id, "eval").map_err(|failure| failure.within("failed to lookup eval"))?;
-    let related = call.switch("related")?;
-    let (meta, found) = blocking::query(app, &call, &[WatchKey::Evaluation(id)], |state| {
+pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let id: EvaluationId = ids::parse(id, "eval").map_err(|failure| failure.with_context("failed to lookup eval"))?;
+    let related = req.flag("related")?;
+    let (meta, found) = blocking::query(app, &req, &[WatchKey::Evaluation(id)], |state| {
         let Some(evaluation) = state.evaluation(id) else { return Ok((state.table_index(Table::Evaluations), None)) };
-        let mut value = serde_json::to_value(&**evaluation).map_err(Failure::internal)?;
+        let mut value = serde_json::to_value(&**evaluation).map_err(ApiError::internal)?;
         if related {
             let stubs: Vec<_> = related_to(state, evaluation).into_iter().map(stub).collect();
-            value["RelatedEvals"] = serde_json::to_value(stubs).map_err(Failure::internal)?;
+            value["RelatedEvals"] = serde_json::to_value(stubs).map_err(ApiError::internal)?;
         }
         Ok((evaluation.modify_index, Some(value)))
     })
     .await?;
-    answer::read(&call, &meta, &found.ok_or_else(|| Failure::not_found("eval not found").of(&meta))?)
+    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("eval not found").of(&meta))?)
 }
 
 /// The evaluations linked to this one, directly or transitively. The search is bounded by the job's evaluations.
@@ -162,11 +162,11 @@ fn stub(evaluation: &Evaluation) -> nomadd_model::EvaluationStub {
 }
 
 /// `GET /v1/evaluation/ID/allocations`.
-pub async fn allocations(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let id: EvaluationId = identify::whole(id, "eval")?;
-    let parts = super::allocations::parts(&call)?;
-    let (meta, page) = blocking::query(app, &call, &[WatchKey::Table(Table::Allocations)], |state| {
+pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let id: EvaluationId = ids::parse(id, "eval")?;
+    let parts = super::allocations::parts(&req)?;
+    let (meta, page) = blocking::query(app, &req, &[WatchKey::Table(Table::Allocations)], |state| {
         let page: Vec<_> = state
             .allocations_by_evaluation(id)
             .map(|allocation| view::allocation_stub(state, allocation, parts))
@@ -175,7 +175,7 @@ pub async fn allocations(app: &App, call: Call, id: &str) -> Answered {
         Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), page))
     })
     .await?;
-    answer::read(&call, &meta, &page)
+    response::read(&req, &meta, &page)
 }
 
 #[cfg(test)]
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filter_chooses_in_the_namespace_that_is_asked() {
+    fn a_filter_selects_only_in_the_requested_namespace() {
         let mut state = State::new();
         let evaluation = |number, namespace: &str| Evaluation {
             id: EvaluationId([number; 16]),
@@ -198,7 +198,7 @@ mod tests {
         state.apply(5, Time(1), Command::EvaluationUpsert(EvaluationUpsert { evaluations }));
         let request = EvalDeleteRequest { filter: "JobID == web".into(), ..EvalDeleteRequest::default() };
         for (namespace, expected) in [("default", &[1][..]), ("other", &[2]), ("*", &[1, 2]), ("third", &[])] {
-            let ids: Vec<u8> = chosen(&state, namespace, &request).unwrap().iter().map(|id| id.0[0]).collect();
+            let ids: Vec<u8> = selected(&state, namespace, &request).unwrap().iter().map(|id| id.0[0]).collect();
             assert_eq!(ids, expected, "{namespace}");
         }
     }

@@ -13,16 +13,16 @@ use nomadd_server::events::{Filter, Subscription};
 use nomadd_state::{Event, Payload, Topic};
 use serde_json::json;
 
-use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::authorize::denied;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 
 /// The heartbeat interval of an idle stream.
 const HEARTBEAT: Duration = Duration::from_secs(10);
 /// The maximum number of topics per stream.
-const MOST_TOPICS: usize = 128;
+const MAX_TOPICS: usize = 128;
 
 /// The state of the stream.
 enum Step {
@@ -33,32 +33,32 @@ enum Step {
 }
 
 /// `GET /v1/event/stream`.
-pub async fn stream(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    app.check_region(call.text("region"))?;
-    let from = match call.text("index") {
+pub async fn stream(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    app.check_region(req.text("region"))?;
+    let from = match req.text("index") {
         "" => 0,
         text => text
             .parse()
-            .map_err(|_| Failure::bad_request(format!("Unable to parse index: {text:?} is not a number")))?,
+            .map_err(|_| ApiError::bad_request(format!("Unable to parse index: {text:?} is not a number")))?,
     };
     let topics: Vec<&str> =
-        call.parameters.iter().filter(|(name, _)| name == "topic").map(|(_, value)| value.as_str()).collect();
+        req.parameters.iter().filter(|(name, _)| name == "topic").map(|(_, value)| value.as_str()).collect();
     if let Some(wrong) = topics
         .iter()
         .find(|topic| topic.is_empty() || topic.starts_with(':') || topic.ends_with(':') || topic.contains("::"))
     {
-        return Err(Failure::bad_request(format!(
+        return Err(ApiError::bad_request(format!(
             "Invalid topic query: {wrong:?} is neither TOPIC nor TOPIC:KEY, such as Job or Job:web"
         )));
     }
-    if topics.len() > MOST_TOPICS {
-        return Err(Failure::bad_request(format!("Invalid topic query: more than {MOST_TOPICS} topics")));
+    if topics.len() > MAX_TOPICS {
+        return Err(ApiError::bad_request(format!("Invalid topic query: more than {MAX_TOPICS} topics")));
     }
-    require_topics(&call, &topics)?;
-    let filter = Filter::new(topics, &call.namespace());
+    require_topics(&req, &topics)?;
+    let filter = Filter::new(topics, &req.namespace());
     let subscription = app.server()?.events().subscribe(filter, from);
-    let acl = Arc::clone(&call.access.acl);
+    let acl = Arc::clone(&req.access.acl);
     let lines = stream::unfold((subscription, acl, Step::Begin), |(mut subscription, acl, step)| async move {
         match step {
             Step::Begin => Some((heartbeat(), (subscription, acl, Step::Go))),
@@ -69,18 +69,18 @@ pub async fn stream(app: &App, call: Call) -> Answered {
             Step::End => None,
         }
     });
-    let mut response = answer::typed("application/json", Body::from_stream(lines.map(Ok::<_, Infallible>).fuse()));
+    let mut response = response::typed("application/json", Body::from_stream(lines.map(Ok::<_, Infallible>).fuse()));
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     Ok(response)
 }
 
 /// Rejects a topic whose events the caller may never see. Without a topic, or with `*`, access to any events is enough.
-fn require_topics(call: &Call, topics: &[&str]) -> Result<(), Failure> {
-    let (acl, namespace) = (&call.access.acl, call.namespace());
+fn require_topics(req: &ApiRequest, topics: &[&str]) -> Result<(), ApiError> {
+    let (acl, namespace) = (&req.access.acl, req.namespace());
     let named: Vec<Topic> = topics.iter().filter_map(|topic| topic.split(':').next()?.parse().ok()).collect();
     let is_allowed = |topic: &&Topic| allows_topic(acl, **topic, &namespace);
     match named.iter().find(|topic| !is_allowed(topic)) {
-        Some(topic) => Err(denied(format_args!("the right to read the objects of topic {topic}"))),
+        Some(topic) => Err(denied(format_args!("permission to read the objects of topic {topic}"))),
         None if Topic::ALL.iter().any(|topic| is_allowed(&topic)) => Ok(()),
         None => Err(denied(format_args!("the capability read-job in namespace {namespace:?}"))),
     }
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_quiet_stream_says_that_it_is_alive() {
+    async fn an_idle_stream_sends_heartbeats() {
         let mut subscription = Events::default().subscribe(Filter::new([], "*"), 0);
         let (line, step) = next(&mut subscription, &Acl::management()).await;
         assert!(line == "{}\n" && matches!(step, Step::Go), "{line:?}");

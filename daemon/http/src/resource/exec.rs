@@ -14,20 +14,20 @@ use nomadd_model::{AllocationId, Bytes, noun};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::answer::Answered;
 use crate::app::App;
 use crate::authorize::{self, Guard};
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
+use crate::response::ApiResult;
 
 /// The largest frame from a client, in bytes.
 const MAX_FRAME: usize = 1 << 20;
 /// How much is read from the command at a time, in bytes.
 const CHUNK: usize = 16 << 10;
 /// How many output chunks are buffered for a slow client.
-const WAITING: usize = 16;
+const OUTPUT_BUFFER_CHUNKS: usize = 16;
 /// How long a terminal is still read after its command has exited.
-const REST: Duration = Duration::from_secs(2);
+const TERMINAL_GRACE: Duration = Duration::from_secs(2);
 /// How long to wait for the client to close after the last frame.
 const LINGER: Duration = Duration::from_secs(5);
 /// How long a browser has to send its token.
@@ -37,15 +37,15 @@ const NO_SOCKET: &str = "websocket connection not found in context";
 noun! {
     /// A frame in either direction.
     pub struct Frame {
-        pub stdin: Option<Piece> = "stdin" [omit],
+        pub stdin: Option<Chunk> = "stdin" [omit],
         pub tty_size: Option<Size> = "tty_size" [omit],
-        pub stdout: Option<Piece> = "stdout" [omit],
-        pub stderr: Option<Piece> = "stderr" [omit],
+        pub stdout: Option<Chunk> = "stdout" [omit],
+        pub stderr: Option<Chunk> = "stderr" [omit],
         pub exited: bool = "exited" [omit],
-        pub result: Option<Ended> = "result" [omit],
+        pub result: Option<ExitResult> = "result" [omit],
     }
     /// A chunk of a stream, or its end.
-    pub struct Piece {
+    pub struct Chunk {
         pub data: Bytes = "data" [omit],
         pub close: bool = "close" [omit],
     }
@@ -55,26 +55,26 @@ noun! {
         pub width: u64 = "width" [omit],
     }
     /// The command's exit status.
-    pub struct Ended {
+    pub struct ExitResult {
         pub exit_code: i64 = "exit_code" [omit],
     }
 }
 
 /// `GET /v1/client/allocation/ID/exec`.
-pub async fn exec(app: &App, call: Call, id: &str) -> Answered {
-    let command = serde_json::from_str(call.text("command"))
-        .map_err(|error| Failure::bad_request(format!("command must be a JSON list of texts: {error}")));
-    open(app, call, id.to_owned(), move |_, _, _| command).await
+pub async fn exec(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    let command = serde_json::from_str(req.text("command"))
+        .map_err(|error| ApiError::bad_request(format!("command must be a JSON array of strings: {error}")));
+    open(app, req, id.to_owned(), move |_, _, _| command).await
 }
 
 /// `GET /v1/job/ID/action`: an exec session whose command is in the allocation's version of the job.
-pub async fn action(app: &App, call: Call, job: &str) -> Answered {
-    let (id, name, job) = (call.text("allocID").to_owned(), call.text("action").to_owned(), job.to_owned());
-    open(app, call, id, move |client, id, task| {
+pub async fn action(app: &App, req: ApiRequest, job: &str) -> ApiResult {
+    let (id, name, job) = (req.text("allocID").to_owned(), req.text("action").to_owned(), job.to_owned());
+    open(app, req, id, move |client, id, task| {
         if client.allocation(id).is_some_and(|assigned| assigned.allocation.job_id != job.as_str()) {
-            return Err(Failure::bad_request(format!("job {job} does not have allocation {id}")));
+            return Err(ApiError::bad_request(format!("job {job} does not have allocation {id}")));
         }
-        client.action(id, task, &name).map_err(Failure::bad_request)
+        client.action(id, task, &name).map_err(ApiError::bad_request)
     })
     .await
 }
@@ -83,28 +83,28 @@ pub async fn action(app: &App, call: Call, job: &str) -> Answered {
 /// the token arrives in the first frame, and authorization waits for it.
 async fn open(
     app: &App,
-    mut call: Call,
+    mut req: ApiRequest,
     id: String,
-    command: impl FnOnce(&Client, AllocationId, &str) -> Result<Vec<String>, Failure> + Send + 'static,
-) -> Answered {
-    app.check_region(call.text("region"))?;
-    let (app, task, secret) = (app.clone(), call.text("task").to_owned(), authorize::secret(&call.headers).to_owned());
-    let has_handshake = call.switch("ws_handshake")? && call.upgrade.is_some() && app.info.acl_enabled;
-    let terminal = call.switch("tty")?.then_some(TerminalSize { rows: 24, columns: 80 });
-    let is_upgrade = call.upgrade.is_some();
+    command: impl FnOnce(&Client, AllocationId, &str) -> Result<Vec<String>, ApiError> + Send + 'static,
+) -> ApiResult {
+    app.check_region(req.text("region"))?;
+    let (app, task, secret) = (app.clone(), req.text("task").to_owned(), authorize::secret(&req.headers).to_owned());
+    let has_handshake = req.flag("ws_handshake")? && req.upgrade.is_some() && app.info.acl_enabled;
+    let terminal = req.flag("tty")?.then_some(TerminalSize { rows: 24, columns: 80 });
+    let is_upgrade = req.upgrade.is_some();
     let prepare = move |secret: String| async move {
         let guard = authorize::exec(&app, &secret, &id, &task).await?;
         if !is_upgrade {
-            return Err(Failure::internal(NO_SOCKET));
+            return Err(ApiError::internal(NO_SOCKET));
         }
         let client = app.client_for_allocation(&id)?.clone();
         let known = id.parse().ok().filter(|id| client.allocation_status(*id).is_ok());
-        let id = known.ok_or_else(|| Failure::unknown_allocation(&id))?;
+        let id = known.ok_or_else(|| ApiError::unknown_allocation(&id))?;
         let command = command(&client, id, &task)?;
         Ok(Session { client, id, task, command, terminal, guard })
     };
-    let upgrade = call.upgrade.take().map(|upgrade| upgrade.max_message_size(MAX_FRAME));
-    let upgrade = move || upgrade.ok_or_else(|| Failure::internal(NO_SOCKET));
+    let upgrade = req.upgrade.take().map(|upgrade| upgrade.max_message_size(MAX_FRAME));
+    let upgrade = move || upgrade.ok_or_else(|| ApiError::internal(NO_SOCKET));
     if !has_handshake {
         let session = prepare(secret).await?;
         return Ok(upgrade()?.on_upgrade(|socket| session.run(socket)).into_response());
@@ -116,19 +116,19 @@ async fn open(
         };
         match session {
             Ok(session) => session.run(socket).await,
-            Err(failure) => drop(socket.send(refusal(close_code::ERROR, &failure.to_string())).await),
+            Err(failure) => drop(socket.send(close_frame(close_code::ERROR, &failure.to_string())).await),
         }
     });
     Ok(response.into_response())
 }
 
 /// Reads the token from the first frame.
-async fn handshake(socket: &mut WebSocket) -> Result<String, Failure> {
+async fn handshake(socket: &mut WebSocket) -> Result<String, ApiError> {
     let first = tokio::time::timeout(HANDSHAKE_TIMEOUT, socket.recv()).await.ok().flatten().and_then(Result::ok);
     let frame = first.and_then(|message| serde_json::from_slice::<serde_json::Value>(&message.into_data()).ok());
     let frame = frame.filter(|frame| frame["version"] == 1);
     let frame =
-        frame.ok_or_else(|| Failure::bad_request("the first frame must be {\"version\":1,\"auth_token\":\"…\"}"))?;
+        frame.ok_or_else(|| ApiError::bad_request("the first frame must be {\"version\":1,\"auth_token\":\"…\"}"))?;
     Ok(frame["auth_token"].as_str().unwrap_or_default().to_owned())
 }
 
@@ -146,7 +146,7 @@ impl Session {
     async fn run(self, mut socket: WebSocket) {
         let Self { client, id, task, command, terminal, guard } = self;
         if command.is_empty() {
-            drop(socket.send(refusal(close_code::POLICY, "command is not present")).await);
+            drop(socket.send(close_frame(close_code::POLICY, "command is not present")).await);
             return;
         }
         match (client.exec(id, &task, command, terminal).await, guard) {
@@ -157,12 +157,14 @@ impl Session {
                 _ = guard.revoked() => {}
             },
             // The client may be gone already.
-            (Err(error), _) => drop(socket.send(refusal(close_code::ERROR, &nomadd_text::error_chain(&error))).await),
+            (Err(error), _) => {
+                drop(socket.send(close_frame(close_code::ERROR, &nomadd_text::error_chain(&error))).await)
+            }
         }
     }
 }
 
-fn refusal(code: u16, reason: &str) -> Message {
+fn close_frame(code: u16, reason: &str) -> Message {
     // A close frame carries 123 bytes at most.
     let end = (0..=reason.len().min(120)).rev().find(|at| reason.is_char_boundary(*at)).unwrap_or(0);
     Message::Close(Some(CloseFrame { code, reason: reason[..end].to_owned().into() }))
@@ -172,10 +174,10 @@ fn refusal(code: u16, reason: &str) -> Message {
 async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
     let ExecSession { stdin, stdout, stderr, control } = session;
     let (mut to_client, from_client) = socket.split();
-    let (sender, mut output) = mpsc::channel(WAITING);
+    let (sender, mut output) = mpsc::channel(OUTPUT_BUFFER_CHUNKS);
     let (closed, input_is_closed) = oneshot::channel();
     // Input and output run concurrently, so that a command that writes while it reads cannot deadlock.
-    let mut taken = std::pin::pin!(take(from_client, stdin, &control, closed));
+    let mut taken = std::pin::pin!(forward_input(from_client, stdin, &control, closed));
     // A shell's background processes keep its terminal open, so stop reading after a grace period. Without a terminal,
     // read to the end: the output may be an archive.
     let over = async {
@@ -183,13 +185,13 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
         if !has_terminal {
             std::future::pending::<()>().await;
         }
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(TERMINAL_GRACE).await;
     };
     let read = async {
         // The exit status is sent after both output streams have ended.
         tokio::join!(
-            read(stdout, sender.clone(), Which::Stdout, over),
-            read(stderr, sender.clone(), Which::Stderr, std::future::pending())
+            read(stdout, sender.clone(), OutputStream::Stdout, over),
+            read(stderr, sender.clone(), OutputStream::Stderr, std::future::pending())
         );
         drop(sender);
         control.wait().await.exit_code
@@ -200,7 +202,7 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
         }
         Ok::<_, axum::Error>(())
     };
-    let told = async {
+    let finished = async {
         let (code, sent) = tokio::join!(read, sent);
         sent?;
         // As in Nomad, the last frame waits until the client closes stdin. A terminal never does.
@@ -211,36 +213,37 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
     };
     // If the client disconnects or sends an invalid frame, dropping the control handle kills the command.
     let ended = tokio::select! {
-        code = told => code.map_err(|_| String::new()),
+        code = finished => code.map_err(|_| String::new()),
         reason = &mut taken => Err(reason),
     };
     match ended {
         Ok(code) => {
-            let last = Frame { exited: true, result: Some(Ended { exit_code: i64::from(code) }), ..Frame::default() };
+            let last =
+                Frame { exited: true, result: Some(ExitResult { exit_code: i64::from(code) }), ..Frame::default() };
             let _gone = send(&mut to_client, &last).await;
             let _gone = to_client.send(Message::Close(None)).await;
             // Drain remaining input: closing with unread data resets the socket and can discard the last frame.
             let _left = tokio::time::timeout(LINGER, taken).await;
         }
         Err(reason) if !reason.is_empty() => {
-            let _gone = to_client.send(refusal(close_code::ERROR, &reason)).await;
+            let _gone = to_client.send(close_frame(close_code::ERROR, &reason)).await;
         }
         Err(_) => {}
     }
 }
 
 #[derive(Clone, Copy)]
-enum Which {
+enum OutputStream {
     Stdout,
     Stderr,
 }
 
 /// Reads one output stream to its end, or until `over` completes and no data is ready. The bounded channel applies
 /// backpressure from a slow client.
-async fn read(mut from: Output, to: mpsc::Sender<Frame>, which: Which, over: impl Future<Output = ()>) {
-    let framed = |piece: Piece| match which {
-        Which::Stdout => Frame { stdout: Some(piece), ..Frame::default() },
-        Which::Stderr => Frame { stderr: Some(piece), ..Frame::default() },
+async fn read(mut from: Output, to: mpsc::Sender<Frame>, which: OutputStream, over: impl Future<Output = ()>) {
+    let framed = |chunk: Chunk| match which {
+        OutputStream::Stdout => Frame { stdout: Some(chunk), ..Frame::default() },
+        OutputStream::Stderr => Frame { stderr: Some(chunk), ..Frame::default() },
     };
     let mut over = std::pin::pin!(over);
     let mut buffer = vec![0; CHUNK];
@@ -253,11 +256,11 @@ async fn read(mut from: Output, to: mpsc::Sender<Frame>, which: Which, over: imp
         };
         let Ok(count @ 1..) = read else { break };
         let data = Bytes(buffer[..count].to_vec());
-        if to.send(framed(Piece { data, close: false })).await.is_err() {
+        if to.send(framed(Chunk { data, close: false })).await.is_err() {
             return;
         }
     }
-    let _gone = to.send(framed(Piece { data: Bytes::default(), close: true })).await;
+    let _gone = to.send(framed(Chunk { data: Bytes::default(), close: true })).await;
 }
 
 /// Decodes a frame from the client. WebSocket control messages give `None`.
@@ -271,7 +274,7 @@ fn input(message: Message) -> Result<Option<Frame>, String> {
 }
 
 /// Forwards the client's input until it disconnects. Returns the error for an invalid frame, or an empty string.
-async fn take(
+async fn forward_input(
     mut from: SplitStream<WebSocket>,
     stdin: Input,
     control: &ExecControl,
@@ -289,15 +292,15 @@ async fn take(
             // The command may have exited meanwhile.
             let _ended = control.resize(TerminalSize { rows: cut(height), columns: cut(width) });
         }
-        let Some(piece) = frame.stdin else { continue };
+        let Some(chunk) = frame.stdin else { continue };
         if let Some(open) = &mut stdin {
-            let written = if piece.data.0.is_empty() { Ok(()) } else { open.write_all(&piece.data.0).await };
-            if piece.close || written.is_err() {
+            let written = if chunk.data.0.is_empty() { Ok(()) } else { open.write_all(&chunk.data.0).await };
+            if chunk.close || written.is_err() {
                 let _ended = open.shutdown().await;
                 stdin = None;
             }
         }
-        if piece.close
+        if chunk.close
             && let Some(closed) = closed.take()
         {
             let _over = closed.send(());

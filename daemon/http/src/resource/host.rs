@@ -9,30 +9,31 @@ use std::path::Path;
 use nomadd_runtime::tasks::{End, TaskKind};
 use serde_json::{Value, json};
 
-use crate::answer::{self, Answered};
 use crate::app::App;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 
 /// The maximum number of bytes returned from a host file.
-const MOST: u64 = 64 << 10;
+const MAX_FILE_BYTES: u64 = 64 << 10;
 /// Environment variables whose values are useful and not secret.
-const TOLD: &[&str] = &["GOMAXPROCS", "HOME", "LANG", "LC_ALL", "PATH", "PWD", "SHELL", "TZ", "USER"];
+const EXPOSED_VARIABLES: &[&str] = &["GOMAXPROCS", "HOME", "LANG", "LC_ALL", "PATH", "PWD", "SHELL", "TZ", "USER"];
 /// Local file system types. An unresponsive network file system would block the response.
-const OWN: &[&str] = &["bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "overlay", "tmpfs", "vfat", "xfs", "zfs"];
+const LOCAL_FILE_SYSTEMS: &[&str] =
+    &["bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "overlay", "tmpfs", "vfat", "xfs", "zfs"];
 
 /// `GET /v1/agent/tasks`: the process's long-lived tasks by kind, with the consequence of their exit, and its threads,
 /// which show where an agent hangs.
-pub async fn tasks(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    app.check_region(call.text("region"))?;
+pub async fn tasks(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    app.check_region(req.text("region"))?;
     let running = app.runtime.tasks.running();
     let body = json!({
         "Name": app.info.name, "Total": running.values().sum::<usize>(), "Tasks": rows(&running),
         // Read on this thread, because the pool's threads may be the ones that hang.
         "Threads": threads(),
     });
-    answer::json(&call, &body)
+    response::json(&req, &body)
 }
 
 fn rows(running: &BTreeMap<TaskKind, usize>) -> Vec<Value> {
@@ -63,14 +64,14 @@ fn thread(id: &str, name: &str, stat: &str, waits: &str) -> Option<Value> {
 }
 
 /// `GET /v1/agent/host`, with `enable_debug` only, as in Nomad.
-pub async fn host(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    app.check_region(call.text("region"))?;
+pub async fn host(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    app.check_region(req.text("region"))?;
     if !app.info.debug {
-        return Err(Failure::forbidden("Permission denied"));
+        return Err(ApiError::forbidden("Permission denied"));
     }
-    let data = app.runtime.pool.run(data).await.map_err(Failure::internal)?;
-    answer::json(&call, &json!({ "AgentID": app.info.name, "HostData": data }))
+    let data = app.runtime.pool.run(data).await.map_err(ApiError::internal)?;
+    response::json(&req, &json!({ "AgentID": app.info.name, "HostData": data }))
 }
 
 fn data() -> Value {
@@ -81,7 +82,7 @@ fn data() -> Value {
         "Hosts": text("/etc/hosts"),
         "Environment": std::env::vars_os().map(|(name, value)| {
             let name = name.to_string_lossy().into_owned();
-            let told = TOLD.contains(&name.as_str());
+            let told = EXPOSED_VARIABLES.contains(&name.as_str());
             let value = if told { value.to_string_lossy().into_owned() } else { "<redacted>".to_owned() };
             (name, value)
         }).collect::<BTreeMap<_, _>>(),
@@ -93,7 +94,7 @@ fn data() -> Value {
 fn text(path: impl AsRef<Path>) -> String {
     let mut bytes = Vec::new();
     // A missing file gives an empty string.
-    let _read = std::fs::File::open(path).and_then(|file| file.take(MOST).read_to_end(&mut bytes));
+    let _read = std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
@@ -134,7 +135,7 @@ fn disks() -> BTreeMap<String, Value> {
         let mut words = line.split(' ').skip(1);
         let (point, kind) = (words.next()?, words.next()?);
         // Skip the small secrets file system of each task: there are many, and they are not informative.
-        (OWN.contains(&kind) && !point.ends_with("/secrets")).then_some(point)
+        (LOCAL_FILE_SYSTEMS.contains(&kind) && !point.ends_with("/secrets")).then_some(point)
     });
     let of = |point: &str| {
         let stat = nix::sys::statvfs::statvfs(point).ok()?;
@@ -150,14 +151,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tasks_are_told_by_kind_with_what_their_end_means() {
+    fn tasks_are_reported_by_kind_with_their_exit_policy() {
         let rows = rows(&BTreeMap::from([(TaskKind::PlanApplier, 1), (TaskKind::HttpConnection, 3)]));
         assert_eq!(rows[0], json!({ "Kind": "HttpConnection", "Count": 3, "NeededByTheAgent": false }));
         assert_eq!(rows[1], json!({ "Kind": "PlanApplier", "Count": 1, "NeededByTheAgent": true }));
     }
 
     #[test]
-    fn threads_are_told_with_where_they_wait() {
+    fn threads_are_reported_with_their_wait_channel() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194304 1 0 0 0 25 5 0 0 20 0 9 0 100";
         let expected =
             json!({ "ID": "7", "Name": "a) b", "State": "S", "WaitsIn": "futex_do_wait", "CPUMilliseconds": 300 });
@@ -166,14 +167,14 @@ mod tests {
     }
 
     #[test]
-    fn the_host_is_told_without_what_its_environment_holds() {
+    fn host_data_omits_environment_values() {
         let data = data();
         assert!(data["OS"].as_str().unwrap().starts_with("Linux "), "{data}");
         assert!(!data["Disk"].as_object().unwrap().is_empty(), "{data}");
         let environment = data["Environment"].as_object().unwrap();
         assert!(environment.contains_key("PATH"));
         for (name, value) in environment {
-            assert!(TOLD.contains(&name.as_str()) || value == "<redacted>", "{name}");
+            assert!(EXPOSED_VARIABLES.contains(&name.as_str()) || value == "<redacted>", "{name}");
         }
     }
 }

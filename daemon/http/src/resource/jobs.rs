@@ -1,8 +1,8 @@
 //! Jobs: list, register, parse and validate. The routes of a single job are in `jobs/`.
 
-mod change;
-mod look;
+mod read;
 mod statuses;
+mod write;
 
 use nomadd_acl::Capability;
 use nomadd_jobspec::{Dialect, Options, Source, Variables};
@@ -10,41 +10,41 @@ use nomadd_model::{JobRegisterRequest, JobValidateRequest, JobsParseRequest, Tex
 use nomadd_server::jobs;
 use nomadd_state::Table;
 
-use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::authorize::authorize_job;
 use crate::blocking;
-use crate::call::{Call, decode};
-use crate::failure::Failure;
+use crate::error::ApiError;
 use crate::page::Paging;
+use crate::request::{ApiRequest, decode};
+use crate::response::{self, ApiResult};
 use crate::{forward, view};
 
-pub use change::{dispatch, dispatch_payload, evaluate, one, periodic_force, plan, revert, scale, stable, tag_version};
-pub use look::{
+pub use read::{
     actions, allocations, dependencies, deployment, deployments, evaluations, submission, summary, versions, why,
 };
 pub use statuses::{Page, statuses};
+pub use write::{dispatch, dispatch_payload, evaluate, one, periodic_force, plan, revert, scale, stable, tag_version};
 
 /// The largest job file that the server parses, in bytes.
 const MAX_SOURCE: usize = 1_000_000;
 
 /// `/v1/jobs`: list and register.
-pub async fn collection(app: &App, call: Call) -> Answered {
-    if call.is_put() {
-        return register(app, call, None).await;
+pub async fn collection(app: &App, req: ApiRequest) -> ApiResult {
+    if req.is_put() {
+        return register(app, req, None).await;
     }
-    call.must_get()?;
-    list(app, call).await
+    req.must_get()?;
+    list(app, req).await
 }
 
 /// `GET /v1/jobs`.
-async fn list(app: &App, call: Call) -> Answered {
-    let paging = Paging::of(&call)?;
-    let (scope, prefix, with_meta) = (call.scope(), call.text("prefix").to_owned(), call.switch("meta")?);
-    blocking::list(app, &call, "jobs", &[Table::Jobs, Table::Summaries], |state| {
+async fn list(app: &App, req: ApiRequest) -> ApiResult {
+    let paging = Paging::of(&req)?;
+    let (scope, prefix, with_meta) = (req.scope(), req.text("prefix").to_owned(), req.flag("meta")?);
+    blocking::list(app, &req, "jobs", &[Table::Jobs, Table::Summaries], |state| {
         let visible =
             state.jobs().filter(|job| scope.includes(&job.namespace)).filter(|job| job.id.starts_with(&prefix));
-        let page = paging.cut(
+        let page = paging.page(
             visible,
             |job| (job.namespace.clone(), job.id.clone()),
             |job| format!("{}.{}", job.namespace, job.id),
@@ -52,55 +52,55 @@ async fn list(app: &App, call: Call) -> Answered {
             |paging, job| paging.passes(&***job, nomadd_model::Job::FIELDS),
             |job| view::job_stub(state, job, with_meta),
         )?;
-        blocking::made(&call, page)
+        blocking::serialize_page(&req, page)
     })
     .await
 }
 
 /// `PUT /v1/jobs` and `PUT /v1/job/ID`.
-async fn register(app: &App, mut call: Call, id: Option<&str>) -> Answered {
-    let caller = app.caller(&call)?;
-    let body = call.bytes().await?;
+async fn register(app: &App, mut req: ApiRequest, id: Option<&str>) -> ApiResult {
+    let caller = app.caller(&req)?;
+    let body = req.bytes().await?;
     let mut request: JobRegisterRequest = decode(&body)?;
-    let job = request.job.as_mut().ok_or_else(|| Failure::bad_request("Job must be specified"))?;
-    if let Some(region) = elsewhere(app, &call, job) {
-        return Box::pin(forward::to_region(app, region, call, body)).await;
+    let job = request.job.as_mut().ok_or_else(|| ApiError::bad_request("Job must be specified"))?;
+    if let Some(region) = remote_region(app, &req, job) {
+        return Box::pin(forward::to_region(app, region, req, body)).await;
     }
     drop(body);
     if id.is_some_and(|id| job.id.as_deref() != Some(id)) {
-        return Err(Failure::bad_request("Job ID does not match name"));
+        return Err(ApiError::bad_request("Job ID does not match name"));
     }
     if job.id.is_none() {
-        return Err(Failure::bad_request("Job ID hasn't been provided"));
+        return Err(ApiError::bad_request("Job ID hasn't been provided"));
     }
-    into_namespace(&call, &request.namespace, job);
-    authorize_job(&call.access, job, &[Capability::RegisterJob])?;
+    into_namespace(&req, &request.namespace, job);
+    authorize_job(&req.access, job, &[Capability::RegisterJob])?;
     app.check_region(job.region.as_deref().filter(|region| *region != "global").unwrap_or_default())?;
     let (index, done) = jobs::register(app.server()?, &caller, request).await?;
-    answer::written_with_meta(&call, index, &done)
+    response::written_with_meta(&req, index, &done)
 }
 
 /// The job's region, if it is another region and the request does not name one.
-fn elsewhere(app: &App, call: &Call, job: &nomadd_model::spec::Job) -> Option<String> {
+fn remote_region(app: &App, req: &ApiRequest, job: &nomadd_model::spec::Job) -> Option<String> {
     let region = job.region.as_deref().filter(|region| !matches!(*region, "" | "global"))?;
-    (call.text("region").is_empty() && region != app.info.region).then(|| region.to_owned())
+    (req.text("region").is_empty() && region != app.info.region).then(|| region.to_owned())
 }
 
 /// Sets the job's namespace. The query parameter takes precedence, then the request body's field, then the job's own.
-fn into_namespace(call: &Call, beside: &str, job: &mut nomadd_model::spec::Job) {
-    let namespace = call.namespace_for(if beside.is_empty() { job.namespace.as_deref() } else { Some(beside) });
+fn into_namespace(req: &ApiRequest, beside: &str, job: &mut nomadd_model::spec::Job) {
+    let namespace = req.namespace_for(if beside.is_empty() { job.namespace.as_deref() } else { Some(beside) });
     job.namespace = Some(namespace.to_string());
 }
 
 /// `POST /v1/jobs/parse`. File functions are disabled.
-pub async fn parse(app: &App, mut call: Call) -> Answered {
-    call.must_put()?;
-    let request: JobsParseRequest = call.json().await?;
+pub async fn parse(app: &App, mut req: ApiRequest) -> ApiResult {
+    req.must_put()?;
+    let request: JobsParseRequest = req.json().await?;
     if request.job_hcl.is_empty() {
-        return Err(Failure::bad_request("Job spec is empty"));
+        return Err(ApiError::bad_request("Job spec is empty"));
     }
     if request.job_hcl.len() > MAX_SOURCE {
-        return Err(Failure::bad_request(format!(
+        return Err(ApiError::bad_request(format!(
             "Failed to parse job: it has {} bytes; at most {MAX_SOURCE} are allowed",
             request.job_hcl.len()
         )));
@@ -119,19 +119,19 @@ pub async fn parse(app: &App, mut call: Call) -> Answered {
     });
     let job = parsed
         .await
-        .map_err(Failure::internal)?
-        .map_err(|wrong| Failure::bad_request(format!("Failed to parse job: {wrong}")))?;
-    answer::json(&call, &job)
+        .map_err(ApiError::internal)?
+        .map_err(|wrong| ApiError::bad_request(format!("Failed to parse job: {wrong}")))?;
+    response::json(&req, &job)
 }
 
 /// `PUT /v1/validate/job`.
-pub async fn validate(app: &App, mut call: Call) -> Answered {
-    call.must_put()?;
-    let caller = app.caller(&call)?;
-    let mut request: JobValidateRequest = call.json().await?;
-    let job = request.job.as_mut().ok_or_else(|| Failure::bad_request("Job must be specified"))?;
-    into_namespace(&call, &request.namespace, job);
-    call.access.require(job.namespace.as_deref().unwrap_or_default(), &[Capability::ReadJob])?;
+pub async fn validate(app: &App, mut req: ApiRequest) -> ApiResult {
+    req.must_put()?;
+    let caller = app.caller(&req)?;
+    let mut request: JobValidateRequest = req.json().await?;
+    let job = request.job.as_mut().ok_or_else(|| ApiError::bad_request("Job must be specified"))?;
+    into_namespace(&req, &request.namespace, job);
+    req.access.require(job.namespace.as_deref().unwrap_or_default(), &[Capability::ReadJob])?;
     let done = jobs::validate(app.server()?, &caller, request)?;
-    answer::json(&call, &done)
+    response::json(&req, &done)
 }

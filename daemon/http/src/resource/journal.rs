@@ -15,21 +15,21 @@ use serde_json::json;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::client::this_node;
-use crate::answer::{self, Answered};
 use crate::app::App;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 
 /// The maximum number of concurrent readers; each runs its own process.
-const READERS: usize = 16;
-static SLOTS: Semaphore = Semaphore::const_new(READERS);
+const MAX_READERS: usize = 16;
+static SLOTS: Semaphore = Semaphore::const_new(MAX_READERS);
 /// The heartbeat interval of an idle stream.
 const HEARTBEAT: Duration = Duration::from_secs(10);
 /// The maximum length of a pattern, and the maximum size of its compiled form, in bytes.
-const PATTERN: usize = 1000;
+const MAX_PATTERN_BYTES: usize = 1000;
 const PATTERN_MEMORY: usize = 1 << 20;
 /// Lines that are ready together are batched up to this many bytes.
-const PIECE: usize = 32 << 10;
+const CHUNK_BYTES: usize = 32 << 10;
 
 /// An open stream. Dropping it frees its slot.
 struct Reader {
@@ -40,79 +40,79 @@ struct Reader {
 
 /// `GET /v1/client/journal`: the lines of a job (`job`, `namespace`), optionally narrowed by `group`, `task`, `type`
 /// (`stdout`, `stderr`), time (`since`, `until`, in nanoseconds) and pattern (`grep`). `follow` waits for more.
-pub async fn lines(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    this_node(app, &call)?;
-    let some = |name: &str| Some(call.text(name)).filter(|text| !text.is_empty()).map(str::to_owned);
+pub async fn lines(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    this_node(app, &req)?;
+    let some = |name: &str| Some(req.text(name)).filter(|text| !text.is_empty()).map(str::to_owned);
     let query = Query {
-        namespace: call.namespace().to_string(),
-        job: some("job").ok_or_else(|| Failure::bad_request("must provide the job's id: job=ID"))?,
+        namespace: req.namespace().to_string(),
+        job: some("job").ok_or_else(|| ApiError::bad_request("must provide the job's id: job=ID"))?,
         group: some("group"),
         task: some("task"),
-        stream: match call.text("type") {
+        stream: match req.text("type") {
             "" => None,
             "stdout" => Some(Stream::Stdout),
             "stderr" => Some(Stream::Stderr),
-            _ => return Err(Failure::bad_request("must provide log type (stdout/stderr), or none for both")),
+            _ => return Err(ApiError::bad_request("must provide log type (stdout/stderr), or none for both")),
         },
-        since: call.number("since")?.map(Time),
-        until: call.number("until")?.map(Time),
-        end: if call.switch("follow")? { End::Waits } else { End::Ends },
+        since: req.number("since")?.map(Time),
+        until: req.number("until")?.map(Time),
+        end: if req.flag("follow")? { End::Waits } else { End::Ends },
     };
     let pattern = some("grep").map(|text| pattern(&text)).transpose()?;
     let slot = SLOTS.try_acquire().map_err(|_| {
-        let text = format!("{READERS} requests read this node's journal already: try again in a moment");
-        Failure::new(StatusCode::TOO_MANY_REQUESTS, text)
+        let text = format!("{MAX_READERS} requests are already reading this node's journal; try again in a moment");
+        ApiError::new(StatusCode::TOO_MANY_REQUESTS, text)
     })?;
     let reader = Reader { lines: app.client()?.journal(query)?, pattern, _slot: slot };
     let pieces = stream::unfold(Some(reader), |reader| async {
         let mut reader = reader?;
-        let (piece, more) = reader.piece().await;
-        Some((Ok::<_, Infallible>(piece), more.then_some(reader)))
+        let (chunk, more) = reader.chunk().await;
+        Some((Ok::<_, Infallible>(chunk), more.then_some(reader)))
     });
-    Ok(answer::typed("application/json", Body::from_stream(pieces.fuse())))
+    Ok(response::typed("application/json", Body::from_stream(pieces.fuse())))
 }
 
-fn pattern(text: &str) -> Result<Regex, Failure> {
-    if text.len() > PATTERN {
-        return Err(Failure::bad_request(format!("the pattern of grep has more than {PATTERN} bytes")));
+fn pattern(text: &str) -> Result<Regex, ApiError> {
+    if text.len() > MAX_PATTERN_BYTES {
+        return Err(ApiError::bad_request(format!("the grep pattern is longer than {MAX_PATTERN_BYTES} bytes")));
     }
     RegexBuilder::new(text).size_limit(PATTERN_MEMORY).build().map_err(|error| {
         let reason = error.to_string().replace('\n', " ");
-        Failure::bad_request(format!("the pattern of grep {text:?} is no regular expression: {reason}"))
+        ApiError::bad_request(format!("the grep pattern {text:?} is not a valid regular expression: {reason}"))
     })
 }
 
 impl Reader {
     /// Returns the next lines, a heartbeat or a final error, and whether more may follow.
-    async fn piece(&mut self) -> (Bytes, bool) {
-        let mut piece = Vec::new();
+    async fn chunk(&mut self) -> (Bytes, bool) {
+        let mut chunk = Vec::new();
         let deadline = tokio::time::Instant::now() + HEARTBEAT;
         loop {
             // Batch the lines that are ready, without waiting for more.
-            let next = match piece.is_empty() {
+            let next = match chunk.is_empty() {
                 true => tokio::time::timeout_at(deadline, self.lines.next()).await,
                 false => tokio::time::timeout(Duration::ZERO, self.lines.next()).await,
             };
             match next {
                 Ok(Ok(Some(line))) if self.wants(&line) => {
                     // Serializing strings and a number cannot fail.
-                    drop(serde_json::to_writer(&mut piece, &line));
-                    piece.push(b'\n');
-                    if piece.len() >= PIECE {
-                        return (piece.into(), true);
+                    drop(serde_json::to_writer(&mut chunk, &line));
+                    chunk.push(b'\n');
+                    if chunk.len() >= CHUNK_BYTES {
+                        return (chunk.into(), true);
                     }
                 }
                 Ok(Ok(Some(_))) if tokio::time::Instant::now() < deadline => {}
-                Ok(Ok(None)) => return (piece.into(), false),
+                Ok(Ok(None)) => return (chunk.into(), false),
                 Ok(Err(error)) => {
-                    piece
+                    chunk
                         .extend_from_slice(json!({ "Error": nomadd_text::error_chain(&error) }).to_string().as_bytes());
-                    piece.push(b'\n');
-                    return (piece.into(), false);
+                    chunk.push(b'\n');
+                    return (chunk.into(), false);
                 }
-                Ok(Ok(Some(_))) | Err(_) if piece.is_empty() => return (Bytes::from_static(b"{}\n"), true),
-                Ok(Ok(Some(_))) | Err(_) => return (piece.into(), true),
+                Ok(Ok(Some(_))) | Err(_) if chunk.is_empty() => return (Bytes::from_static(b"{}\n"), true),
+                Ok(Ok(Some(_))) | Err(_) => return (chunk.into(), true),
             }
         }
     }
@@ -123,7 +123,7 @@ impl Reader {
     }
 }
 
-impl From<JournalError> for Failure {
+impl From<JournalError> for ApiError {
     fn from(error: JournalError) -> Self {
         let status = match error {
             JournalError::None | JournalError::Off => StatusCode::NOT_IMPLEMENTED,

@@ -6,56 +6,56 @@ use nomadd_model::{Bytes, KvOperation, KvWrite, MAX_KV_VALUE_BYTES, Redacted};
 use nomadd_server::kv;
 use nomadd_state::Table;
 
-use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::authorize::denied;
 use crate::blocking;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 
 /// `/v1/kv/KEY`: read, list, write, delete.
-pub async fn one(app: &App, call: Call, key: &str) -> Answered {
-    if ["acquire", "release"].iter().any(|name| call.parameter(name).is_some()) {
-        return Err(Failure::not_implemented("sessions are not supported; use a variable's lock (nomadctl var lock)"));
+pub async fn one(app: &App, req: ApiRequest, key: &str) -> ApiResult {
+    if ["acquire", "release"].iter().any(|name| req.parameter(name).is_some()) {
+        return Err(ApiError::not_implemented("sessions are not supported; use a variable's lock (nomadctl var lock)"));
     }
-    if call.is_get() { read(app, call, key).await } else { write(app, call, key).await }
+    if req.is_get() { read(app, req, key).await } else { write(app, req, key).await }
 }
 
-fn require(call: &Call, key: &str, level: Level) -> Result<(), Failure> {
-    match call.access.acl.allows_kv(key, level) {
+fn require(req: &ApiRequest, key: &str, level: Level) -> Result<(), ApiError> {
+    match req.access.acl.allows_kv(key, level) {
         true => Ok(()),
         false => Err(denied(format_args!("kv {key:?} {{ policy = \"{level}\" }}"))),
     }
 }
 
-async fn read(app: &App, call: Call, key: &str) -> Answered {
-    let (server, acl) = (app.server()?, &call.access.acl);
-    let (only_keys, recurse) = (call.switch("keys")?, call.switch("recurse")?);
+async fn read(app: &App, req: ApiRequest, key: &str) -> ApiResult {
+    let (server, acl) = (app.server()?, &req.access.acl);
+    let (only_keys, recurse) = (req.flag("keys")?, req.flag("recurse")?);
     if !only_keys && !recurse {
-        require(&call, key, Level::Read)?;
+        require(&req, key, Level::Read)?;
     }
-    let (meta, state) = blocking::changed(app, &call, &[Table::Kv]).await?;
+    let (meta, state) = blocking::changed(app, &req, &[Table::Kv]).await?;
     let entries = match (only_keys, recurse) {
         (true, _) => kv::list(server, &state, key, |key| acl.allows_kv(key, Level::List))?,
         (_, true) => kv::list(server, &state, key, |key| acl.allows_kv(key, Level::Read))?,
         _ => kv::read(server, &state, key)?.into_iter().collect(),
     };
     let mut response = match &entries[..] {
-        [] => answer::status(StatusCode::NOT_FOUND),
+        [] => response::status(StatusCode::NOT_FOUND),
         _ if only_keys => {
             let mut keys: Vec<&str> =
-                entries.iter().map(|entry| up_to_separator(&entry.key, key.len(), call.text("separator"))).collect();
+                entries.iter().map(|entry| up_to_separator(&entry.key, key.len(), req.text("separator"))).collect();
             keys.dedup();
-            answer::json(&call, &keys)?
+            response::json(&req, &keys)?
         }
-        [entry] if !recurse && call.switch("raw")? => {
-            let mut response = answer::typed("text/plain", entry.value.0.0.clone());
+        [entry] if !recurse && req.flag("raw")? => {
+            let mut response = response::typed("text/plain", entry.value.0.0.clone());
             response.headers_mut().insert("X-Content-Type-Options", HeaderValue::from_static("nosniff"));
             response
         }
-        entries => answer::json(&call, entries)?,
+        entries => response::json(&req, entries)?,
     };
-    answer::put_meta(&mut response, &meta);
+    response::put_meta(&mut response, &meta);
     response.headers_mut().insert("X-Consul-Index", HeaderValue::from(meta.index.max(1)));
     Ok(response)
 }
@@ -66,19 +66,19 @@ fn up_to_separator<'a>(key: &'a str, prefix: usize, separator: &str) -> &'a str 
     found.map_or(key, |at| &key[..prefix + at + separator.len()])
 }
 
-async fn write(app: &App, mut call: Call, key: &str) -> Answered {
-    let operation = match call.method {
-        Method::DELETE if call.switch("recurse")? => KvOperation::DeleteTree,
+async fn write(app: &App, mut req: ApiRequest, key: &str) -> ApiResult {
+    let operation = match req.method {
+        Method::DELETE if req.flag("recurse")? => KvOperation::DeleteTree,
         Method::DELETE => KvOperation::Delete,
-        _ => call.must_put().map(|()| KvOperation::Set)?,
+        _ => req.must_put().map(|()| KvOperation::Set)?,
     };
     if operation != KvOperation::DeleteTree {
-        require(&call, key, Level::Write)?;
-    } else if !call.access.acl.allows_kv_tree_write(key) {
+        require(&req, key, Level::Write)?;
+    } else if !req.access.acl.allows_kv_tree_write(key) {
         return Err(denied(format_args!("write on every key that starts with {key:?}")));
     }
-    let value = Redacted(Bytes(call.limited(MAX_KV_VALUE_BYTES).await?.to_vec()));
-    let (flags, cas) = (call.number("flags")?.unwrap_or(0), call.number("cas")?);
+    let value = Redacted(Bytes(req.limited(MAX_KV_VALUE_BYTES).await?.to_vec()));
+    let (flags, cas) = (req.number("flags")?.unwrap_or(0), req.number("cas")?);
     let (index, written) = kv::write(app.server()?, KvWrite { operation, key: key.into(), flags, value, cas }).await?;
-    answer::written(&call, index, &written)
+    response::written(&req, index, &written)
 }

@@ -11,10 +11,10 @@ use nomadd_client::fs::{Follow, FsError, FsErrorKind, Origin, Stream};
 use nomadd_model::StreamFrame;
 
 use super::files;
-use crate::answer::{self, Answered};
 use crate::app::App;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 
 /// The heartbeat interval of an idle stream.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -35,49 +35,49 @@ impl Framed for nomadd_client::fs::LogStream {
 }
 
 /// `GET /v1/client/fs/stream/ID`.
-pub async fn stream(app: &App, call: Call, id: &str) -> Answered {
-    let files = files::of(app, &call, id)?;
-    let path = files::path(&call)?;
+pub async fn stream(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    let files = files::of(app, &req, id)?;
+    let path = files::path(&req)?;
     // `follow` defaults to true here.
-    let follow = if call.parameter("follow").is_some() && !call.switch("follow")? { Follow::No } else { Follow::Yes };
-    let opened = files.stream(path, origin(&call)?, offset(&call)?, follow).await;
+    let follow = if req.parameter("follow").is_some() && !req.flag("follow")? { Follow::No } else { Follow::Yes };
+    let opened = files.stream(path, origin(&req)?, offset(&req)?, follow).await;
     // Nomad answers a missing file with 400 here, and with 404 on the other routes.
     let opened = opened.map_err(|error| match error.kind() {
-        FsErrorKind::NotFound => Failure::bad_request(nomadd_text::error_chain(&error)),
+        FsErrorKind::NotFound => ApiError::bad_request(nomadd_text::error_chain(&error)),
         _ => error.into(),
     })?;
-    let plain = call.switch("plain")?;
-    Ok(answer::typed("text/plain; charset=utf-8", frames(opened, plain)))
+    let plain = req.flag("plain")?;
+    Ok(response::typed("text/plain; charset=utf-8", frames(opened, plain)))
 }
 
 /// `GET /v1/client/fs/logs/ID`.
-pub async fn logs(app: &App, call: Call, id: &str) -> Answered {
-    let files = files::of(app, &call, id)?;
-    let task = match call.text("task") {
-        "" => return Err(Failure::bad_request("must provide task name")),
+pub async fn logs(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    let files = files::of(app, &req, id)?;
+    let task = match req.text("task") {
+        "" => return Err(ApiError::bad_request("must provide task name")),
         task => task,
     };
-    let kind = match call.text("type") {
+    let kind = match req.text("type") {
         "stdout" => Stream::Stdout,
         "stderr" => Stream::Stderr,
-        _ => return Err(Failure::bad_request("must provide log type (stdout/stderr)")),
+        _ => return Err(ApiError::bad_request("must provide log type (stdout/stderr)")),
     };
-    let follow = if call.switch("follow")? { Follow::Yes } else { Follow::No };
-    let plain = call.switch("plain")?;
-    let opened = files.logs(task, kind, origin(&call)?, offset(&call)?, follow).await?;
-    Ok(answer::typed(if plain { "text/plain" } else { "application/json" }, frames(opened, plain)))
+    let follow = if req.flag("follow")? { Follow::Yes } else { Follow::No };
+    let plain = req.flag("plain")?;
+    let opened = files.logs(task, kind, origin(&req)?, offset(&req)?, follow).await?;
+    Ok(response::typed(if plain { "text/plain" } else { "application/json" }, frames(opened, plain)))
 }
 
-fn origin(call: &Call) -> Result<Origin, Failure> {
-    match call.text("origin") {
+fn origin(req: &ApiRequest) -> Result<Origin, ApiError> {
+    match req.text("origin") {
         "" | "start" => Ok(Origin::Start),
         "end" => Ok(Origin::End),
-        other => Err(Failure::bad_request(format!("invalid origin parameter {other:?}: start or end is expected"))),
+        other => Err(ApiError::bad_request(format!("invalid origin parameter {other:?}: start or end is expected"))),
     }
 }
 
-fn offset(call: &Call) -> Result<i64, Failure> {
-    Ok(call.number("offset")?.unwrap_or(0))
+fn offset(req: &ApiRequest) -> Result<i64, ApiError> {
+    Ok(req.number("offset")?.unwrap_or(0))
 }
 
 /// Streams JSON frames, or only their data if `plain`. Reading is driven by the client, so nothing is buffered for a

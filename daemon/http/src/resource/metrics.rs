@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use nomadd_server::{Caller, Server, operator};
 
-use crate::answer::{self, Answered};
 use crate::app::{App, Gauge, Labels};
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 
 /// Builds gauges that share their labels.
 fn gauges<const N: usize>(labels: &Labels, values: [(&'static str, f64); N]) -> [Gauge; N] {
@@ -22,13 +22,13 @@ fn gauges<const N: usize>(labels: &Labels, values: [(&'static str, f64); N]) -> 
 }
 
 /// `GET /v1/metrics`.
-pub async fn metrics(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    let as_text = match call.text("format") {
+pub async fn metrics(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    let as_text = match req.text("format") {
         "" => false,
         "prometheus" => true,
         other => {
-            return Err(Failure::bad_request(format!(
+            return Err(ApiError::bad_request(format!(
                 "unknown metrics format {other:?}; prometheus, or none for JSON, is expected"
             )));
         }
@@ -54,9 +54,9 @@ pub async fn metrics(app: &App, call: Call) -> Answered {
         read
     };
     if as_text {
-        let text = app.runtime.pool.run(move || control.prometheus(&all())).await.map_err(Failure::internal)?;
-        return Ok(answer::typed("text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text));
+        let text = app.runtime.pool.run(move || control.prometheus(&all())).await.map_err(ApiError::internal)?;
+        return Ok(response::typed("text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text));
     }
-    let summary = app.runtime.pool.run(move || control.metrics(&all())).await.map_err(Failure::internal)?;
-    answer::json(&call, &summary)
+    let summary = app.runtime.pool.run(move || control.metrics(&all())).await.map_err(ApiError::internal)?;
+    response::json(&req, &summary)
 }

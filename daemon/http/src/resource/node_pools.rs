@@ -6,28 +6,28 @@ use nomadd_model::{NodeId, NodePool, Text};
 use nomadd_server::node_pools;
 use nomadd_state::{Table, WatchKey};
 
-use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::authorize::{Scope, Subject, decide};
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
 use crate::page::Paging;
+use crate::request::ApiRequest;
 use crate::resource::namespaces::done;
+use crate::response::{self, ApiResult};
 use crate::route::Access;
 use crate::{blocking, view};
 
 /// `/v1/node/pools`: list, and write.
-pub async fn list(app: &App, call: Call) -> Answered {
-    if call.is_put() {
-        return write(app, call, None).await;
+pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
+    if req.is_put() {
+        return write(app, req, None).await;
     }
-    call.must_get()?;
-    let paging = Paging::of(&call)?;
-    let prefix = call.text("prefix").to_owned();
-    let (mut meta, (page, next)) = blocking::query(app, &call, &[WatchKey::Table(Table::NodePools)], |state| {
-        let page = paging.cut(
+    req.must_get()?;
+    let paging = Paging::of(&req)?;
+    let prefix = req.text("prefix").to_owned();
+    let (mut meta, (page, next)) = blocking::query(app, &req, &[WatchKey::Table(Table::NodePools)], |state| {
+        let page = paging.page(
             state.node_pools().filter(|pool| {
-                pool.name.starts_with(&prefix) && call.access.acl.allows_node_pool(&pool.name, PoolCapability::Read)
+                pool.name.starts_with(&prefix) && req.access.acl.allows_node_pool(&pool.name, PoolCapability::Read)
             }),
             |pool| pool.name.clone(),
             |pool| pool.name.to_string(),
@@ -39,67 +39,67 @@ pub async fn list(app: &App, call: Call) -> Answered {
     })
     .await?;
     meta.next_token = next;
-    answer::read(&call, &meta, &page)
+    response::read(&req, &meta, &page)
 }
 
 /// `/v1/node/pool/NAME`: read, write, delete.
-pub async fn one(app: &App, call: Call, name: &str) -> Answered {
-    if call.is_put() {
-        return write(app, call, Some(name)).await;
+pub async fn one(app: &App, req: ApiRequest, name: &str) -> ApiResult {
+    if req.is_put() {
+        return write(app, req, Some(name)).await;
     }
-    if call.method == Method::DELETE {
-        let index = node_pools::delete(app.server()?, &app.caller(&call)?, vec![name.into()]).await?;
+    if req.method == Method::DELETE {
+        let index = node_pools::delete(app.server()?, &app.caller(&req)?, vec![name.into()]).await?;
         return Ok(done(index));
     }
-    call.must_get()?;
-    let (meta, found) = blocking::query(app, &call, &[WatchKey::Table(Table::NodePools)], |state| {
+    req.must_get()?;
+    let (meta, found) = blocking::query(app, &req, &[WatchKey::Table(Table::NodePools)], |state| {
         Ok(match state.node_pool(name) {
             Some(pool) => (pool.modify_index, Some(pool.clone())),
             None => (state.table_index(Table::NodePools), None),
         })
     })
     .await?;
-    answer::read(&call, &meta, &*found.ok_or_else(|| Failure::not_found("node pool not found").of(&meta))?)
+    response::read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("node pool not found").of(&meta))?)
 }
 
-async fn write(app: &App, mut call: Call, name: Option<&str>) -> Answered {
-    let caller = app.caller(&call)?;
-    let mut written: serde_json::Value = call.json().await?;
+async fn write(app: &App, mut req: ApiRequest, name: Option<&str>) -> ApiResult {
+    let caller = app.caller(&req)?;
+    let mut written: serde_json::Value = req.json().await?;
     // Nomad's Go client sends an unset duration as an empty string.
     if let Some(fields) = written.as_object_mut() {
         fields.retain(|name, value| !(name.eq_ignore_ascii_case("NodeIdentityTTL") && *value == ""));
     }
-    let mut pool: NodePool = serde_json::from_value(written).map_err(Failure::bad_request)?;
+    let mut pool: NodePool = serde_json::from_value(written).map_err(ApiError::bad_request)?;
     match name.filter(|name| !name.is_empty()) {
         Some(name) if pool.name.is_empty() => name.clone_into(&mut pool.name),
         Some(name) if pool.name != name => {
-            return Err(Failure::bad_request("Node pool name does not match request path"));
+            return Err(ApiError::bad_request("Node pool name does not match request path"));
         }
         _ => {}
     }
     decide(
         Access::NodePool(PoolCapability::Write),
         &Subject { name: pool.name.as_str().into(), ..Subject::default() },
-        &call.access,
+        &req.access,
     )?;
     Ok(done(node_pools::upsert(app.server()?, &caller, vec![pool]).await?))
 }
 
 /// Rejects a pool that does not exist.
-fn must_exist(app: &App, name: &str) -> Result<(), Failure> {
+fn must_exist(app: &App, name: &str) -> Result<(), ApiError> {
     let known = app.server()?.state().node_pool(name).is_some();
-    if known { Ok(()) } else { Err(Failure::not_found("node pool not found")) }
+    if known { Ok(()) } else { Err(ApiError::not_found("node pool not found")) }
 }
 
 /// `GET /v1/node/pool/NAME/nodes`.
-pub async fn nodes(app: &App, call: Call, name: &str) -> Answered {
-    call.must_get()?;
-    decide(Access::Node(Level::Read), &Subject::default(), &call.access)?;
+pub async fn nodes(app: &App, req: ApiRequest, name: &str) -> ApiResult {
+    req.must_get()?;
+    decide(Access::Node(Level::Read), &Subject::default(), &req.access)?;
     must_exist(app, name)?;
-    let paging = Paging::of(&call)?;
-    let (resources, os) = (call.switch("resources")?, call.switch("os")?);
-    let (mut meta, (page, next)) = blocking::query(app, &call, &[WatchKey::Table(Table::Nodes)], |state| {
-        let page = paging.cut(
+    let paging = Paging::of(&req)?;
+    let (resources, os) = (req.flag("resources")?, req.flag("os")?);
+    let (mut meta, (page, next)) = blocking::query(app, &req, &[WatchKey::Table(Table::Nodes)], |state| {
+        let page = paging.page(
             state.nodes().filter(|node| name == "all" || node.node_pool == name),
             |node| node.id,
             |node| node.id.to_string(),
@@ -111,17 +111,17 @@ pub async fn nodes(app: &App, call: Call, name: &str) -> Answered {
     })
     .await?;
     meta.next_token = next;
-    answer::read(&call, &meta, &page)
+    response::read(&req, &meta, &page)
 }
 
 /// `GET /v1/node/pool/NAME/jobs`.
-pub async fn jobs(app: &App, call: Call, name: &str) -> Answered {
-    call.must_get()?;
+pub async fn jobs(app: &App, req: ApiRequest, name: &str) -> ApiResult {
+    req.must_get()?;
     must_exist(app, name)?;
-    let paging = Paging::of(&call)?;
-    let scope = Scope::new(call.namespace(), Access::List(&[Capability::ReadJob]), &call.access);
-    let (mut meta, (page, next)) = blocking::query(app, &call, &[WatchKey::Table(Table::Jobs)], |state| {
-        let page = paging.cut(
+    let paging = Paging::of(&req)?;
+    let scope = Scope::new(req.namespace(), Access::List(&[Capability::ReadJob]), &req.access);
+    let (mut meta, (page, next)) = blocking::query(app, &req, &[WatchKey::Table(Table::Jobs)], |state| {
+        let page = paging.page(
             state.jobs().filter(|job| scope.includes(&job.namespace) && job.node_pool == name),
             |job| (job.namespace.clone(), job.id.clone()),
             |job| format!("{}.{}", job.namespace, job.id),
@@ -133,5 +133,5 @@ pub async fn jobs(app: &App, call: Call, name: &str) -> Answered {
     })
     .await?;
     meta.next_token = next;
-    answer::read(&call, &meta, &page)
+    response::read(&req, &meta, &page)
 }

@@ -10,31 +10,31 @@ use nomadd_server::{keyring, operator, status};
 use nomadd_state::CommandSet;
 use serde_json::json;
 
-use crate::answer::{self, Answered, Meta};
 use crate::app::App;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult, Meta};
 
 /// `/v1/operator/scheduler/configuration`; `cas=INDEX` sets it only when it has not changed.
-pub async fn scheduler_configuration(app: &App, mut call: Call) -> Answered {
-    let caller = app.caller(&call)?;
+pub async fn scheduler_configuration(app: &App, mut req: ApiRequest) -> ApiResult {
+    let caller = app.caller(&req)?;
     let server = app.server()?;
-    if call.is_put() {
-        let cas: Option<u64> = call.number("cas")?;
-        let config: SchedulerConfiguration = call.json().await?;
+    if req.is_put() {
+        let cas: Option<u64> = req.number("cas")?;
+        let config: SchedulerConfiguration = req.json().await?;
         let (index, updated) = operator::set_scheduler_configuration(server, &caller, config, cas).await?;
-        return answer::written(&call, index, &json!({ "Updated": updated, "Index": index }));
+        return response::written(&req, index, &json!({ "Updated": updated, "Index": index }));
     }
-    call.must_get()?;
+    req.must_get()?;
     let state = server.state();
     let config = state.scheduler_configuration();
     let index = config.modify_index;
-    let meta = Meta::of(server, &call, index);
+    let meta = Meta::of(server, &req, index);
     let body = json!({
         "SchedulerConfig": config, "Index": index, "KnownLeader": meta.known_leader,
         "LastContact": meta.contact_in_json(), "NextToken": "",
     });
-    answer::read(&call, &meta, &body)
+    response::read(&req, &meta, &body)
 }
 
 /// Whether this agent acts as the next release.
@@ -44,77 +44,77 @@ pub fn rehearses(app: &App) -> bool {
 
 /// `/v1/operator/rehearsal`: reads or writes the note stored by a command of the simulated next release. It exists only
 /// in agents that simulate that release, for upgrade tests.
-pub async fn rehearsal(app: &App, mut call: Call) -> Answered {
-    let caller = app.caller(&call)?;
+pub async fn rehearsal(app: &App, mut req: ApiRequest) -> ApiResult {
+    let caller = app.caller(&req)?;
     let server = app.server()?;
-    if call.is_put() {
-        let note: String = call.json().await?;
+    if req.is_put() {
+        let note: String = req.json().await?;
         let index = operator::rehearse(server, &caller, note).await?;
-        return answer::written(&call, index, &json!({ "Index": index }));
+        return response::written(&req, index, &json!({ "Index": index }));
     }
-    call.must_get()?;
+    req.must_get()?;
     let state = server.state();
-    answer::json(&call, &json!({ "Note": state.rehearsal(), "CommandSet": state.command_set().number() }))
+    response::json(&req, &json!({ "Note": state.rehearsal(), "CommandSet": state.command_set().number() }))
 }
 
 /// `GET /v1/operator/raft/configuration`.
-pub async fn raft_configuration(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    let configuration = operator::raft_configuration(app.server()?, &app.caller(&call)?)?;
-    answer::json(&call, &configuration)
+pub async fn raft_configuration(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    let configuration = operator::raft_configuration(app.server()?, &app.caller(&req)?)?;
+    response::json(&req, &configuration)
 }
 
 /// `DELETE /v1/operator/raft/peer`.
-pub async fn remove_peer(app: &App, call: Call) -> Answered {
-    if call.method != Method::DELETE {
-        return Err(Failure::method());
+pub async fn remove_peer(app: &App, req: ApiRequest) -> ApiResult {
+    if req.method != Method::DELETE {
+        return Err(ApiError::method());
     }
-    let named = named(&call, "to remove")?;
-    operator::remove_peer(app.server()?, &app.caller(&call)?, named).await?;
-    Ok(answer::empty())
+    let named = named(&req, "to remove")?;
+    operator::remove_peer(app.server()?, &app.caller(&req)?, named).await?;
+    Ok(response::empty())
 }
 
-fn named<'a>(call: &'a Call, what: &str) -> Result<Named<'a>, Failure> {
-    match (call.text("id"), call.text("address")) {
-        ("", "") => Err(Failure::bad_request(format!(
+fn named<'a>(req: &'a ApiRequest, what: &str) -> Result<Named<'a>, ApiError> {
+    match (req.text("id"), req.text("address")) {
+        ("", "") => Err(ApiError::bad_request(format!(
             "Must specify either ?id with the server's ID or ?address with IP:port of peer {what}"
         ))),
         (id, "") => Ok(Named::Id(id)),
         ("", address) => Ok(Named::Address(address)),
-        _ => Err(Failure::bad_request("Must specify only one of ?id or ?address")),
+        _ => Err(ApiError::bad_request("Must specify only one of ?id or ?address")),
     }
 }
 
 /// `PUT /v1/operator/raft/transfer-leadership`.
-pub async fn transfer_leadership(app: &App, call: Call) -> Answered {
-    call.must_put()?;
-    let (server, caller) = (app.server()?, app.caller(&call)?);
-    let named = named(&call, "to transfer leadership to")?;
+pub async fn transfer_leadership(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_put()?;
+    let (server, caller) = (app.server()?, app.caller(&req)?);
+    let named = named(&req, "to transfer leadership to")?;
     if operator::raft_configuration(server, &caller)?.servers.len() == 1 {
-        return Err(Failure::internal("leadership cannot be transferred: this is the only server"));
+        return Err(ApiError::internal("leadership cannot be transferred: this is the only server"));
     }
     operator::transfer_leadership(server, &caller, named).await?;
-    Ok(answer::empty())
+    Ok(response::empty())
 }
 
 /// `GET` saves, `PUT` restores: `/v1/operator/snapshot`.
-pub async fn snapshot(app: &App, mut call: Call) -> Answered {
-    let caller = app.caller(&call)?;
+pub async fn snapshot(app: &App, mut req: ApiRequest) -> ApiResult {
+    let caller = app.caller(&req)?;
     let server = app.server()?;
-    if call.is_put() {
-        let file = archive::receive(app, &mut call).await?;
-        let missing_keys = if call.switch("force")? { MissingKeys::Force } else { MissingKeys::Refuse };
+    if req.is_put() {
+        let file = archive::receive(app, &mut req).await?;
+        let missing_keys = if req.flag("force")? { MissingKeys::Force } else { MissingKeys::Refuse };
         let index = operator::restore_snapshot_with(server, &caller, file, missing_keys).await?;
         let lost: Vec<String> = keyring::list(server)
             .into_iter()
             .filter_map(|report| report.lost.map(|reason| format!("root key {} is lost: {reason}", report.meta.key_id)))
             .collect();
-        return answer::written(&call, index, &json!({ "Index": index, "Warnings": lost }));
+        return response::written(&req, index, &json!({ "Index": index, "Warnings": lost }));
     }
-    call.must_get()?;
+    req.must_get()?;
     let (file, writer) = archive::writer(app).await?;
     operator::save_snapshot(server, &caller, writer.clone()).await?;
-    let mut response = answer::typed("application/octet-stream", archive::stream(file)?);
+    let mut response = response::typed("application/octet-stream", archive::stream(file)?);
     if let Ok(value) = HeaderValue::from_str(&writer.digest()) {
         response.headers_mut().insert("Digest", value);
     }
@@ -122,31 +122,31 @@ pub async fn snapshot(app: &App, mut call: Call) -> Answered {
 }
 
 /// `GET /v1/operator/keyring/keys`: key metadata, without key material.
-pub async fn keyring(app: &App, call: Call) -> Answered {
-    call.must_get()?;
+pub async fn keyring(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
     let server = app.server()?;
-    app.check_region(call.text("region"))?;
+    app.check_region(req.text("region"))?;
     let keys: Vec<_> = keyring::list(server).into_iter().map(|report| report.meta).collect();
     let index = keys.iter().map(|key| key.modify_index).max().unwrap_or(1);
-    answer::read(&call, &Meta::of(server, &call, index), &keys)
+    response::read(&req, &Meta::of(server, &req, index), &keys)
 }
 
 /// `/v1/operator/autopilot/configuration`; `cas=INDEX` sets it only when it has not changed.
-pub async fn autopilot_configuration(app: &App, mut call: Call) -> Answered {
-    let (server, caller) = (app.server()?, app.caller(&call)?);
-    if call.is_put() {
-        let cas: Option<u64> = call.number("cas")?;
-        let body: serde_json::Value = call.json().await?;
+pub async fn autopilot_configuration(app: &App, mut req: ApiRequest) -> ApiResult {
+    let (server, caller) = (app.server()?, app.caller(&req)?);
+    if req.is_put() {
+        let cas: Option<u64> = req.number("cas")?;
+        let body: serde_json::Value = req.json().await?;
         let config = autopilot_of(&body, server.autopilot().into())?;
         let (index, updated) = operator::set_autopilot(server, &caller, config, cas).await?;
         // Nomad returns true for an unconditional write, and for a conditional one whether it was applied.
-        return answer::written(&call, index, &updated);
+        return response::written(&req, index, &updated);
     }
-    call.must_get()?;
+    req.must_get()?;
     let state = server.state();
     let config = state.autopilot_configuration().cloned().unwrap_or_else(|| server.autopilot().into());
-    answer::json(
-        &call,
+    response::json(
+        &req,
         &json!({
             "LastContactThreshold": config.last_contact_threshold.to_string(),
             "ServerStabilizationTime": config.server_stabilization_time.to_string(),
@@ -161,15 +161,15 @@ pub async fn autopilot_configuration(app: &App, mut call: Call) -> Answered {
 fn autopilot_of(
     body: &serde_json::Value,
     mut config: AutopilotConfiguration,
-) -> Result<AutopilotConfiguration, Failure> {
-    let wrong = |key: &str, value: &serde_json::Value| Failure::bad_request(format!("{key} cannot be {value}"));
+) -> Result<AutopilotConfiguration, ApiError> {
+    let wrong = |key: &str, value: &serde_json::Value| ApiError::bad_request(format!("{key} cannot be {value}"));
     let span = |key: &str, value: &serde_json::Value| match value {
         serde_json::Value::String(text) => {
-            nomadd_model::Duration::parse(text).map_err(|error| Failure::bad_request(format!("{key}: {error}")))
+            nomadd_model::Duration::parse(text).map_err(|error| ApiError::bad_request(format!("{key}: {error}")))
         }
         other => other.as_i64().map(nomadd_model::Duration).ok_or_else(|| wrong(key, other)),
     };
-    let fields = body.as_object().ok_or_else(|| Failure::bad_request("an object is expected"))?;
+    let fields = body.as_object().ok_or_else(|| ApiError::bad_request("an object is expected"))?;
     for (key, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
         match key.as_str() {
             "CleanupDeadServers" => config.cleanup_dead_servers = value.as_bool().ok_or_else(|| wrong(key, value))?,
@@ -178,7 +178,7 @@ fn autopilot_of(
             "MaxTrailingLogs" => config.max_trailing_logs = value.as_u64().ok_or_else(|| wrong(key, value))?,
             "MinQuorum" => config.min_quorum = value.as_u64().ok_or_else(|| wrong(key, value))?,
             "EnableRedundancyZones" | "DisableUpgradeMigration" | "EnableCustomUpgrades" if *value == true => {
-                return Err(Failure::not_implemented(format!("{key} belongs to Nomad Enterprise")));
+                return Err(ApiError::not_implemented(format!("{key} requires Nomad Enterprise")));
             }
             _ => {}
         }
@@ -187,17 +187,17 @@ fn autopilot_of(
 }
 
 /// Whether all servers are healthy, and how many voters can fail without losing quorum.
-pub(super) fn verdict(servers: &[operator::ServerHealth]) -> (bool, usize) {
+pub(super) fn cluster_health(servers: &[operator::ServerHealth]) -> (bool, usize) {
     let voters = servers.iter().filter(|server| server.voter).count();
     let healthy = servers.iter().filter(|server| server.voter && server.healthy).count();
     (servers.iter().all(|server| server.healthy), healthy.saturating_sub(voters / 2 + 1))
 }
 
 /// `GET /v1/operator/autopilot/health`: the health of each server.
-pub async fn autopilot_health(app: &App, call: Call) -> Answered {
-    call.must_get()?;
+pub async fn autopilot_health(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
     let server = app.server()?;
-    let rows = operator::health(server, &app.caller(&call)?)?;
+    let rows = operator::health(server, &app.caller(&req)?)?;
     let (term, started) = (server.raft().stats().term, app.control.started_at());
     let servers: Vec<_> = rows
         .iter()
@@ -215,13 +215,13 @@ pub async fn autopilot_health(app: &App, call: Call) -> Answered {
     let ids = |wanted: fn(&operator::ServerHealth) -> bool| -> Vec<&str> {
         rows.iter().filter(|row| wanted(row)).map(|row| row.id.as_str()).collect()
     };
-    let (healthy, tolerance) = verdict(&rows);
+    let (healthy, tolerance) = cluster_health(&rows);
     let well = status::has_leader(server) && healthy;
     let body = json!({
         "Healthy": well, "FailureTolerance": tolerance, "Servers": servers,
         "Leader": ids(|row| row.leader).first(), "Voters": ids(|row| row.voter),
     });
-    let mut response = answer::json(&call, &body)?;
+    let mut response = response::json(&req, &body)?;
     if !well {
         *response.status_mut() = axum::http::StatusCode::TOO_MANY_REQUESTS;
     }

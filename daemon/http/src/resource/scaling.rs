@@ -5,12 +5,12 @@ use nomadd_model::{Job, ObjectId, ScalingPolicy};
 use nomadd_state::{State, Table, WatchKey};
 use serde_json::json;
 
-use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::blocking;
-use crate::call::Call;
-use crate::failure::Failure;
-use crate::identify;
+use crate::error::ApiError;
+use crate::ids;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 
 /// All policies of jobs that are not stopped, each with its job, whose indexes it shares.
 fn policies(state: &State) -> impl Iterator<Item = (&Job, &ScalingPolicy)> {
@@ -23,15 +23,15 @@ fn policies(state: &State) -> impl Iterator<Item = (&Job, &ScalingPolicy)> {
 }
 
 /// `GET /v1/scaling/policies`; `job`, `type` and `prefix` (of the id) narrow the list.
-pub async fn list(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    let (scope, job, kind) = (call.scope(), call.text("job").to_owned(), call.text("type").to_owned());
-    let prefix = identify::prefix(call.text("prefix"), "scaling policy")?;
-    let (meta, page) = blocking::query(app, &call, &[WatchKey::Table(Table::Jobs)], |state| {
+pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    let (scope, job, kind) = (req.scope(), req.text("job").to_owned(), req.text("type").to_owned());
+    let prefix = ids::prefix(req.text("prefix"), "scaling policy")?;
+    let (meta, page) = blocking::query(app, &req, &[WatchKey::Table(Table::Jobs)], |state| {
         let page: Vec<_> = policies(state)
             .filter(|(of, _)| scope.includes(&of.namespace) && (job.is_empty() || job == *of.id))
             .filter(|(_, policy)| kind.is_empty() || policy.kind == kind)
-            .filter(|(_, policy)| identify::begins(&policy.id.0, &prefix))
+            .filter(|(_, policy)| ids::has_prefix(&policy.id.0, &prefix))
             .map(|(of, policy)| {
                 json!({
                     "ID": policy.id, "Enabled": policy.enabled, "Type": policy.kind, "Target": policy.target,
@@ -42,18 +42,18 @@ pub async fn list(app: &App, call: Call) -> Answered {
         Ok((state.table_index(Table::Jobs), page))
     })
     .await?;
-    answer::read(&call, &meta, &page)
+    response::read(&req, &meta, &page)
 }
 
 /// `GET /v1/scaling/policy/ID`.
-pub async fn read(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
+pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
     // A malformed ID is not an error: no policy has it.
     let id = id.parse::<ObjectId>().ok().filter(|_| !id.is_empty());
-    let (meta, found) = blocking::query(app, &call, &[WatchKey::Table(Table::Jobs)], |state| {
+    let (meta, found) = blocking::query(app, &req, &[WatchKey::Table(Table::Jobs)], |state| {
         let found = policies(state).find(|(_, policy)| Some(policy.id) == id);
         if let Some((job, _)) = found {
-            call.access.require(&job.namespace, &[Capability::ReadScalingPolicy, Capability::ReadJob])?;
+            req.access.require(&job.namespace, &[Capability::ReadScalingPolicy, Capability::ReadJob])?;
         }
         let found = found.map(|(job, policy)| ScalingPolicy {
             create_index: job.create_index,
@@ -65,5 +65,5 @@ pub async fn read(app: &App, call: Call, id: &str) -> Answered {
         Ok((index, found))
     })
     .await?;
-    answer::read(&call, &meta, &found.ok_or_else(|| Failure::not_found("policy not found").of(&meta))?)
+    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("policy not found").of(&meta))?)
 }

@@ -4,39 +4,37 @@ use nomadd_acl::{Acl, Capability, Level, PoolCapability, VariableCapability};
 use nomadd_model::{FuzzySearchRequest, SearchRequest};
 use nomadd_server::search::{self, Object};
 
-use crate::answer::{self, Answered, Meta};
 use crate::app::App;
 use crate::authorize::denied;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult, Meta};
 
 /// `PUT /v1/search`.
-pub async fn prefix(app: &App, mut call: Call) -> Answered {
-    call.must_put()?;
-    app.check_region(call.text("region"))?;
-    let request: SearchRequest = call.json().await?;
-    let (state, namespace, acl) =
-        (app.server()?.state(), call.namespace_for(Some(&request.namespace)), &call.access.acl);
+pub async fn prefix(app: &App, mut req: ApiRequest) -> ApiResult {
+    req.must_put()?;
+    app.check_region(req.text("region"))?;
+    let request: SearchRequest = req.json().await?;
+    let (state, namespace, acl) = (app.server()?.state(), req.namespace_for(Some(&request.namespace)), &req.access.acl);
     require_something(acl, &namespace)?;
     finish(
         app,
-        &call,
+        &req,
         state.index(),
         search::prefix_where(&state, &namespace, &request, &|found| is_visible(acl, found))?,
     )
 }
 
 /// `PUT /v1/search/fuzzy`.
-pub async fn fuzzy(app: &App, mut call: Call) -> Answered {
-    call.must_put()?;
-    app.check_region(call.text("region"))?;
-    let request: FuzzySearchRequest = call.json().await?;
-    let (state, namespace, acl) =
-        (app.server()?.state(), call.namespace_for(Some(&request.namespace)), &call.access.acl);
+pub async fn fuzzy(app: &App, mut req: ApiRequest) -> ApiResult {
+    req.must_put()?;
+    app.check_region(req.text("region"))?;
+    let request: FuzzySearchRequest = req.json().await?;
+    let (state, namespace, acl) = (app.server()?.state(), req.namespace_for(Some(&request.namespace)), &req.access.acl);
     require_something(acl, &namespace)?;
     finish(
         app,
-        &call,
+        &req,
         state.index(),
         search::fuzzy_with(&app.server()?.config().search, &state, &namespace, &request, &|found| {
             is_visible(acl, found)
@@ -45,7 +43,7 @@ pub async fn fuzzy(app: &App, mut call: Call) -> Answered {
 }
 
 /// Rejects a caller who may not read any searchable object.
-fn require_something(acl: &Acl, namespace: &str) -> Result<(), Failure> {
+fn require_something(acl: &Acl, namespace: &str) -> Result<(), ApiError> {
     let anywhere = || Capability::ALL.iter().any(|capability| acl.allows_in_some_namespace(*capability));
     let in_namespace = if namespace == "*" {
         anywhere() || acl.allows_some_variable("*")
@@ -77,7 +75,7 @@ fn is_visible(acl: &Acl, Object { context, namespace, id }: &Object<'_>) -> bool
     }
 }
 
-fn finish(app: &App, call: &Call, index: u64, found: impl serde::Serialize) -> Answered {
-    let meta = Meta::of(app.server()?, call, index);
-    answer::read_with_meta(call, &meta, &found)
+fn finish(app: &App, req: &ApiRequest, index: u64, found: impl serde::Serialize) -> ApiResult {
+    let meta = Meta::of(app.server()?, req, index);
+    response::read_with_meta(req, &meta, &found)
 }

@@ -11,13 +11,13 @@ use nomadd_state::{ServiceKey, State, Table, WatchKey};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-use crate::answer::{self, Answered};
 use crate::app::App;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
 use crate::page::Paging;
+use crate::request::ApiRequest;
 use crate::resource::namespaces::done;
-use crate::{blocking, identify};
+use crate::response::{self, ApiResult};
+use crate::{blocking, ids};
 
 /// Which providers a request asks for, and in which form.
 #[derive(Clone, Copy)]
@@ -36,13 +36,13 @@ enum Entry {
 }
 
 impl Selection {
-    fn of(call: &Call) -> Result<Self, Failure> {
-        match call.text("provider") {
+    fn of(req: &ApiRequest) -> Result<Self, ApiError> {
+        match req.text("provider") {
             "" => Ok(Self::Compatible),
             "nomad" => Ok(Self::Detailed(&[Provider::Nomad])),
             "consul" => Ok(Self::Detailed(&[Provider::Consul])),
             "all" => Ok(Self::Detailed(Provider::ALL)),
-            other => Err(Failure::bad_request(format!("invalid provider {other:?}: use nomad, consul or all"))),
+            other => Err(ApiError::bad_request(format!("invalid provider {other:?}: use nomad, consul or all"))),
         }
     }
 
@@ -80,10 +80,10 @@ impl Selection {
 }
 
 /// `GET /v1/services`: the names of the services with their tags, by namespace.
-pub async fn list(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    let (selection, scope) = (Selection::of(&call)?, call.scope());
-    blocking::list(app, &call, "services", &[Table::Services], |state| {
+pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    let (selection, scope) = (Selection::of(&req)?, req.scope());
+    blocking::list(app, &req, "services", &[Table::Services], |state| {
         let mut namespaces: BTreeMap<Text, BTreeMap<Text, BTreeSet<Text>>> = BTreeMap::new();
         for instance in state.services() {
             if selection.includes(instance.provider) && scope.includes(&instance.namespace) {
@@ -103,23 +103,23 @@ pub async fn list(app: &App, call: Call) -> Answered {
             namespace: namespace.to_string(),
             services: services.into_iter().map(service).collect(),
         });
-        blocking::made(&call, (stubs.collect(), None))
+        blocking::serialize_page(&req, (stubs.collect(), None))
     })
     .await
 }
 
 /// `GET /v1/service/NAME`: the instances, whatever their health.
-pub async fn read(app: &App, call: Call, name: &str) -> Answered {
-    call.must_get()?;
+pub async fn read(app: &App, req: ApiRequest, name: &str) -> ApiResult {
+    req.must_get()?;
     if name.is_empty() {
-        return Err(Failure::bad_request("missing service name"));
+        return Err(ApiError::bad_request("missing service name"));
     }
-    let (selection, paging, choice) = (Selection::of(&call)?, Paging::of(&call)?, choice(call.text("choose"))?);
-    let namespace = call.namespace();
-    let (mut meta, state) = blocking::changed(app, &call, selection.tables()).await?;
-    let (mut instances, scope) = (named(&state, selection, &namespace, name), call.scope());
+    let (selection, paging, choice) = (Selection::of(&req)?, Paging::of(&req)?, choice(req.text("choose"))?);
+    let namespace = req.namespace();
+    let (mut meta, state) = blocking::changed(app, &req, selection.tables()).await?;
+    let (mut instances, scope) = (named(&state, selection, &namespace, name), req.scope());
     instances.retain(|instance| scope.includes(&instance.namespace));
-    let (mut page, next) = paging.cut(
+    let (mut page, next) = paging.page(
         instances.iter(),
         |instance| (instance.namespace.clone(), instance.id.clone()),
         |instance| format!("{}.{}", instance.namespace, instance.id),
@@ -133,7 +133,7 @@ pub async fn read(app: &App, call: Call, name: &str) -> Answered {
     }
     meta.next_token = next;
     let entries: Vec<_> = page.into_iter().map(|instance| selection.entry(&state, instance)).collect();
-    answer::read(&call, &meta, &entries)
+    response::read(&req, &meta, &entries)
 }
 
 /// The instances of a service in one namespace or in all, by namespace and ID.
@@ -151,40 +151,40 @@ fn named(state: &State, selection: Selection, namespace: &str, name: &str) -> Ve
 }
 
 /// Parses `choose=COUNT|KEY`.
-fn choice(text: &str) -> Result<Option<(usize, &str)>, Failure> {
+fn choice(text: &str) -> Result<Option<(usize, &str)>, ApiError> {
     if text.is_empty() {
         return Ok(None);
     }
     let parsed = text.split_once('|').and_then(|(count, key)| Some((count.parse().ok()?, key)));
     let malformed =
-        || Failure::bad_request("failed to choose services: Parameter for choose must be in form '<number>|<key>'");
+        || ApiError::bad_request("failed to choose services: Parameter for choose must be in form '<number>|<key>'");
     parsed.filter(|(_, key)| !key.is_empty()).map(Some).ok_or_else(malformed)
 }
 
 /// `DELETE /v1/service/NAME/ID`.
-pub async fn delete(app: &App, call: Call, name: &str, id: &str) -> Answered {
-    if call.method != Method::DELETE {
-        return Err(Failure::method());
+pub async fn delete(app: &App, req: ApiRequest, name: &str, id: &str) -> ApiResult {
+    if req.method != Method::DELETE {
+        return Err(ApiError::method());
     }
     if id.is_empty() {
-        return Err(Failure::bad_request("missing service id"));
+        return Err(ApiError::bad_request("missing service id"));
     }
-    Ok(done(nomadd_server::services::delete(app.server()?, &app.caller(&call)?, &call.namespace(), name, id).await?))
+    Ok(done(nomadd_server::services::delete(app.server()?, &app.caller(&req)?, &req.namespace(), name, id).await?))
 }
 
 /// `GET /v1/allocation/ID/services`.
-pub async fn of_allocation(app: &App, call: Call, id: &str) -> Answered {
-    let id: AllocationId = identify::whole(id, "alloc")?;
-    of_owner(app, &call, "allocation not found", |state| {
+pub async fn of_allocation(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    let id: AllocationId = ids::parse(id, "alloc")?;
+    of_owner(app, &req, "allocation not found", |state| {
         state.allocation(id).map(|_| state.services_of_allocation(id).collect())
     })
     .await
 }
 
 /// `GET /v1/job/ID/services`.
-pub async fn of_job(app: &App, call: Call, id: &str) -> Answered {
-    let namespace = call.namespace();
-    of_owner(app, &call, "job not found", |state| {
+pub async fn of_job(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    let namespace = req.namespace();
+    of_owner(app, &req, "job not found", |state| {
         let allocations = state.allocations_by_job(&namespace, id);
         let instances = allocations.flat_map(|allocation| state.services_of_allocation(allocation.id));
         state.job(&namespace, id).map(|_| instances.collect())
@@ -194,22 +194,22 @@ pub async fn of_job(app: &App, call: Call, id: &str) -> Answered {
 
 async fn of_owner(
     app: &App,
-    call: &Call,
+    req: &ApiRequest,
     missing: &str,
     find: impl Fn(&State) -> Option<Vec<ServiceInstance>>,
-) -> Answered {
-    call.must_get()?;
-    let selection = Selection::of(call)?;
+) -> ApiResult {
+    req.must_get()?;
+    let selection = Selection::of(req)?;
     let keys: Vec<_> = selection.tables().iter().copied().map(WatchKey::Table).collect();
-    let (meta, found) = blocking::query(app, call, &keys, |state| {
+    let (meta, found) = blocking::query(app, req, &keys, |state| {
         let entries = find(state).map(|instances| {
             let selected = instances.iter().filter(|instance| selection.includes(instance.provider));
             selected.map(|instance| selection.entry(state, instance)).collect::<Vec<_>>()
         });
-        Ok((blocking::newest(state, selection.tables()), entries))
+        Ok((blocking::max_index(state, selection.tables()), entries))
     })
     .await?;
-    answer::read(call, &meta, &found.ok_or_else(|| Failure::not_found(missing).of(&meta))?)
+    response::read(req, &meta, &found.ok_or_else(|| ApiError::not_found(missing).of(&meta))?)
 }
 
 #[cfg(test)]

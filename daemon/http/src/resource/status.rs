@@ -2,31 +2,33 @@
 
 use nomadd_server::status;
 
-use crate::answer::{self, Answered};
 use crate::app::App;
-use crate::call::Call;
-use crate::failure::Failure;
-use crate::forward::NoWay;
+use crate::error::ApiError;
+use crate::forward::ForwardError;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 
 /// `GET /v1/status/leader`.
-pub async fn leader(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    app.check_region(call.text("region"))?;
+pub async fn leader(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    app.check_region(req.text("region"))?;
     match status::leader(app.server()?).as_str() {
-        "" => Err(Failure::internal(app.server()?.no_leader_cause().map_or(NoWay::NoLeader, NoWay::NoLeaderBecause))),
-        leader => answer::json(&call, leader),
+        "" => Err(ApiError::internal(
+            app.server()?.no_leader_cause().map_or(ForwardError::NoLeader, ForwardError::NoLeaderBecause),
+        )),
+        leader => response::json(&req, leader),
     }
 }
 
 /// `GET /v1/status/peers`.
-pub async fn peers(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    app.check_region(call.text("region"))?;
-    answer::json(&call, &status::peers(app.server()?))
+pub async fn peers(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    app.check_region(req.text("region"))?;
+    response::json(&req, &status::peers(app.server()?))
 }
 
 /// `GET /v1/regions`.
-pub async fn regions(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    answer::json(&call, &status::regions(app.server()?))
+pub async fn regions(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    response::json(&req, &status::regions(app.server()?))
 }

@@ -6,31 +6,31 @@ use nomadd_model::{Variable, VariableLock, VariableMetadata};
 use nomadd_server::variables::{self, Written};
 use nomadd_state::{JobKey, Table, WatchKey};
 
-use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::authorize::denied;
 use crate::blocking;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
 use crate::page::Paging;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 
 const LOCK_OPERATIONS: [&str; 3] = ["lock-acquire", "lock-renew", "lock-release"];
 
 /// `GET /v1/vars`: metadata only.
-pub async fn list(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    let (paging, namespace, prefix) = (Paging::of(&call)?, call.namespace(), call.text("prefix"));
-    blocking::list(app, &call, "vars", &[Table::Variables], |state| {
+pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    let (paging, namespace, prefix) = (Paging::of(&req)?, req.namespace(), req.text("prefix"));
+    blocking::list(app, &req, "vars", &[Table::Variables], |state| {
         let mut found: Vec<&VariableMetadata> = match namespace.as_str() {
             "*" => state.variables().map(|stored| &stored.meta).filter(|meta| meta.path.starts_with(prefix)).collect(),
             namespace => state.variables_by_prefix(namespace, prefix).map(|stored| &stored.meta).collect(),
         };
-        found.retain(|meta| call.access.acl.allows_variable(&meta.namespace, &meta.path, List));
+        found.retain(|meta| req.access.acl.allows_variable(&meta.namespace, &meta.path, List));
         let found: Vec<_> = found
             .into_iter()
-            .map(|meta| VariableMetadata { lock: visible_lock(&call, meta.lock.clone()), ..meta.clone() })
+            .map(|meta| VariableMetadata { lock: visible_lock(&req, meta.lock.clone()), ..meta.clone() })
             .collect();
-        let page = paging.cut(
+        let page = paging.page(
             found.iter(),
             |meta| (meta.namespace.clone(), meta.path.clone()),
             |meta| format!("{}.{}", meta.namespace, meta.path),
@@ -38,45 +38,45 @@ pub async fn list(app: &App, call: Call) -> Answered {
             |paging, meta| paging.passes(*meta, VariableMetadata::FIELDS),
             |meta| *meta,
         )?;
-        blocking::made(&call, page)
+        blocking::serialize_page(&req, page)
     })
     .await
 }
 
 /// `/v1/var/PATH`: read, write, delete.
-pub async fn one(app: &App, call: Call, path: &str) -> Answered {
+pub async fn one(app: &App, req: ApiRequest, path: &str) -> ApiResult {
     if path.is_empty() {
-        return Err(Failure::bad_request("missing variable path"));
+        return Err(ApiError::bad_request("missing variable path"));
     }
-    if call.is_put() {
-        return write(app, call, path).await;
+    if req.is_put() {
+        return write(app, req, path).await;
     }
-    let (server, caller, namespace) = (app.server()?, app.caller(&call)?, call.namespace());
-    if call.method == Method::DELETE {
-        require(&call, &namespace, path, Destroy)?;
-        return match variables::delete(server, &caller, &namespace, path, call.number("cas")?).await? {
+    let (server, caller, namespace) = (app.server()?, app.caller(&req)?, req.namespace());
+    if req.method == Method::DELETE {
+        require(&req, &namespace, path, Destroy)?;
+        return match variables::delete(server, &caller, &namespace, path, req.number("cas")?).await? {
             Written::Done { index, .. } => {
-                let mut response = answer::status(StatusCode::NO_CONTENT);
-                answer::put_index(&mut response, index);
+                let mut response = response::status(StatusCode::NO_CONTENT);
+                response::put_index(&mut response, index);
                 Ok(response)
             }
-            Written::Conflict { index, current } => conflict(&call, index, &current),
+            Written::Conflict { index, current } => conflict(&req, index, &current),
         };
     }
-    call.must_get()?;
-    require(&call, &namespace, path, Read)?;
+    req.must_get()?;
+    require(&req, &namespace, path, Read)?;
     let key = WatchKey::Variable(JobKey { namespace: namespace.clone(), id: path.into() });
-    let (meta, found) = blocking::query(app, &call, &[key], |state| {
+    let (meta, found) = blocking::query(app, &req, &[key], |state| {
         let found = variables::read(server, &caller, state, &namespace, path)?;
         Ok((found.as_ref().map_or_else(|| state.table_index(Table::Variables), |found| found.modify_index), found))
     })
     .await?;
-    let found = found.ok_or_else(|| Failure::not_found("variable not found").of(&meta))?;
-    answer::read(&call, &meta, &Variable { lock: visible_lock(&call, found.lock), ..found })
+    let found = found.ok_or_else(|| ApiError::not_found("variable not found").of(&meta))?;
+    response::read(&req, &meta, &Variable { lock: visible_lock(&req, found.lock), ..found })
 }
 
-fn require(call: &Call, namespace: &str, path: &str, capability: VariableCapability) -> Result<(), Failure> {
-    match call.access.acl.allows_variable(namespace, path, capability) {
+fn require(req: &ApiRequest, namespace: &str, path: &str, capability: VariableCapability) -> Result<(), ApiError> {
+    match req.access.acl.allows_variable(namespace, path, capability) {
         true => Ok(()),
         false => {
             Err(denied(format_args!("the capability {capability} on variable {path:?} in namespace {namespace:?}")))
@@ -85,46 +85,46 @@ fn require(call: &Call, namespace: &str, path: &str, capability: VariableCapabil
 }
 
 /// A lock's ID is the right to release it, so besides its holder only management tokens see it.
-fn visible_lock(call: &Call, lock: Option<VariableLock>) -> Option<VariableLock> {
-    lock.filter(|_| call.access.acl.is_management())
+fn visible_lock(req: &ApiRequest, lock: Option<VariableLock>) -> Option<VariableLock> {
+    lock.filter(|_| req.access.acl.is_management())
 }
 
-async fn write(app: &App, mut call: Call, path: &str) -> Answered {
-    let (server, caller) = (app.server()?, app.caller(&call)?);
-    let check_index: Option<u64> = call.number("cas")?;
-    let mut operations = LOCK_OPERATIONS.into_iter().filter(|name| call.parameter(name).is_some());
+async fn write(app: &App, mut req: ApiRequest, path: &str) -> ApiResult {
+    let (server, caller) = (app.server()?, app.caller(&req)?);
+    let check_index: Option<u64> = req.number("cas")?;
+    let mut operations = LOCK_OPERATIONS.into_iter().filter(|name| req.parameter(name).is_some());
     let operation = match (operations.next(), operations.next(), check_index) {
-        (Some(_), Some(_), _) => return Err(Failure::bad_request("multiple lock operations")),
-        (Some(_), _, Some(_)) => return Err(Failure::bad_request("CAS can't be used with lock operations")),
+        (Some(_), Some(_), _) => return Err(ApiError::bad_request("multiple lock operations")),
+        (Some(_), _, Some(_)) => return Err(ApiError::bad_request("CAS can't be used with lock operations")),
         (operation, ..) => operation,
     };
-    let mut variable = decode(&call.bytes().await?)?;
-    variable.namespace = call.namespace_for(Some(&variable.namespace));
+    let mut variable = decode(&req.bytes().await?)?;
+    variable.namespace = req.namespace_for(Some(&variable.namespace));
     variable.path = path.into();
-    require(&call, &variable.namespace, path, Write)?;
-    let may_read = call.access.acl.allows_variable(&variable.namespace, path, Read);
+    require(&req, &variable.namespace, path, Write)?;
+    let may_read = req.access.acl.allows_variable(&variable.namespace, path, Read);
     let written = match operation {
         Some("lock-acquire") => variables::acquire_lock(server, &caller, variable).await?,
         Some("lock-renew") => variables::renew_lock(server, &caller, variable).await?,
         Some(_) => variables::release_lock(server, &caller, variable).await?,
         None if variable.items.is_empty() => {
-            return Err(Failure::bad_request("variable missing required Items object"));
+            return Err(ApiError::bad_request("variable missing required Items object"));
         }
         None => variables::put(server, &caller, variable, check_index).await?,
     };
     match written {
         Written::Done { index, variable } if variable.items.is_empty() || (operation.is_some() && !may_read) => {
-            answer::written(&call, index, &variable.metadata())
+            response::written(&req, index, &variable.metadata())
         }
-        Written::Done { index, variable } => answer::written(&call, index, &variable),
-        Written::Conflict { index, current } => conflict(&call, index, &current),
+        Written::Done { index, variable } => response::written(&req, index, &variable),
+        Written::Conflict { index, current } => conflict(&req, index, &current),
     }
 }
 
 /// Decodes a body. The decoder's own message is left out, because it can quote a value.
-fn decode(body: &[u8]) -> Result<Variable, Failure> {
+fn decode(body: &[u8]) -> Result<Variable, ApiError> {
     serde_json::from_slice(body).map_err(|error| {
-        Failure::bad_request(format!(
+        ApiError::bad_request(format!(
             "invalid variable at line {}, column {}: expected a JSON object whose Items are strings",
             error.line(),
             error.column()
@@ -132,12 +132,12 @@ fn decode(body: &[u8]) -> Result<Variable, Failure> {
     })
 }
 
-fn conflict(call: &Call, index: u64, current: &Variable) -> Answered {
-    let may_read = call.access.acl.allows_variable(&current.namespace, &current.path, Read);
-    let current = &Variable { lock: visible_lock(call, current.lock.clone()), ..current.clone() };
+fn conflict(req: &ApiRequest, index: u64, current: &Variable) -> ApiResult {
+    let may_read = req.access.acl.allows_variable(&current.namespace, &current.path, Read);
+    let current = &Variable { lock: visible_lock(req, current.lock.clone()), ..current.clone() };
     let mut response = match current.items.is_empty() || !may_read {
-        true => answer::written(call, index, &current.metadata())?,
-        false => answer::written(call, index, current)?,
+        true => response::written(req, index, &current.metadata())?,
+        false => response::written(req, index, current)?,
     };
     *response.status_mut() = StatusCode::CONFLICT;
     Ok(response)

@@ -28,7 +28,7 @@ macro_rules! routes {
             read: nth_or_last(&[$($rule),+], 0),
             write: nth_or_last(&[$($rule),+], 1),
             delete: nth_or_last(&[$($rule),+], 2),
-            handler: |app, call, [$($($capture,)+)? ..]| Box::pin($module::$handler(app, call $(, $argument)*)),
+            handler: |app, req, [$($($capture,)+)? ..]| Box::pin($module::$handler(app, req $(, $argument)*)),
         }),*]
     };
 }
@@ -238,12 +238,12 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/recommendations": State, Management => unavailable::enterprise();
     "/v1/recommendations/*": State, Management => unavailable::enterprise();
     "/v1/operator/utilization": State, Management => unavailable::enterprise();
-    "/v1/acl": State, Management => unavailable::not_yet();
-    "/v1/acl/*": State, Management => unavailable::not_yet();
-    "/v1/operator/upgrade-check": State, Management => unavailable::not_yet();
-    "/v1/operator/upgrade-check/*": State, Management => unavailable::not_yet();
-    "/v1/client/identity": Node, Management => unavailable::not_yet();
-    "/v1/client/identity/*": Node, Management => unavailable::not_yet();
+    "/v1/acl": State, Management => unavailable::not_implemented();
+    "/v1/acl/*": State, Management => unavailable::not_implemented();
+    "/v1/operator/upgrade-check": State, Management => unavailable::not_implemented();
+    "/v1/operator/upgrade-check/*": State, Management => unavailable::not_implemented();
+    "/v1/client/identity": Node, Management => unavailable::not_implemented();
+    "/v1/client/identity/*": Node, Management => unavailable::not_implemented();
     "/v1/agent/*": Agent, Management => unavailable::unknown();
     "/v1/client/*": Node, Management => unavailable::unknown();
 };

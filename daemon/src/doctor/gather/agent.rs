@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use nomadd_config::Config;
 use nomadd_network::ports::{Listeners, Protocol};
 
+use crate::data_dir::DataDirs;
 use crate::doctor::facts::{Holder, Limit, Port};
-use crate::folders::Folders;
 
 /// The agent's process name.
 const AGENT: &str = "nomadd";
@@ -39,7 +39,7 @@ pub fn ports(config: &Config) -> (Vec<Port>, Option<u32>) {
 }
 
 /// The paths searched for the executor, if it was not found.
-pub fn executor_sought() -> Vec<PathBuf> {
+pub fn executor_search_paths() -> Vec<PathBuf> {
     let named = std::env::var_os("NOMADD_EXECUTOR").map(PathBuf::from);
     nomadd_runtime::program::find("nomadd-executor", named).err().unwrap_or_default()
 }
@@ -74,7 +74,7 @@ pub fn open_files(pid: Option<u32>) -> Limit {
 }
 
 /// The directories that the agent writes to.
-pub fn folders(config: &Config) -> BTreeSet<PathBuf> {
+pub fn dirs(config: &Config) -> BTreeSet<PathBuf> {
     let own = [
         config.data_dir.clone(),
         config.server.data_dir.clone().filter(|_| config.server.enabled),
@@ -85,9 +85,9 @@ pub fn folders(config: &Config) -> BTreeSet<PathBuf> {
 }
 
 /// The directories that only the agent writes to. Files of tasks, images and mounts can have any timestamps.
-pub fn kept(config: &Config) -> [PathBuf; 2] {
-    let folders = Folders::below(config.data_dir.as_deref().unwrap_or(Path::new("/")), config);
-    [folders.server, folders.state.join("allocations")]
+pub fn state_dirs(config: &Config) -> [PathBuf; 2] {
+    let dirs = DataDirs::below(config.data_dir.as_deref().unwrap_or(Path::new("/")), config);
+    [dirs.server, dirs.state.join("allocations")]
 }
 
 /// Files with secrets that every user may read.
@@ -100,18 +100,18 @@ pub fn exposed(config: &Config, files: &[PathBuf]) -> Vec<(PathBuf, String)> {
         let reached = path
             .ancestors()
             .skip(1)
-            .all(|folder| fs::metadata(folder).is_ok_and(|metadata| metadata.permissions().mode() & 0o001 != 0));
+            .all(|directory| fs::metadata(directory).is_ok_and(|metadata| metadata.permissions().mode() & 0o001 != 0));
         mode & 0o004 != 0 && reached
     };
     if let Some(key) = config.tls.key_file.as_ref().filter(|path| is_open(path)) {
-        found.push((key.clone(), "the private key of tls".to_owned()));
+        found.push((key.clone(), "the TLS private key".to_owned()));
     }
     if !config.server.encrypt.0.is_empty() {
         let sources = nomadd_config::read(files).unwrap_or_default();
         // Search the text, because the configuration does not record which file set a key.
         let holding = sources.iter().filter(|source| source.text.contains(&config.server.encrypt.0));
         let open = holding.map(|source| PathBuf::from(&source.name)).filter(|path| is_open(path));
-        found.extend(open.map(|path| (path, "server.encrypt, the key of gossip".to_owned())));
+        found.extend(open.map(|path| (path, "the gossip key (server.encrypt)".to_owned())));
     }
     found
 }
@@ -144,9 +144,9 @@ mod tests {
     }
 
     #[test]
-    fn files_of_tasks_and_images_say_nothing_of_the_clock() {
+    fn the_clock_check_ignores_files_of_tasks_and_images() {
         let flags = ["data_dir = \"/data\"\nclient {\n  enabled = true\n}\n".to_owned()];
         let config = nomadd_config::load(Mode::Configured, &[], &flags, &Interfaces::default()).unwrap().config;
-        assert_eq!(kept(&config), ["/data/server", "/data/client/allocations"].map(PathBuf::from));
+        assert_eq!(state_dirs(&config), ["/data/server", "/data/client/allocations"].map(PathBuf::from));
     }
 }

@@ -10,11 +10,11 @@ use crate::doctor::facts::Disk;
 /// How many writes are timed; the median counts.
 const WRITES: usize = 9;
 /// The maximum number of files whose timestamps are checked, per directory.
-const MOST_FILES: usize = 10_000;
+const MAX_FILES: usize = 10_000;
 
 /// Inspects the disk of a directory, or of its nearest existing ancestor.
-pub fn look(folder: &Path) -> Disk {
-    let there = existing(folder);
+pub fn inspect(directory: &Path) -> Disk {
+    let there = existing(directory);
     let Ok(of) = rustix::fs::statvfs(&there) else { return Disk::default() };
     let used = of.f_files.saturating_sub(of.f_favail);
     Disk {
@@ -26,13 +26,13 @@ pub fn look(folder: &Path) -> Disk {
 }
 
 /// The directory itself or its nearest existing ancestor.
-fn existing(folder: &Path) -> PathBuf {
-    folder.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("/")).to_owned()
+fn existing(directory: &Path) -> PathBuf {
+    directory.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("/")).to_owned()
 }
 
 /// The median latency of a synced write like that of a Raft log entry, in microseconds.
-fn time(folder: &Path) -> io::Result<u64> {
-    let path = folder.join(format!(".nomadd-doctor-{}", std::process::id()));
+fn time(directory: &Path) -> io::Result<u64> {
+    let path = directory.join(format!(".nomadd-doctor-{}", std::process::id()));
     let timed = write(&path);
     drop(fs::remove_file(&path));
     timed
@@ -52,14 +52,14 @@ fn write(path: &Path) -> io::Result<u64> {
 }
 
 /// How many seconds the newest file in a directory is in the future; 0 if none is.
-pub fn ahead(folder: &Path) -> i64 {
+pub fn ahead(directory: &Path) -> i64 {
     let now = SystemTime::now();
-    let mut open = vec![folder.to_owned()];
+    let mut open = vec![directory.to_owned()];
     let (mut seen, mut most) = (0, 0);
-    while let Some(folder) = open.pop() {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    while let Some(directory) = open.pop() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             seen += 1;
-            if seen > MOST_FILES {
+            if seen > MAX_FILES {
                 return most;
             }
             // Links are not followed, and other file systems below (tasks' memory) are small.
@@ -81,14 +81,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_timed_without_a_trace_and_a_file_of_tomorrow_is_found() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = look(&folder.path().join("not/there/yet"));
+    fn timing_a_disk_leaves_no_file_and_future_timestamps_are_found() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = inspect(&directory.path().join("not/there/yet"));
         assert!(disk.total > 0 && disk.free <= disk.total && disk.sync.unwrap().is_ok());
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
-        assert_eq!(ahead(folder.path()), 0);
-        let file = File::create(folder.path().join("log")).unwrap();
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+        assert_eq!(ahead(directory.path()), 0);
+        let file = File::create(directory.path().join("log")).unwrap();
         file.set_modified(SystemTime::now() + Duration::from_secs(86_400)).unwrap();
-        assert!((86_000..=86_400).contains(&ahead(folder.path())));
+        assert!((86_000..=86_400).contains(&ahead(directory.path())));
     }
 }

@@ -12,9 +12,9 @@ use nomadd_model::BRIDGE_PLUGINS;
 use crate::doctor::facts::{Cgroups, Family};
 
 /// The timeout for an external command.
-const LIMIT: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum output read from an external command, in bytes.
-const MOST: u64 = 64 << 10;
+const MAX_OUTPUT_BYTES: u64 = 64 << 10;
 
 fn read(path: &str) -> String {
     fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default()
@@ -70,7 +70,7 @@ pub fn cgroups() -> Cgroups {
 pub fn init() -> String {
     match read("/proc/1/comm") {
         name if Path::new("/run/systemd/system").is_dir() && name == "systemd" => name,
-        name if name == "systemd" => "systemd, which has not booted this host".to_owned(),
+        name if name == "systemd" => "systemd, which did not boot this host".to_owned(),
         name => name,
     }
 }
@@ -84,16 +84,16 @@ pub fn bus() -> Option<Result<(), String>> {
 }
 
 /// The CNI plugins for the bridge that are in none of the directories.
-pub fn missing_plugins(folders: &[PathBuf]) -> Vec<String> {
-    let missing = BRIDGE_PLUGINS.into_iter().filter(|name| nomadd_network::plugin::find(folders, name).is_err());
+pub fn missing_plugins(dirs: &[PathBuf]) -> Vec<String> {
+    let missing = BRIDGE_PLUGINS.into_iter().filter(|name| nomadd_network::plugin::find(dirs, name).is_err());
     missing.map(str::to_owned).collect()
 }
 
 /// The iptables version, if iptables can list its rules.
 pub fn firewall() -> Option<Result<String, String>> {
     let program = nomadd_network::rules::find("iptables").ok()?;
-    let listed = say(Command::new(&program).args(["-w", "5", "-t", "nat", "-S", "POSTROUTING"]));
-    Some(listed.and_then(|_| say(Command::new(&program).arg("--version"))).map(|text| text.trim().to_owned()))
+    let listed = run_command(Command::new(&program).args(["-w", "5", "-t", "nat", "-S", "POSTROUTING"]));
+    Some(listed.and_then(|_| run_command(Command::new(&program).arg("--version"))).map(|text| text.trim().to_owned()))
 }
 
 /// Whether the clock is synchronized (NTP); `None` if unknown.
@@ -101,20 +101,20 @@ pub fn synchronized() -> Option<bool> {
     if Path::new("/run/systemd/timesync/synchronized").exists() {
         return Some(true);
     }
-    if let Ok(text) = say(Command::new("timedatectl").args(["show", "-p", "NTPSynchronized", "--value"])) {
+    if let Ok(text) = run_command(Command::new("timedatectl").args(["show", "-p", "NTPSynchronized", "--value"])) {
         match text.trim() {
             "yes" => return Some(true),
             "no" => return Some(false),
             _ => {}
         }
     }
-    let text = say(Command::new("chronyc").args(["-n", "tracking"])).ok()?;
+    let text = run_command(Command::new("chronyc").args(["-n", "tracking"])).ok()?;
     let line = text.lines().find(|line| line.starts_with("Leap status"))?;
     Some(line.ends_with("Normal"))
 }
 
 /// Runs a command with a timeout. Returns its output, or a one-line error.
-pub fn say(command: &mut Command) -> Result<String, String> {
+pub fn run_command(command: &mut Command) -> Result<String, String> {
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -125,18 +125,18 @@ pub fn say(command: &mut Command) -> Result<String, String> {
     let status = loop {
         match child.try_wait() {
             Ok(Some(status)) => break status,
-            Ok(None) if begun.elapsed() < LIMIT => std::thread::sleep(Duration::from_millis(5)),
+            Ok(None) if begun.elapsed() < COMMAND_TIMEOUT => std::thread::sleep(Duration::from_millis(5)),
             _ => {
                 drop(child.kill());
                 drop(child.wait());
-                return Err(format!("it does not answer within {} s", LIMIT.as_secs()));
+                return Err(format!("no response within {} s", COMMAND_TIMEOUT.as_secs()));
             }
         }
     };
     let text = |stream: Option<&mut dyn std::io::Read>| {
         let mut text = Vec::new();
         if let Some(stream) = stream {
-            drop(stream.take(MOST).read_to_end(&mut text));
+            drop(stream.take(MAX_OUTPUT_BYTES).read_to_end(&mut text));
         }
         String::from_utf8_lossy(&text).into_owned()
     };
@@ -145,6 +145,6 @@ pub fn say(command: &mut Command) -> Result<String, String> {
     if status.success() {
         Ok(out)
     } else {
-        Err(err.trim().lines().next().unwrap_or("it fails without a word").to_owned())
+        Err(err.trim().lines().next().unwrap_or("it failed without an error message").to_owned())
     }
 }

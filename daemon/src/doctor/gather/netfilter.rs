@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::host::say;
+use super::host::run_command;
 use crate::doctor::facts::Firewalld;
 
 /// The modules that the CNI plugins' rules need, each with a rule that uses it.
@@ -23,7 +23,7 @@ pub fn missing_modules() -> Vec<&'static str> {
     let is_missing = |rule: &str| {
         let mut command = Command::new(&program);
         command.args(["-w", "5", "-t", "nat", "-C", "POSTROUTING"]).args(rule.split(' '));
-        say(&mut command).is_err_and(|message| names_missing_module(&message))
+        run_command(&mut command).is_err_and(|message| names_missing_module(&message))
     };
     MODULES.into_iter().filter(|(_, rule)| is_missing(rule)).map(|(module, _)| module).collect()
 }
@@ -35,8 +35,9 @@ fn names_missing_module(message: &str) -> bool {
 
 /// How firewalld treats the bridge, if it runs.
 pub fn firewalld(bridge: &str, subnet: &str) -> Option<Firewalld> {
-    let ask =
-        |question: &str| say(Command::new("firewall-cmd").arg(question)).ok().map(|answer| answer.trim().to_owned());
+    let ask = |question: &str| {
+        run_command(Command::new("firewall-cmd").arg(question)).ok().map(|answer| answer.trim().to_owned())
+    };
     ask("--state")?;
     // A zone of the source takes precedence over one of the interface.
     let zone =

@@ -6,63 +6,63 @@ use nomadd_state::Table;
 use serde_json::json;
 
 use super::{Write, match_id, object_id, read, without};
-use crate::answer::{self, Answered};
 use crate::app::App;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 
 /// `GET /v1/acl/auth-methods`: public, so it shows only what a sign-in page needs.
-pub async fn methods(app: &App, call: Call) -> Answered {
-    let (meta, state) = read(app, &call, &[Table::AclAuthMethods]).await?;
+pub async fn methods(app: &App, req: ApiRequest) -> ApiResult {
+    let (meta, state) = read(app, &req, &[Table::AclAuthMethods]).await?;
     let stubs = state.acl_auth_methods().map(|method| {
         json!({
             "Name": method.name, "Type": method.kind, "Default": method.default,
             "CreateIndex": method.create_index, "ModifyIndex": method.modify_index,
         })
     });
-    answer::read(&call, &meta, &stubs.collect::<Vec<_>>())
+    response::read(&req, &meta, &stubs.collect::<Vec<_>>())
 }
 
 /// `/v1/acl/auth-method` and `/v1/acl/auth-method/NAME`: create, read, update, delete.
-pub async fn method(app: &App, call: Call, name: Option<&str>) -> Answered {
-    if let Some(name) = name.filter(|_| call.is_get()) {
-        let (meta, state) = read(app, &call, &[Table::AclAuthMethods]).await?;
+pub async fn method(app: &App, req: ApiRequest, name: Option<&str>) -> ApiResult {
+    if let Some(name) = name.filter(|_| req.is_get()) {
+        let (meta, state) = read(app, &req, &[Table::AclAuthMethods]).await?;
         let found =
-            state.acl_auth_method(name).ok_or_else(|| Failure::not_found("ACL auth-method not found").of(&meta))?;
-        return answer::read(&call, &meta, &acl::redacted(found));
+            state.acl_auth_method(name).ok_or_else(|| ApiError::not_found("ACL auth-method not found").of(&meta))?;
+        return response::read(&req, &meta, &acl::redacted(found));
     }
-    let request = Write::read(app, call).await?;
+    let request = Write::read(app, req).await?;
     if let Some(name) = name.filter(|_| request.is_delete()) {
         let deleted = acl::delete_auth_method(request.server, name).await;
         return request.done(deleted).await;
     }
     let method: AclAuthMethod = request.json()?;
     if name.is_some_and(|name| method.name != name) {
-        return Err(Failure::bad_request("ACL auth-method name does not match request path"));
+        return Err(ApiError::bad_request("ACL auth-method name does not match request path"));
     }
     let written = acl::put_auth_method(request.server, method).await;
     request.answer(written.map(|(index, method)| (index, acl::redacted(&method)))).await
 }
 
 /// `GET /v1/acl/binding-rules`.
-pub async fn rules(app: &App, call: Call) -> Answered {
-    let (meta, state) = read(app, &call, &[Table::AclBindingRules]).await?;
+pub async fn rules(app: &App, req: ApiRequest) -> ApiResult {
+    let (meta, state) = read(app, &req, &[Table::AclBindingRules]).await?;
     let left_out = ["BindName", "BindType", "CreateTime", "ModifyTime", "Selector"];
-    answer::read(&call, &meta, &state.acl_binding_rules().map(|rule| without(rule, &left_out)).collect::<Vec<_>>())
+    response::read(&req, &meta, &state.acl_binding_rules().map(|rule| without(rule, &left_out)).collect::<Vec<_>>())
 }
 
 /// `/v1/acl/binding-rule` and `/v1/acl/binding-rule/ID`: create, read, update, delete.
-pub async fn rule(app: &App, call: Call, id: Option<&str>) -> Answered {
-    if let Some(id) = id.filter(|_| call.is_get()) {
-        let (meta, state) = read(app, &call, &[Table::AclBindingRules]).await?;
+pub async fn rule(app: &App, req: ApiRequest, id: Option<&str>) -> ApiResult {
+    if let Some(id) = id.filter(|_| req.is_get()) {
+        let (meta, state) = read(app, &req, &[Table::AclBindingRules]).await?;
         let found = state.acl_binding_rule(object_id(id, "binding rule")?);
-        return answer::read(
-            &call,
+        return response::read(
+            &req,
             &meta,
-            found.ok_or_else(|| Failure::not_found("ACL binding rule not found").of(&meta))?,
+            found.ok_or_else(|| ApiError::not_found("ACL binding rule not found").of(&meta))?,
         );
     }
-    let request = Write::read(app, call).await?;
+    let request = Write::read(app, req).await?;
     if let Some(id) = id.filter(|_| request.is_delete()) {
         let deleted = acl::delete_binding_rule(request.server, object_id(id, "binding rule")?).await;
         return request.done(deleted).await;
@@ -74,23 +74,23 @@ pub async fn rule(app: &App, call: Call, id: Option<&str>) -> Answered {
 }
 
 /// `PUT /v1/acl/login`: exchanges a JWT for a token.
-pub async fn login(app: &App, call: Call) -> Answered {
-    let request = Write::read(app, call).await?;
+pub async fn login(app: &App, req: ApiRequest) -> ApiResult {
+    let request = Write::read(app, req).await?;
     let written = acl::login(request.server, request.json()?).await;
     request.answer(written).await
 }
 
 /// `PUT /v1/acl/oidc/auth-url`.
-pub async fn oidc_url(app: &App, call: Call) -> Answered {
-    let request = Write::read(app, call).await?;
+pub async fn oidc_url(app: &App, req: ApiRequest) -> ApiResult {
+    let request = Write::read(app, req).await?;
     let url = acl::oidc_auth_url(request.server, request.json()?).await;
     let index = request.server.state().index();
     request.answer(url.map(|url| (index, url))).await
 }
 
 /// `PUT /v1/acl/oidc/complete-auth`.
-pub async fn oidc_complete(app: &App, call: Call) -> Answered {
-    let request = Write::read(app, call).await?;
+pub async fn oidc_complete(app: &App, req: ApiRequest) -> ApiResult {
+    let request = Write::read(app, req).await?;
     let written = acl::oidc_complete_auth(request.server, request.json()?).await;
     request.answer(written).await
 }

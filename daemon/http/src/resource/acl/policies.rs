@@ -6,59 +6,59 @@ use nomadd_server::acl;
 use nomadd_state::Table;
 
 use super::{Write, read, require_segment, without};
-use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::authorize::denied;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 
-fn is_own(call: &Call, name: &str) -> bool {
-    call.access.grant.policies.iter().any(|policy| policy.name == name)
+fn is_own(req: &ApiRequest, name: &str) -> bool {
+    req.access.grant.policies.iter().any(|policy| policy.name == name)
 }
 
 /// `GET /v1/acl/policies`.
-pub async fn list(app: &App, call: Call) -> Answered {
-    let (meta, state) = read(app, &call, &[Table::AclPolicies]).await?;
+pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
+    let (meta, state) = read(app, &req, &[Table::AclPolicies]).await?;
     let listed = state.acl_policies().filter(|policy| {
-        policy.name.starts_with(call.text("prefix")) && (call.access.acl.is_management() || is_own(&call, &policy.name))
+        policy.name.starts_with(req.text("prefix")) && (req.access.acl.is_management() || is_own(&req, &policy.name))
     });
-    answer::read(&call, &meta, &listed.map(|policy| without(policy, &["Rules"])).collect::<Vec<_>>())
+    response::read(&req, &meta, &listed.map(|policy| without(policy, &["Rules"])).collect::<Vec<_>>())
 }
 
 /// `GET /v1/acl/policy/self`: those of the caller's token or workload identity; all for a management token.
-pub async fn own(app: &App, call: Call) -> Answered {
-    if call.access.acl.is_management() {
-        return list(app, call).await;
+pub async fn own(app: &App, req: ApiRequest) -> ApiResult {
+    if req.access.acl.is_management() {
+        return list(app, req).await;
     }
-    let (meta, _) = read(app, &call, &[Table::AclPolicies]).await?;
-    let stubs: Vec<_> = call.access.grant.policies.iter().map(|policy| without(policy, &["Rules"])).collect();
-    answer::read(&call, &meta, &stubs)
+    let (meta, _) = read(app, &req, &[Table::AclPolicies]).await?;
+    let stubs: Vec<_> = req.access.grant.policies.iter().map(|policy| without(policy, &["Rules"])).collect();
+    response::read(&req, &meta, &stubs)
 }
 
 /// `/v1/acl/policy/NAME`: read, write, delete.
-pub async fn one(app: &App, call: Call, name: &str) -> Answered {
+pub async fn one(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     require_segment(Some(name), "Missing Policy Name")?;
-    if !call.is_get() {
-        return write(Write::read(app, call).await?, name).await;
+    if !req.is_get() {
+        return write(Write::read(app, req).await?, name).await;
     }
-    if !call.access.acl.is_management() && !is_own(&call, name) {
+    if !req.access.acl.is_management() && !is_own(&req, name) {
         return Err(denied("a management token, or a token that has this policy"));
     }
-    let (meta, state) = read(app, &call, &[Table::AclPolicies]).await?;
-    let policy = state.acl_policy(name).ok_or_else(|| Failure::not_found("ACL policy not found").of(&meta))?;
+    let (meta, state) = read(app, &req, &[Table::AclPolicies]).await?;
+    let policy = state.acl_policy(name).ok_or_else(|| ApiError::not_found("ACL policy not found").of(&meta))?;
     let mut value = without(policy, &[]);
     value["RulesJSON"] = Policy::parse(&policy.rules).map(|parsed| parsed.to_json(&policy.rules)).unwrap_or_default();
-    answer::read(&call, &meta, &value)
+    response::read(&req, &meta, &value)
 }
 
-async fn write(request: Write<'_>, name: &str) -> Answered {
+async fn write(request: Write<'_>, name: &str) -> ApiResult {
     if request.is_delete() {
         let deleted = acl::delete_policy(request.server, name).await;
         return request.done(deleted).await;
     }
     let policy: AclPolicy = request.json()?;
     if policy.name != name {
-        return Err(Failure::bad_request("ACL policy name does not match request path"));
+        return Err(ApiError::bad_request("ACL policy name does not match request path"));
     }
     let written = acl::put_policy(request.server, policy).await;
     request.done(written).await

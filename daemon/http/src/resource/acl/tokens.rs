@@ -7,28 +7,28 @@ use nomadd_state::Table;
 use serde_json::{Value, json};
 
 use super::{Write, read, without};
-use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::authorize::denied;
-use crate::call::Call;
-use crate::failure::Failure;
-use crate::identify;
+use crate::error::ApiError;
+use crate::ids;
 use crate::page::Paging;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 
 /// A token shows the current names of its roles.
 const TABLES: &[Table] = &[Table::AclTokens, Table::AclRoles];
 
 /// `PUT /v1/acl/bootstrap`.
-pub async fn bootstrap(app: &App, call: Call) -> Answered {
-    let request = Write::read(app, call).await?;
+pub async fn bootstrap(app: &App, req: ApiRequest) -> ApiResult {
+    let request = Write::read(app, req).await?;
     let written = acl::bootstrap(request.server, request.json()?).await;
     request.answer(written).await
 }
 
 /// `GET /v1/acl/tokens`: without secrets, the oldest first, or by accessor where there is a prefix.
-pub async fn list(app: &App, call: Call) -> Answered {
-    let (mut meta, state) = read(app, &call, TABLES).await?;
-    let (paging, prefix, only_global) = (Paging::of(&call)?, call.text("prefix"), call.switch("global")?);
+pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
+    let (mut meta, state) = read(app, &req, TABLES).await?;
+    let (paging, prefix, only_global) = (Paging::of(&req)?, req.text("prefix"), req.flag("global")?);
     let by_id = !prefix.is_empty();
     let place = |token: &AclToken| (if by_id { 0 } else { token.create_index }, token.accessor_id.to_string());
     let listed =
@@ -38,26 +38,26 @@ pub async fn list(app: &App, call: Call) -> Answered {
         .map(|token| AclToken { secret_id: Redacted::default(), ..acl::with_role_names(&state, token) })
         .collect();
     tokens.sort_by_cached_key(place);
-    let (page, next) = paging.cut(
+    let (page, next) = paging.page(
         tokens.iter(),
         |token| place(token),
-        |token| identify::token(by_id, token.create_index, &token.accessor_id),
-        |token| identify::parse_token(by_id, token),
+        |token| ids::token(by_id, token.create_index, &token.accessor_id),
+        |token| ids::parse_token(by_id, token),
         |paging, token| paging.passes(*token, AclToken::FIELDS),
         |token| without(token, &["ExpirationTTL"]),
     )?;
     meta.next_token = next;
-    answer::read(&call, &meta, &page)
+    response::read(&req, &meta, &page)
 }
 
 /// `GET /v1/acl/token/self`.
-pub async fn own(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    let accessor = call.access.grant.accessor_id.clone();
+pub async fn own(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    let accessor = req.access.grant.accessor_id.clone();
     if accessor != ANONYMOUS {
-        return one(app, call, Some(&accessor)).await;
+        return one(app, req, Some(&accessor)).await;
     }
-    let (meta, _) = read(app, &call, TABLES).await?;
+    let (meta, _) = read(app, &req, TABLES).await?;
     let anonymous = AclToken {
         accessor_id: accessor.clone(),
         name: "Anonymous Token".into(),
@@ -65,41 +65,41 @@ pub async fn own(app: &App, call: Call) -> Answered {
         policies: vec![accessor],
         ..AclToken::default()
     };
-    answer::read(&call, &meta, &anonymous)
+    response::read(&req, &meta, &anonymous)
 }
 
 /// `/v1/acl/token` and `/v1/acl/token/ACCESSOR`: create, read, update, delete.
-pub async fn one(app: &App, call: Call, accessor: Option<&str>) -> Answered {
+pub async fn one(app: &App, req: ApiRequest, accessor: Option<&str>) -> ApiResult {
     super::require_segment(accessor, "Missing Token Accessor")?;
-    if let Some(accessor) = accessor.filter(|_| call.is_get()) {
-        if !call.access.acl.is_management() && call.access.grant.accessor_id != accessor {
+    if let Some(accessor) = accessor.filter(|_| req.is_get()) {
+        if !req.access.acl.is_management() && req.access.grant.accessor_id != accessor {
             return Err(denied("a management token, or this token itself"));
         }
-        let (meta, state) = read(app, &call, TABLES).await?;
-        let token = state.acl_token(accessor).ok_or_else(|| Failure::not_found("ACL token not found").of(&meta))?;
-        return answer::read(&call, &meta, &acl::with_role_names(&state, token));
+        let (meta, state) = read(app, &req, TABLES).await?;
+        let token = state.acl_token(accessor).ok_or_else(|| ApiError::not_found("ACL token not found").of(&meta))?;
+        return response::read(&req, &meta, &acl::with_role_names(&state, token));
     }
-    if !call.access.acl.is_management() {
+    if !req.access.acl.is_management() {
         return Err(denied("a management token"));
     }
-    let request = Write::read(app, call).await?;
+    let request = Write::read(app, req).await?;
     if let Some(accessor) = accessor.filter(|_| request.is_delete()) {
         let deleted = acl::delete_token(request.server, accessor).await;
         return request.done(deleted).await;
     }
     let token: AclToken = request.json()?;
     if accessor.is_some_and(|accessor| token.accessor_id != accessor) {
-        return Err(Failure::bad_request("ACL token accessor does not match request path"));
+        return Err(ApiError::bad_request("ACL token accessor does not match request path"));
     }
     let written = acl::put_token(request.server, token).await;
     request.answer(written).await
 }
 
 /// `PUT /v1/acl/token/onetime`: creates a one-time token for the caller's token.
-pub async fn one_time(app: &App, call: Call) -> Answered {
-    call.must_put()?;
-    let request = Write::read(app, call).await?;
-    let accessor = request.call.access.grant.accessor_id.clone();
+pub async fn one_time(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_put()?;
+    let request = Write::read(app, req).await?;
+    let accessor = request.req.access.grant.accessor_id.clone();
     if accessor.is_empty() || accessor == ANONYMOUS {
         return Err(denied("an ACL token"));
     }
@@ -108,17 +108,17 @@ pub async fn one_time(app: &App, call: Call) -> Answered {
 }
 
 /// `PUT /v1/acl/token/onetime/exchange`.
-pub async fn exchange(app: &App, call: Call) -> Answered {
-    let request = Write::read(app, call).await?;
+pub async fn exchange(app: &App, req: ApiRequest) -> ApiResult {
+    let request = Write::read(app, req).await?;
     let body: nomadd_model::OneTimeToken = request.json()?;
     let written = acl::exchange_one_time_token(request.server, &body.one_time_secret_id).await;
     request.answer(written.map(|(index, token)| (index, json!({ "Index": index, "Token": token })))).await
 }
 
 /// `GET /v1/acl/token/self/capabilities`, an addition: what the caller may do, so that the UI can hide the rest.
-pub async fn capabilities(app: &App, call: Call) -> Answered {
-    call.must_get()?;
-    let (acl, namespace) = (&call.access.acl, call.namespace());
+pub async fn capabilities(app: &App, req: ApiRequest) -> ApiResult {
+    req.must_get()?;
+    let (acl, namespace) = (&req.access.acl, req.namespace());
     let is_granted = |capability: &&Capability| match namespace.as_str() {
         "*" => acl.allows_in_some_namespace(**capability),
         namespace => acl.allows_namespace(namespace, **capability),
@@ -138,5 +138,5 @@ pub async fn capabilities(app: &App, call: Call) -> Answered {
             if level == Level::Write { acl.allows_writing_some_variable(&namespace) } else { acl.allows_some_variable(&namespace) }
         }),
     });
-    answer::json(&call, &answer)
+    response::json(&req, &answer)
 }

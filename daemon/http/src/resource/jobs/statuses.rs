@@ -9,65 +9,65 @@ use nomadd_model::{Job, JobStatusesRequest, Text};
 use nomadd_state::{JobKey, State, Table};
 use serde_json::Value;
 
-use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::authorize::Scope;
 use crate::blocking;
-use crate::cache::{Kept, Made};
-use crate::call::Call;
-use crate::failure::Failure;
-use crate::long::{self, Form};
+use crate::cache::{Cacheable, CachedBody};
+use crate::error::ApiError;
+use crate::list_stream::{self, Format};
 use crate::page::Paging;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult};
 use crate::view;
 
 /// With more allocations than this, the response is streamed instead of built in memory.
-const SHORT: usize = 10_000;
+const STREAMING_THRESHOLD: usize = 10_000;
 
 /// The tables that the response depends on.
 const TABLES: &[Table] = &[Table::Jobs, Table::Allocations, Table::Deployments];
 
 /// `/v1/jobs/statuses`.
-pub async fn statuses(app: &App, mut call: Call) -> Answered {
-    if !call.is_get() && !call.is_put() {
-        return Err(Failure::method());
+pub async fn statuses(app: &App, mut req: ApiRequest) -> ApiResult {
+    if !req.is_get() && !req.is_put() {
+        return Err(ApiError::method());
     }
-    let request: JobStatusesRequest = if call.is_put() { call.json_or_default().await? } else { Default::default() };
-    let key = blocking::key(&format!("statuses {request:?}"), call.access.cache_key, &call.parameters);
-    let asked = Asked::of(&call, request)?;
-    let pretty = call.switch("pretty")?;
+    let request: JobStatusesRequest = if req.is_put() { req.json_or_default().await? } else { Default::default() };
+    let key = blocking::key(&format!("statuses {request:?}"), req.access.cache_key, &req.parameters);
+    let selector = Selector::of(&req, request)?;
+    let pretty = req.flag("pretty")?;
     let (cache, question) = (Arc::clone(&app.cache), key.clone());
-    let (mut meta, state, page) = blocking::long_query(app, &call, TABLES, move |state| {
-        let index = blocking::newest(state, TABLES);
-        let page = cache.statuses.get(&question, index, |before| asked.look(state, before))?;
+    let (mut meta, state, page) = blocking::long_query(app, &req, TABLES, move |state| {
+        let index = blocking::max_index(state, TABLES);
+        let page = cache.statuses.get(&question, index, |before| selector.compute_page(state, before))?;
         Ok((page.index, page))
     })
     .await?;
-    if page.allocations > SHORT {
+    if page.allocations > STREAMING_THRESHOLD {
         meta.next_token = page.next;
-        let form = Form::of(pretty);
-        let body = long::body(&app.runtime.tasks, state, page.jobs, form, move |state, key| {
+        let form = Format::of(pretty);
+        let body = list_stream::body(&app.runtime.tasks, state, page.jobs, form, move |state, key| {
             Some(form.entry(&view::job_status(state, state.job(&key.namespace, &key.id)?)))
         });
-        return answer::read_bytes(&meta, body);
+        return response::read_bytes(&meta, body);
     }
     let cache = Arc::clone(&app.cache);
-    let made = app.cache.looks.run(move || {
-        cache.get(&key, blocking::newest(&state, TABLES), || {
+    let made = app.cache.scan_pool.run(move || {
+        cache.get(&key, blocking::max_index(&state, TABLES), || {
             let jobs = page.jobs.iter().filter_map(|key| state.job(&key.namespace, &key.id));
             let shown: Vec<Value> = jobs.map(|job| view::job_status(&state, job)).collect();
-            Ok::<_, Failure>(Made {
-                bytes: answer::text(&shown, pretty).map_err(Failure::internal)?.into(),
+            Ok::<_, ApiError>(CachedBody {
+                bytes: response::text(&shown, pretty).map_err(ApiError::internal)?.into(),
                 next: page.next.clone(),
             })
         })
     });
-    let made = made.await.map_err(Failure::internal)??;
+    let made = made.await.map_err(ApiError::internal)??;
     meta.next_token = made.next;
-    answer::read_bytes(&meta, made.bytes)
+    response::read_bytes(&meta, made.bytes)
 }
 
 /// The parameters that select jobs.
-struct Asked {
+struct Selector {
     request: JobStatusesRequest,
     scope: Scope,
     paging: Paging,
@@ -80,7 +80,7 @@ pub struct Page {
     /// The token of the next page.
     next: Option<String>,
     /// The index of the jobs table when the jobs were selected.
-    chosen_at: u64,
+    selected_at: u64,
     /// The index at which this set of jobs was first seen, or one of their allocations was first seen to be deleted.
     /// Deleted objects have no index of their own.
     since: u64,
@@ -90,30 +90,30 @@ pub struct Page {
     index: u64,
 }
 
-impl Kept for Page {
+impl Cacheable for Page {
     fn size(&self) -> usize {
         self.jobs.len() * size_of::<JobKey>()
     }
 }
 
-impl Asked {
-    fn of(call: &Call, request: JobStatusesRequest) -> Result<Self, Failure> {
+impl Selector {
+    fn of(req: &ApiRequest, request: JobStatusesRequest) -> Result<Self, ApiError> {
         // The most recently modified job comes first.
-        Ok(Self { request, scope: call.scope(), paging: Paging::of(call)?.turned_round() })
+        Ok(Self { request, scope: req.scope(), paging: Paging::of(req)?.reversed() })
     }
 
     /// Computes the page for a state. `before` is the same page for another state.
-    fn look(&self, state: &State, before: Option<&Page>) -> Result<Page, Failure> {
-        let chosen_at = state.table_index(Table::Jobs);
+    fn compute_page(&self, state: &State, before: Option<&Page>) -> Result<Page, ApiError> {
+        let selected_at = state.table_index(Table::Jobs);
         let (jobs, next, since) = match before {
-            Some(before) if before.chosen_at == chosen_at => {
+            Some(before) if before.selected_at == selected_at => {
                 (Arc::clone(&before.jobs), before.next.clone(), before.since)
             }
             _ => {
-                let (jobs, next) = self.choose(state)?;
+                let (jobs, next) = self.select(state)?;
                 let same = before.filter(|before| *before.jobs == jobs);
                 // The other state may be a newer one.
-                let since = same.map_or(chosen_at, |before| before.since.min(chosen_at));
+                let since = same.map_or(selected_at, |before| before.since.min(selected_at));
                 (Arc::new(jobs), next, since)
             }
         };
@@ -123,11 +123,11 @@ impl Asked {
             _ => since,
         };
         let index = jobs.iter().map(|key| changed_at(state, key)).fold(since, u64::max);
-        Ok(Page { jobs, next, chosen_at, since, allocations, index })
+        Ok(Page { jobs, next, selected_at, since, allocations, index })
     }
 
     /// Returns the jobs of the page, and the token of the next one.
-    fn choose(&self, state: &State) -> Result<(Vec<JobKey>, Option<String>), Failure> {
+    fn select(&self, state: &State) -> Result<(Vec<JobKey>, Option<String>), ApiError> {
         let Self { request, scope, paging } = self;
         let mut found: Vec<&Arc<Job>> = if request.jobs.is_empty() {
             state.jobs().filter(|job| scope.includes(&job.namespace)).collect()
@@ -135,9 +135,9 @@ impl Asked {
             request.jobs.iter().filter_map(|wanted| state.job(&wanted.namespace, &wanted.id)).collect()
         };
         found.retain(|job| (request.include_children || job.parent_id.is_empty()) && scope.may_read(&job.namespace));
-        found.sort_unstable_by(|a, b| place(a).cmp(&place(b)));
+        found.sort_unstable_by(|a, b| sort_key(a).cmp(&sort_key(b)));
         found.dedup_by(|a, b| Arc::ptr_eq(a, b));
-        paging.cut(
+        paging.page(
             found.into_iter(),
             |job| (job.modify_index, job.namespace.clone(), job.id.clone()),
             |job| format!("{}.{}.{}", job.modify_index, job.namespace, job.id),
@@ -152,7 +152,7 @@ impl Asked {
 }
 
 /// A job's sort key.
-fn place(job: &Job) -> (u64, &str, &str) {
+fn sort_key(job: &Job) -> (u64, &str, &str) {
     (job.modify_index, job.namespace.as_str(), job.id.as_str())
 }
 
@@ -180,19 +180,19 @@ mod tests {
 
     const ALLOCATION: AllocationId = AllocationId([1; 16]);
 
-    fn asked(query: &str) -> Asked {
-        let call = Call {
+    fn selector(query: &str) -> Selector {
+        let req = ApiRequest {
             method: Method::GET,
             uri: Uri::default(),
-            parameters: crate::call::parameters(query).unwrap(),
+            parameters: crate::request::parameters(query).unwrap(),
             headers: HeaderMap::new(),
             body: Mutex::new(Body::empty()),
             upgrade: None,
-            spot: None,
+            park_handle: None,
             access: crate::authorize::UNRESTRICTED.clone(),
             rule: crate::route::Access::Management,
         };
-        Asked::of(&call, JobStatusesRequest::default()).unwrap()
+        Selector::of(&req, JobStatusesRequest::default()).unwrap()
     }
 
     /// A state with a node at index 1 and these jobs, registered in order from index 2.
@@ -233,51 +233,51 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_shown_is_news() {
-        let (mut state, asked) = (state(&["web"]), asked("filter=ID+%3D%3D+web"));
-        let first = asked.look(&state, None).unwrap();
+    fn only_changes_on_the_page_raise_its_index() {
+        let (mut state, selector) = (state(&["web"]), selector("filter=ID+%3D%3D+web"));
+        let first = selector.compute_page(&state, None).unwrap();
         assert_eq!((first.jobs.len(), first.index), (1, 2));
         register_job(&mut state, 3, "other");
-        let after_another = asked.look(&state, Some(&first)).unwrap();
+        let after_another = selector.compute_page(&state, Some(&first)).unwrap();
         assert_eq!(after_another.index, 2);
         place_one(&mut state, 4);
-        let placed = asked.look(&state, Some(&after_another)).unwrap();
+        let placed = selector.compute_page(&state, Some(&after_another)).unwrap();
         assert_eq!(placed.index, 4);
         let (desired_status, client_status) = (DesiredStatus::Stop, Some(ClientStatus::Lost));
         let lost = AllocationStop { id: ALLOCATION, desired_status, client_status, ..AllocationStop::default() };
         plan(&mut state, 5, Plan { stops: vec![lost], ..Plan::default() });
         let collect = EvaluationDelete { allocations: vec![ALLOCATION], ..EvaluationDelete::default() };
         state.apply(6, Time(1), Command::EvaluationDelete(collect));
-        let collected = asked.look(&state, Some(&placed)).unwrap();
+        let collected = selector.compute_page(&state, Some(&placed)).unwrap();
         assert_eq!((collected.allocations, collected.index), (0, 6));
         purge(&mut state, 7, "web");
-        let gone = asked.look(&state, Some(&collected)).unwrap();
+        let gone = selector.compute_page(&state, Some(&collected)).unwrap();
         assert_eq!((gone.jobs.len(), gone.index), (0, 7));
     }
 
     #[test]
     fn a_job_that_comes_or_goes_shifts_the_page() {
-        let (mut state, asked) = (state(&["a", "b", "c"]), asked("per_page=2"));
+        let (mut state, selector) = (state(&["a", "b", "c"]), selector("per_page=2"));
         let ids = |page: &Page| page.jobs.iter().map(|key| key.id.as_str()).collect::<Vec<_>>().join(" ");
-        let first = asked.look(&state, None).unwrap();
+        let first = selector.compute_page(&state, None).unwrap();
         assert_eq!((ids(&first).as_str(), first.next.as_deref()), ("c b", Some("2.default.a")));
         purge(&mut state, 9, "c");
-        let shifted = asked.look(&state, Some(&first)).unwrap();
+        let shifted = selector.compute_page(&state, Some(&first)).unwrap();
         assert_eq!((ids(&shifted).as_str(), shifted.index), ("b a", 9));
     }
 
     #[test]
     fn an_older_state_has_no_index_of_a_newer_one() {
-        let (older, asked) = (state(&["web"]), asked("filter=ID+%3D%3D+web"));
+        let (older, selector) = (state(&["web"]), selector("filter=ID+%3D%3D+web"));
         let mut newer = older.clone();
         register_job(&mut newer, 3, "other");
-        let page = asked.look(&newer, None).unwrap();
+        let page = selector.compute_page(&newer, None).unwrap();
         assert_eq!(page.index, 3);
-        assert_eq!(asked.look(&older, Some(&page)).unwrap().index, 2);
+        assert_eq!(selector.compute_page(&older, Some(&page)).unwrap().index, 2);
     }
 
     #[test]
-    fn what_shall_stop_is_shown_as_long_as_it_is_there() {
+    fn a_stopping_allocation_is_shown_while_it_exists() {
         let mut state = state(&["web"]);
         place_one(&mut state, 3);
         let stop = AllocationStop { id: ALLOCATION, desired_status: DesiredStatus::Stop, ..AllocationStop::default() };

@@ -10,7 +10,7 @@ use super::gauges;
 use crate::app::{Gauge, Labels};
 
 /// The maximum number of groups that get their own series. Each has seven, and more would overload a metrics store.
-const MOST_GROUPS: usize = 10_000;
+const MAX_GROUPS: usize = 10_000;
 
 /// Samples the job gauges from the state.
 pub(super) fn read(state: &State) -> Vec<Gauge> {
@@ -28,7 +28,7 @@ pub(super) fn read(state: &State) -> Vec<Gauge> {
         ("nomad.nomad.job_status.dead", count(JobStatus::Dead)),
     ];
     let mut read = Vec::from(gauges(&Labels::default(), by_status));
-    let told = state.jobs().filter(|job| is_told(job.status, live, dead));
+    let told = state.jobs().filter(|job| is_reported(job.status, live, dead));
     let summaries = told.filter_map(|job| state.job_summary(&job.namespace, &job.id));
     read.extend(summaries.flat_map(|summary| of_groups(summary)));
     read
@@ -36,8 +36,8 @@ pub(super) fn read(state: &State) -> Vec<Gauge> {
 
 /// Whether a job's groups get their own series, given the number of groups of live and dead jobs. Dead jobs are dropped
 /// first: a dispatched job stays for hours after it finishes, and must not crowd out running ones.
-fn is_told(status: JobStatus, live: usize, dead: usize) -> bool {
-    live + dead <= MOST_GROUPS || status != JobStatus::Dead && live <= MOST_GROUPS
+fn is_reported(status: JobStatus, live: usize, dead: usize) -> bool {
+    live + dead <= MAX_GROUPS || status != JobStatus::Dead && live <= MAX_GROUPS
 }
 
 fn of_groups(summary: &JobSummary) -> impl Iterator<Item = Gauge> {
@@ -79,11 +79,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_too_many_jobs_the_dead_ones_are_left_out_first() {
-        let told = |live, dead| [JobStatus::Running, JobStatus::Dead].map(|status| is_told(status, live, dead));
-        assert_eq!(told(1, MOST_GROUPS - 1), [true, true]);
-        assert_eq!(told(MOST_GROUPS, 1), [true, false]);
-        assert_eq!(told(MOST_GROUPS + 1, 0), [false, false]);
+    fn dead_jobs_are_dropped_first_over_the_group_limit() {
+        let told = |live, dead| [JobStatus::Running, JobStatus::Dead].map(|status| is_reported(status, live, dead));
+        assert_eq!(told(1, MAX_GROUPS - 1), [true, true]);
+        assert_eq!(told(MAX_GROUPS, 1), [true, false]);
+        assert_eq!(told(MAX_GROUPS + 1, 0), [false, false]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use super::gauges;
 use crate::app::{App, Gauge, Labels};
 
 /// The total timeout for collecting task usage. Tasks that miss it are reported on a later request.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Samples the node gauges that the configuration enables.
 pub(super) async fn read(app: &App, client: &Client) -> Vec<Gauge> {
@@ -22,7 +22,7 @@ pub(super) async fn read(app: &App, client: &Client) -> Vec<Gauge> {
     if app.info.node_metrics {
         read.extend(of_host(&client.stats().await, &labels));
     }
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + STATS_TIMEOUT;
     let [mut pending, mut running, mut terminal] = [0_u32; 3];
     let mut sum = Footprint::default();
     for assigned in client.assigned() {
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_host_is_told_with_its_cores_and_disks() {
+    fn host_gauges_include_cores_and_disks() {
         let labels = of_node(&Node { datacenter: "dc1".into(), ..Node::default() });
         let stats = HostStats {
             uptime: 90,
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_is_told_with_what_it_may_use_and_only_with_what_is_measured() {
+    fn task_gauges_include_limits_and_only_measured_values() {
         let mut held = AllocatedTaskResources::default();
         held.memory.memory_mb = 64;
         let usage = ResourceUsage {
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_allocations_hold_is_missing_from_what_is_left() {
+    fn allocated_resources_are_subtracted_from_unallocated() {
         let has = Capacity { cpu_shares: 1000, memory_mb: 512, ..Capacity::default() };
         let held = Footprint { cpu_shares: 100, memory_mb: 128, ..Footprint::default() };
         let read = of_resources(&has, &held, &Labels::default());

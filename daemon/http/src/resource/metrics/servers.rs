@@ -4,11 +4,11 @@ use nomadd_server::operator::ServerHealth;
 
 use super::gauges;
 use crate::app::{Gauge, Labels};
-use crate::resource::operator::verdict;
+use crate::resource::operator::cluster_health;
 
 /// The autopilot gauges.
 pub(super) fn read(servers: &[ServerHealth]) -> [Gauge; 2] {
-    let (healthy, tolerance) = verdict(servers);
+    let (healthy, tolerance) = cluster_health(servers);
     gauges(
         &Labels::default(),
         [

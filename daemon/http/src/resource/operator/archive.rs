@@ -13,8 +13,8 @@ use http_body_util::BodyExt as _;
 use sha2::{Digest as _, Sha256};
 
 use crate::app::App;
-use crate::call::{Call, MAX_SNAPSHOT};
-use crate::failure::Failure;
+use crate::error::ApiError;
+use crate::request::{ApiRequest, MAX_SNAPSHOT};
 
 /// How much is read at a time, in bytes.
 const CHUNK: usize = 256 << 10;
@@ -44,20 +44,20 @@ impl Write for Writer {
 }
 
 /// Creates a temporary file, and returns a handle for reading and a writer that fills it.
-pub async fn writer(app: &App) -> Result<(File, Writer), Failure> {
+pub async fn writer(app: &App) -> Result<(File, Writer), ApiError> {
     let made = app.runtime.pool.run(|| {
         let file = tempfile::tempfile()?;
         Ok::<_, std::io::Error>((file.try_clone()?, Writer(Arc::new(Mutex::new((file, Sha256::new()))))))
     });
     made.await
-        .map_err(Failure::internal)?
-        .map_err(|error| Failure::internal(format!("cannot make a temporary file: {error}")))
+        .map_err(ApiError::internal)?
+        .map_err(|error| ApiError::internal(format!("cannot create a temporary file: {error}")))
 }
 
 /// Streams the file from its start.
-pub fn stream(mut file: File) -> Result<Body, Failure> {
+pub fn stream(mut file: File) -> Result<Body, ApiError> {
     // The writer shares the file offset, which is now at the end.
-    file.rewind().map_err(Failure::internal)?;
+    file.rewind().map_err(ApiError::internal)?;
     let pieces = futures_util::stream::unfold(Some(file), |file| async move {
         let mut file = file?;
         let read = tokio::task::spawn_blocking(move || {
@@ -77,22 +77,22 @@ pub fn stream(mut file: File) -> Result<Body, Failure> {
 }
 
 /// Saves the request body to a temporary file, positioned at its start.
-pub async fn receive(app: &App, call: &mut Call) -> Result<File, Failure> {
-    let mut body = call.take_body();
+pub async fn receive(app: &App, req: &mut ApiRequest) -> Result<File, ApiError> {
+    let mut body = req.take_body();
     let (mut file, mut writer) = writer(app).await?;
     let mut length = 0;
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Failure::bad_request(format!("the request's body broke off: {error}")))?;
+        let frame = frame.map_err(|error| ApiError::bad_request(format!("cannot read the request body: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
         length += data.len();
         if length > MAX_SNAPSHOT {
-            return Err(Failure::bad_request(format!("the snapshot has more than {MAX_SNAPSHOT} bytes")));
+            return Err(ApiError::bad_request(format!("the snapshot has more than {MAX_SNAPSHOT} bytes")));
         }
         let mut sink = writer.clone();
         let written = app.runtime.pool.run(move || sink.write_all(&data));
-        written.await.map_err(Failure::internal)?.map_err(Failure::internal)?;
+        written.await.map_err(ApiError::internal)?.map_err(ApiError::internal)?;
     }
-    writer.flush().map_err(Failure::internal)?;
-    file.rewind().map_err(Failure::internal)?;
+    writer.flush().map_err(ApiError::internal)?;
+    file.rewind().map_err(ApiError::internal)?;
     Ok(file)
 }

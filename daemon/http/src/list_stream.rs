@@ -13,30 +13,30 @@ use nomadd_state::State;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-use crate::answer;
+use crate::response;
 
 /// The approximate size of a chunk, in bytes.
-const PIECE: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// How long a reader may pin a state.
-const PATIENCE: Duration = Duration::from_secs(600);
+const READ_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The JSON formatting of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum Format {
     /// On one line.
     Compact,
     /// Indented by four spaces.
     Pretty,
 }
 
-impl Form {
+impl Format {
     /// The format for the value of the `pretty` parameter.
     pub(crate) fn of(pretty: bool) -> Self {
         if pretty { Self::Pretty } else { Self::Compact }
     }
     /// Serializes one entry, indented for its place in the list.
     pub(crate) fn entry(self, entry: &impl Serialize) -> serde_json::Result<Vec<u8>> {
-        let text = answer::text(entry, self == Self::Pretty)?;
+        let text = response::text(entry, self == Self::Pretty)?;
         Ok(match self {
             Self::Compact => text,
             // Newlines inside JSON strings are escaped, so splitting at them is safe.
@@ -44,7 +44,7 @@ impl Form {
         })
     }
     /// The empty list, and the text before the first entry, between entries, and after the last.
-    const fn marks(self) -> [&'static [u8]; 4] {
+    const fn delimiters(self) -> [&'static [u8]; 4] {
         match self {
             Self::Compact => [b"[]", b"[", b",", b"]"],
             Self::Pretty => [b"[]\n", b"[\n    ", b",\n    ", b"\n]\n"],
@@ -52,12 +52,12 @@ impl Form {
     }
 }
 
-struct Rest<K, W> {
+struct Remaining<K, W> {
     state: Weak<State>,
     keys: Arc<Vec<K>>,
     /// How many keys have been written or skipped.
     done: usize,
-    form: Form,
+    form: Format,
     write: W,
     stage: Stage,
 }
@@ -69,62 +69,62 @@ enum Stage {
     /// At least one entry has been written.
     Within,
     /// The list is complete.
-    Over,
+    Done,
 }
 
 /// Returns the list as a streamed body. `write` serializes the entry for a key, or returns `None` if there is none.
-pub(crate) fn body<K, W>(tasks: &Tasks, state: Arc<State>, keys: Arc<Vec<K>>, form: Form, write: W) -> Body
+pub(crate) fn body<K, W>(tasks: &Tasks, state: Arc<State>, keys: Arc<Vec<K>>, form: Format, write: W) -> Body
 where
     K: Send + Sync + 'static,
     W: Fn(&State, &K) -> Option<serde_json::Result<Vec<u8>>> + Send + 'static,
 {
-    let rest = Rest { state: Arc::downgrade(&state), keys, done: 0, form, write, stage: Stage::Before };
+    let rest = Remaining { state: Arc::downgrade(&state), keys, done: 0, form, write, stage: Stage::Before };
     let (reader, gone) = oneshot::channel::<()>();
     // The timeout runs in its own task. A stalled reader never polls the body, which would pin the state forever.
     tasks.spawn(TaskKind::Request, async move {
-        let _either = tokio::time::timeout(PATIENCE, gone).await;
+        let _either = tokio::time::timeout(READ_TIMEOUT, gone).await;
         drop(state);
     });
-    let pieces = stream::unfold((rest, reader), |(mut rest, reader)| async move {
-        let piece = rest.piece()?;
-        Some((piece, (rest, reader)))
+    let chunks = stream::unfold((rest, reader), |(mut rest, reader)| async move {
+        let chunk = rest.chunk()?;
+        Some((chunk, (rest, reader)))
     });
-    Body::from_stream(pieces.fuse())
+    Body::from_stream(chunks.fuse())
 }
 
-impl<K, W: Fn(&State, &K) -> Option<serde_json::Result<Vec<u8>>>> Rest<K, W> {
-    fn piece(&mut self) -> Option<io::Result<Bytes>> {
-        if self.stage == Stage::Over {
+impl<K, W: Fn(&State, &K) -> Option<serde_json::Result<Vec<u8>>>> Remaining<K, W> {
+    fn chunk(&mut self) -> Option<io::Result<Bytes>> {
+        if self.stage == Stage::Done {
             return None;
         }
         let Some(state) = self.state.upgrade() else {
-            self.stage = Stage::Over;
-            let text = format!("the list was not taken within {} s", PATIENCE.as_secs());
+            self.stage = Stage::Done;
+            let text = format!("the client did not read the list within {} s", READ_TIMEOUT.as_secs());
             return Some(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
         };
-        let [none, first, between, last] = self.form.marks();
-        let mut piece = Vec::with_capacity(PIECE + (4 << 10));
-        while piece.len() < PIECE {
+        let [none, first, between, last] = self.form.delimiters();
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES + (4 << 10));
+        while chunk.len() < CHUNK_BYTES {
             let Some(key) = self.keys.get(self.done) else {
-                piece.extend_from_slice(if self.stage == Stage::Before { none } else { last });
-                self.stage = Stage::Over;
+                chunk.extend_from_slice(if self.stage == Stage::Before { none } else { last });
+                self.stage = Stage::Done;
                 break;
             };
             self.done += 1;
             match (self.write)(&state, key) {
                 None => {}
                 Some(Ok(entry)) => {
-                    piece.extend_from_slice(if self.stage == Stage::Before { first } else { between });
-                    piece.extend_from_slice(&entry);
+                    chunk.extend_from_slice(if self.stage == Stage::Before { first } else { between });
+                    chunk.extend_from_slice(&entry);
                     self.stage = Stage::Within;
                 }
                 Some(Err(error)) => {
-                    self.stage = Stage::Over;
+                    self.stage = Stage::Done;
                     return Some(Err(error.into()));
                 }
             }
         }
-        Some(Ok(piece.into()))
+        Some(Ok(chunk.into()))
     }
 }
 
@@ -140,36 +140,36 @@ mod tests {
     }
 
     /// The chunks of a list of the even numbers below a limit.
-    fn pieces(most: u32, form: Form) -> Vec<Bytes> {
+    fn chunks(limit: u32, form: Format) -> Vec<Bytes> {
         let state = Arc::new(State::new());
         let write = |_: &State, number: &u32| (number & 1 == 0).then(|| form.entry(&entry(*number)));
-        let keys = Arc::new((0..most).collect());
-        let mut rest = Rest { state: Arc::downgrade(&state), keys, done: 0, form, write, stage: Stage::Before };
-        std::iter::from_fn(|| rest.piece()).map(Result::unwrap).collect()
+        let keys = Arc::new((0..limit).collect());
+        let mut rest = Remaining { state: Arc::downgrade(&state), keys, done: 0, form, write, stage: Stage::Before };
+        std::iter::from_fn(|| rest.chunk()).map(Result::unwrap).collect()
     }
 
     #[test]
-    fn a_long_list_comes_in_pieces_of_bounded_size_and_reads_as_if_it_was_made_whole() {
-        for (form, pretty) in [(Form::Compact, false), (Form::Pretty, true)] {
-            for most in [0, 1, 2, 3, 20_000] {
-                let pieces = pieces(most, form);
-                assert!(pieces.iter().all(|piece| piece.len() < PIECE + (1 << 10)));
-                let whole: Vec<Value> = (0..most).step_by(2).map(entry).collect();
-                let expected = answer::text(&whole, pretty).unwrap();
-                assert!(pieces.concat() == expected, "{most} numbers, {form:?}");
+    fn a_streamed_list_has_bounded_chunks_and_the_same_json() {
+        for (form, pretty) in [(Format::Compact, false), (Format::Pretty, true)] {
+            for limit in [0, 1, 2, 3, 20_000] {
+                let chunks = chunks(limit, form);
+                assert!(chunks.iter().all(|chunk| chunk.len() < CHUNK_BYTES + (1 << 10)));
+                let whole: Vec<Value> = (0..limit).step_by(2).map(entry).collect();
+                let expected = response::text(&whole, pretty).unwrap();
+                assert!(chunks.concat() == expected, "{limit} numbers, {form:?}");
             }
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_state_is_held_for_a_reader_that_takes_nothing() {
+    async fn a_stalled_reader_does_not_pin_the_state() {
         let (tasks, state) = (Tasks::new(), Arc::new(State::new()));
         let held = Arc::downgrade(&state);
-        let mut body = body(&tasks, state, Arc::new(vec![1]), Form::Compact, |_, _| None);
+        let mut body = body(&tasks, state, Arc::new(vec![1]), Format::Compact, |_, _| None);
         assert_eq!(held.strong_count(), 1);
-        tokio::time::sleep(2 * PATIENCE).await;
+        tokio::time::sleep(2 * READ_TIMEOUT).await;
         assert_eq!(held.strong_count(), 0);
-        assert!(body.frame().await.is_some_and(|piece| piece.is_err()));
+        assert!(body.frame().await.is_some_and(|chunk| chunk.is_err()));
         assert!(body.frame().await.is_none());
     }
 }

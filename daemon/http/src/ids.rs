@@ -2,23 +2,23 @@
 
 use nomadd_model::InvalidId;
 
-use crate::failure::Failure;
+use crate::error::ApiError;
 
 /// Parses a full ID, and rejects a short one with Nomad's message. `what` names the object type in that message.
-pub fn whole<T: std::str::FromStr<Err = InvalidId>>(text: &str, what: &str) -> Result<T, Failure> {
+pub fn parse<T: std::str::FromStr<Err = InvalidId>>(text: &str, what: &str) -> Result<T, ApiError> {
     match text.parse() {
         Ok(id) if !text.is_empty() => Ok(id),
         Err(InvalidId::Form(_)) => {
-            Err(Failure::internal(format!("{what} lookup failed: invalid UUID {text:?}: it must be hexadecimal")))
+            Err(ApiError::internal(format!("{what} lookup failed: invalid UUID {text:?}: it must be hexadecimal")))
         }
-        _ => Err(Failure::internal(format!("{what} lookup failed: index error: UUID must be 36 characters"))),
+        _ => Err(ApiError::internal(format!("{what} lookup failed: index error: UUID must be 36 characters"))),
     }
 }
 
 /// Validates an ID prefix: hexadecimal and of even length, ignoring dashes. Returns its hexadecimal digits.
-pub fn prefix(text: &str, what: &str) -> Result<String, Failure> {
+pub fn prefix(text: &str, what: &str) -> Result<String, ApiError> {
     let hex: String = text.chars().filter(|c| *c != '-').collect();
-    let wrong = |reason: String| Failure::internal(format!("{what} lookup failed: index error: {reason}"));
+    let wrong = |reason: String| ApiError::internal(format!("{what} lookup failed: index error: {reason}"));
     if hex.len() % 2 == 1 {
         return Err(wrong("Input (without hyphens) must be even length".into()));
     }
@@ -29,7 +29,7 @@ pub fn prefix(text: &str, what: &str) -> Result<String, Failure> {
 }
 
 /// Whether an ID starts with the hexadecimal digits of `prefix`.
-pub fn begins(id: &[u8; 16], prefix: &str) -> bool {
+pub fn has_prefix(id: &[u8; 16], prefix: &str) -> bool {
     prefix.len() <= 32
         && prefix.as_bytes().chunks(2).zip(id).all(|(digits, byte)| {
             std::str::from_utf8(digits).ok().and_then(|digits| u8::from_str_radix(digits, 16).ok()) == Some(*byte)

@@ -13,7 +13,7 @@ use crate::app::App;
 use crate::listen::serve_stream;
 
 /// The maximum response size, in bytes. Responses describe a single node.
-const MOST: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// The buffer size of the in-memory stream, in bytes.
 const BUFFER: usize = 16 << 10;
 
@@ -21,7 +21,7 @@ const BUFFER: usize = 16 << 10;
 ///
 /// # Errors
 /// Returns the text of an unsuccessful response, or the transport error.
-pub async fn ask(app: &App, method: Method, path: &str, body: &Value) -> Result<Value, String> {
+pub async fn request(app: &App, method: Method, path: &str, body: &Value) -> Result<Value, String> {
     let (near, far) = tokio::io::duplex(BUFFER);
     app.runtime.tasks.spawn(TaskKind::Background, serve_stream(app.clone(), far));
     let failed = |error: &dyn std::fmt::Display| format!("{path}: {error}");
@@ -33,7 +33,9 @@ pub async fn ask(app: &App, method: Method, path: &str, body: &Value) -> Result<
     let answer =
         nomadd_http1::send(near, request, nomadd_http1::Options::default()).await.map_err(|error| failed(&error))?;
     let status = answer.status();
-    let bytes = axum::body::to_bytes(Body::new(answer.into_body()), MOST).await.map_err(|error| failed(&error))?;
+    let bytes = axum::body::to_bytes(Body::new(answer.into_body()), MAX_RESPONSE_BYTES)
+        .await
+        .map_err(|error| failed(&error))?;
     if !status.is_success() {
         return Err(format!("{path}: {status}: {}", String::from_utf8_lossy(&bytes).trim()));
     }

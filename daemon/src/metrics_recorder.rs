@@ -19,7 +19,7 @@ const QUANTILES: [(f64, &str); 3] = [(0.5, "0.5"), (0.9, "0.9"), (0.99, "0.99")]
 
 /// The metrics recorder of this process. Clones share its data.
 #[derive(Clone)]
-pub struct Measures(Arc<Registry<Key, Totals>>);
+pub struct MetricsRecorder(Arc<Registry<Key, Totals>>);
 
 /// The storage for metrics. It holds aggregates and never samples, so memory does not grow over time.
 struct Totals;
@@ -57,14 +57,14 @@ fn running() -> u64 {
     now.tv_sec.unsigned_abs() / INTERVAL
 }
 
-impl Measures {
+impl MetricsRecorder {
     /// Installs the global recorder. A second recorder in the same process sees only what is recorded through it
     /// directly.
     pub fn install() -> Self {
-        let measures = Self(Arc::new(Registry::new(Totals)));
+        let recorder = Self(Arc::new(Registry::new(Totals)));
         // Fails only when one is installed already (tests).
-        let _second = metrics::set_global_recorder(measures.clone());
-        measures
+        let _second = metrics::set_global_recorder(recorder.clone());
+        recorder
     }
 
     fn gauges(&self) -> BTreeMap<Key, f64> {
@@ -201,7 +201,7 @@ fn braces<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     format!("{{{}}}", labels.chain([("host", host())]).map(label).collect::<Vec<_>>().join(","))
 }
 
-impl Recorder for Measures {
+impl Recorder for MetricsRecorder {
     fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
@@ -221,22 +221,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_histogram_is_told_as_sums_since_the_start_and_as_it_was_lately() {
-        let measures = Measures(Arc::new(Registry::new(Totals)));
+    fn a_histogram_reports_totals_and_recent_quantiles() {
+        let recorder = MetricsRecorder(Arc::new(Registry::new(Totals)));
         let key = Key::from_static_name("nomad.test");
         // An interval that does not end during this test.
         let far = u64::MAX / 2;
         let take = |value, running| {
             let record = |total: &Arc<Total>| total.0.lock().unwrap().record(value, running);
-            measures.0.get_or_create_histogram(&key, record);
+            recorder.0.get_or_create_histogram(&key, record);
         };
         take(88.0, 0);
         [4.0, 2.0, 6.0].into_iter().for_each(|value| take(value, far));
-        let summary = measures.summary(Time(0), &[]);
+        let summary = recorder.summary(Time(0), &[]);
         let sample = &summary.samples[0];
         assert_eq!((sample.count, sample.sum, sample.min, sample.max, sample.mean), (3, 12.0, 2.0, 6.0, 4.0));
         assert_eq!((sample.rate, sample.stddev), (1.2, 2.0));
-        let (text, host) = (measures.prometheus(&[]), host());
+        let (text, host) = (recorder.prometheus(&[]), host());
         for line in [
             "# TYPE nomad_test summary".to_owned(),
             format!("nomad_test{{quantile=\"0.99\",host=\"{host}\"}} 6"),
@@ -248,8 +248,8 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_stands_together_by_name() {
-        let measures = Measures(Arc::new(Registry::new(Totals)));
+    fn sampled_gauges_are_grouped_by_name() {
+        let recorder = MetricsRecorder(Arc::new(Registry::new(Totals)));
         let read = |name, job: &str, value| Read { name, labels: Arc::new(vec![("job", job.into())]), value };
         let read = [read("nomad.b", "x", 1.0), read("nomad.a", "x", 2.0), read("nomad.b", "y\"", 3.0)];
         let host = host();
@@ -258,8 +258,8 @@ mod tests {
              # HELP nomad_b nomad_b\n# TYPE nomad_b gauge\nnomad_b{{job=\"x\",host=\"{host}\"}} 1\n\
              nomad_b{{job=\"y\\\"\",host=\"{host}\"}} 3\n"
         );
-        assert_eq!(measures.prometheus(&read), expected);
-        let gauges = measures.summary(Time(0), &read).gauges;
+        assert_eq!(recorder.prometheus(&read), expected);
+        let gauges = recorder.summary(Time(0), &read).gauges;
         assert_eq!((gauges.len(), gauges[0].display_labels["job"].as_str()), (3, "x"));
     }
 }

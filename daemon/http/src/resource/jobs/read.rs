@@ -6,60 +6,60 @@ use nomadd_model::{Deployment, Evaluation, Job, JobAction, JobVersionsResponse, 
 use nomadd_state::{JobKey, State, Table, WatchKey};
 use serde_json::json;
 
-use crate::answer::{self, Answered, Meta};
 use crate::app::App;
 use crate::blocking;
-use crate::cache::Made;
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::cache::CachedBody;
+use crate::error::ApiError;
+use crate::request::ApiRequest;
+use crate::response::{self, ApiResult, Meta};
 use crate::view;
 
 use super::super::allocations::parts;
 
 /// `GET /v1/job/ID`. The serialized job is cached until it changes.
-pub async fn read(app: &App, call: Call, id: &str) -> Answered {
-    let namespace = call.namespace();
+pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    let namespace = req.namespace();
     // This is the most frequent read, so the watch key is built only for a blocking query.
-    let waits = call.index()? > 0;
+    let waits = req.index()? > 0;
     let keys: Vec<_> = waits.then(|| WatchKey::Job(JobKey::new(&namespace, &Text::from(id)))).into_iter().collect();
-    let (meta, found) = blocking::query(app, &call, &keys, |state| {
+    let (meta, found) = blocking::query(app, &req, &keys, |state| {
         let found = state.job(&namespace, id);
         Ok((found.map_or_else(|| state.table_index(Table::Jobs), |job| job.modify_index), found.cloned()))
     })
     .await?;
-    let job = found.ok_or_else(|| Failure::not_found("job not found").of(&meta))?;
-    if call.switch("pretty")? {
-        return answer::read_bytes(&meta, answer::bytes(&call, &*job)?);
+    let job = found.ok_or_else(|| ApiError::not_found("job not found").of(&meta))?;
+    if req.flag("pretty")? {
+        return response::read_bytes(&meta, response::bytes(&req, &*job)?);
     }
     let key = format!("job {namespace:?} {id}");
     let made = app.cache.get(&key, meta.index, || {
-        let bytes = serde_json::to_vec(&*job).map_err(Failure::internal)?;
-        Ok::<_, Failure>(Made { bytes: bytes.into(), next: None })
+        let bytes = serde_json::to_vec(&*job).map_err(ApiError::internal)?;
+        Ok::<_, ApiError>(CachedBody { bytes: bytes.into(), next: None })
     })?;
-    answer::read_bytes(&meta, made.bytes)
+    response::read_bytes(&meta, made.bytes)
 }
 
 /// `GET /v1/job/ID/summary`.
-pub async fn summary(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let namespace = call.namespace();
+pub async fn summary(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let namespace = req.namespace();
     let (meta, found) =
-        blocking::query(app, &call, &[WatchKey::Summary(JobKey::new(&namespace, &Text::from(id)))], |state| {
+        blocking::query(app, &req, &[WatchKey::Summary(JobKey::new(&namespace, &Text::from(id)))], |state| {
             Ok(match state.job_summary(&namespace, id) {
                 Some(summary) => (summary.modify_index, Some(view::summary(summary))),
                 None => (state.table_index(Table::Summaries), None),
             })
         })
         .await?;
-    answer::read(&call, &meta, &found.ok_or_else(|| Failure::not_found("job not found").of(&meta))?)
+    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").of(&meta))?)
 }
 
 /// `GET /v1/job/ID/scale`: each group's allocation counts and scaling events.
-pub async fn scale_status(app: &App, call: Call, id: &str) -> Answered {
-    let namespace = call.namespace();
+pub async fn scale_status(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    let namespace = req.namespace();
     let key = JobKey::new(&namespace, &Text::from(id));
     let keys = [WatchKey::Job(key.clone()), WatchKey::JobAllocations(key)];
-    let (meta, found) = blocking::query(app, &call, &keys, |state| {
+    let (meta, found) = blocking::query(app, &req, &keys, |state| {
         let latest = state.scaling_events(&namespace, id).filter_map(|(_, events)| events.first());
         let changes = state
             .allocations_by_job(&namespace, id)
@@ -71,15 +71,15 @@ pub async fn scale_status(app: &App, call: Call, id: &str) -> Answered {
         Ok((index, nomadd_server::jobs::scale_status(state, &namespace, id)))
     })
     .await?;
-    answer::read(&call, &meta, &found.ok_or_else(|| Failure::not_found("job not found").of(&meta))?)
+    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").of(&meta))?)
 }
 
 /// `GET /v1/job/ID/allocations`; `all=true` shows those of an earlier job of the same name, too.
-pub async fn allocations(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let (namespace, all, parts) = (call.namespace(), call.switch("all")?, parts(&call)?);
+pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let (namespace, all, parts) = (req.namespace(), req.flag("all")?, parts(&req)?);
     let (meta, page) =
-        blocking::query(app, &call, &[WatchKey::JobAllocations(JobKey::new(&namespace, &Text::from(id)))], |state| {
+        blocking::query(app, &req, &[WatchKey::JobAllocations(JobKey::new(&namespace, &Text::from(id)))], |state| {
             let created = state.job(&namespace, id).map(|job| job.create_index);
             let page: Vec<_> = state
                 .allocations_by_job(&namespace, id)
@@ -90,15 +90,15 @@ pub async fn allocations(app: &App, call: Call, id: &str) -> Answered {
             Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), page))
         })
         .await?;
-    answer::read(&call, &meta, &page)
+    response::read(&req, &meta, &page)
 }
 
 /// `GET /v1/job/ID/evaluations`: the newest first.
-pub async fn evaluations(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let namespace = call.namespace();
+pub async fn evaluations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let namespace = req.namespace();
     let (meta, page) =
-        blocking::query(app, &call, &[WatchKey::JobEvaluations(JobKey::new(&namespace, &Text::from(id)))], |state| {
+        blocking::query(app, &req, &[WatchKey::JobEvaluations(JobKey::new(&namespace, &Text::from(id)))], |state| {
             let mut page: Vec<Evaluation> =
                 state.evaluations_by_job(&namespace, id).map(|evaluation| Evaluation::clone(evaluation)).collect();
             page.sort_by_key(|evaluation| std::cmp::Reverse(evaluation.create_index));
@@ -106,15 +106,15 @@ pub async fn evaluations(app: &App, call: Call, id: &str) -> Answered {
             Ok((index.unwrap_or_else(|| state.table_index(Table::Evaluations)), page))
         })
         .await?;
-    answer::read(&call, &meta, &page)
+    response::read(&req, &meta, &page)
 }
 
 /// `GET /v1/job/ID/deployments`.
-pub async fn deployments(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let (namespace, all) = (call.namespace(), call.switch("all")?);
+pub async fn deployments(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let (namespace, all) = (req.namespace(), req.flag("all")?);
     let (meta, page) =
-        blocking::query(app, &call, &[WatchKey::JobDeployments(JobKey::new(&namespace, &Text::from(id)))], |state| {
+        blocking::query(app, &req, &[WatchKey::JobDeployments(JobKey::new(&namespace, &Text::from(id)))], |state| {
             let created = state.job(&namespace, id).map(|job| job.create_index);
             let mut page: Vec<Deployment> = state
                 .deployments_by_job(&namespace, id)
@@ -126,33 +126,33 @@ pub async fn deployments(app: &App, call: Call, id: &str) -> Answered {
             Ok((index.unwrap_or_else(|| state.table_index(Table::Deployments)), page))
         })
         .await?;
-    answer::read(&call, &meta, &page)
+    response::read(&req, &meta, &page)
 }
 
 /// `GET /v1/job/ID/deployment`: the latest, or `null`.
-pub async fn deployment(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let namespace = call.namespace();
+pub async fn deployment(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let namespace = req.namespace();
     let (meta, found) =
-        blocking::query(app, &call, &[WatchKey::JobDeployments(JobKey::new(&namespace, &Text::from(id)))], |state| {
+        blocking::query(app, &req, &[WatchKey::JobDeployments(JobKey::new(&namespace, &Text::from(id)))], |state| {
             Ok(match state.latest_deployment(&namespace, id) {
                 Some(deployment) => (deployment.modify_index, Some(Arc::clone(deployment))),
                 None => (state.table_index(Table::Deployments), None),
             })
         })
         .await?;
-    answer::read(&call, &meta, &found.as_deref())
+    response::read(&req, &meta, &found.as_deref())
 }
 
 /// `GET /v1/job/ID/versions`, with differences when asked for.
-pub async fn versions(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let namespace = call.namespace();
-    let diffs = call.switch("diffs")?;
-    let against: Option<u64> = call.number("diff_version")?;
-    let tag = call.text("diff_tag").to_owned();
+pub async fn versions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let namespace = req.namespace();
+    let diffs = req.flag("diffs")?;
+    let against: Option<u64> = req.number("diff_version")?;
+    let tag = req.text("diff_tag").to_owned();
     let (meta, found) =
-        blocking::query(app, &call, &[WatchKey::Job(JobKey::new(&namespace, &Text::from(id)))], |state| {
+        blocking::query(app, &req, &[WatchKey::Job(JobKey::new(&namespace, &Text::from(id)))], |state| {
             let versions: Vec<Arc<Job>> = state.job_versions(&namespace, id).cloned().collect();
             // Tagging a version or marking it stable modifies an older version.
             let index = versions.iter().map(|job| job.modify_index).max();
@@ -160,16 +160,16 @@ pub async fn versions(app: &App, call: Call, id: &str) -> Answered {
         })
         .await?;
     if found.is_empty() {
-        return Err(Failure::not_found("job versions not found").of(&meta));
+        return Err(ApiError::not_found("job versions not found").of(&meta));
     }
     let base = match (&tag, against) {
         (tag, _) if !tag.is_empty() => {
             let tagged = found.iter().find(|job| job.version_tag.as_ref().is_some_and(|named| named.name == *tag));
-            Some(Arc::clone(tagged.ok_or_else(|| Failure::bad_request(format!("tag {tag:?} not found")))?))
+            Some(Arc::clone(tagged.ok_or_else(|| ApiError::bad_request(format!("tag {tag:?} not found")))?))
         }
         (_, Some(version)) => {
             let of = found.iter().find(|job| job.version == version);
-            Some(Arc::clone(of.ok_or_else(|| Failure::bad_request(format!("version {version} not found")))?))
+            Some(Arc::clone(of.ok_or_else(|| ApiError::bad_request(format!("version {version} not found")))?))
         }
         _ => None,
     };
@@ -181,16 +181,16 @@ pub async fn versions(app: &App, call: Call, id: &str) -> Answered {
     } else {
         Vec::new()
     };
-    answer::read_with_meta(&call, &meta, &JobVersionsResponse { diffs: differences, versions: found })
+    response::read_with_meta(&req, &meta, &JobVersionsResponse { diffs: differences, versions: found })
 }
 
 /// `GET /v1/job/ID/submission`.
-pub async fn submission(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let namespace = call.namespace();
-    let version: Option<u64> = call.number("version")?;
+pub async fn submission(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let namespace = req.namespace();
+    let version: Option<u64> = req.number("version")?;
     let (meta, found) =
-        blocking::query(app, &call, &[WatchKey::Job(JobKey::new(&namespace, &Text::from(id)))], |state| {
+        blocking::query(app, &req, &[WatchKey::Job(JobKey::new(&namespace, &Text::from(id)))], |state| {
             let current = state.job(&namespace, id).map(|job| job.version);
             let version = version.or(current).unwrap_or_default();
             let found = state.job_submission(&namespace, id, version).map(|submission| {
@@ -200,18 +200,18 @@ pub async fn submission(app: &App, call: Call, id: &str) -> Answered {
             Ok((state.table_index(Table::Jobs), found))
         })
         .await?;
-    let (found, version, modified) = found.ok_or_else(|| Failure::not_found("job source not found").of(&meta))?;
-    let mut value = serde_json::to_value(&*found).map_err(Failure::internal)?;
+    let (found, version, modified) = found.ok_or_else(|| ApiError::not_found("job source not found").of(&meta))?;
+    let mut value = serde_json::to_value(&*found).map_err(ApiError::internal)?;
     value["JobID"] = id.into();
     value["JobModifyIndex"] = modified.into();
     value["Namespace"] = namespace.as_str().into();
     value["Version"] = version.into();
-    answer::read(&call, &meta, &value)
+    response::read(&req, &meta, &value)
 }
 
 /// `GET /v1/job/ID/actions`.
-pub async fn actions(app: &App, call: Call, id: &str) -> Answered {
-    let (meta, _, job) = find(app, &call, id, &[Table::Jobs]).await?;
+pub async fn actions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    let (meta, _, job) = find(app, &req, id, &[Table::Jobs]).await?;
     let tasks = job.task_groups.iter().flat_map(|group| group.tasks.iter().map(move |task| (group, task)));
     let actions = tasks.flat_map(|(group, task)| {
         task.actions.iter().map(|action| JobAction {
@@ -222,37 +222,37 @@ pub async fn actions(app: &App, call: Call, id: &str) -> Answered {
             task_name: task.name.clone(),
         })
     });
-    answer::read(&call, &meta, &actions.collect::<Vec<_>>())
+    response::read(&req, &meta, &actions.collect::<Vec<_>>())
 }
 
 /// `GET /v1/job/ID/dependencies`, an addition: the state of each `depends_on` block.
-pub async fn dependencies(app: &App, call: Call, id: &str) -> Answered {
-    let (meta, state, job) = find(app, &call, id, &[Table::Jobs, Table::Allocations]).await?;
-    answer::read(&call, &meta, &nomadd_scheduler::dependencies(&state, &job))
+pub async fn dependencies(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    let (meta, state, job) = find(app, &req, id, &[Table::Jobs, Table::Allocations]).await?;
+    response::read(&req, &meta, &nomadd_scheduler::dependencies(&state, &job))
 }
 
 async fn find(
     app: &App,
-    call: &Call,
+    req: &ApiRequest,
     id: &str,
     tables: &'static [Table],
-) -> Result<(Meta, Arc<State>, Arc<Job>), Failure> {
-    call.must_get()?;
-    let (meta, state) = blocking::changed(app, call, tables).await?;
-    let job = state.job(&call.namespace(), id).cloned().ok_or_else(|| Failure::not_found("job not found").of(&meta))?;
+) -> Result<(Meta, Arc<State>, Arc<Job>), ApiError> {
+    req.must_get()?;
+    let (meta, state) = blocking::changed(app, req, tables).await?;
+    let job = state.job(&req.namespace(), id).cloned().ok_or_else(|| ApiError::not_found("job not found").of(&meta))?;
     Ok((meta, state, job))
 }
 
 /// `GET /v1/why/job/ID`, an addition: explains why a job is not placed or not running, and what would help.
-pub async fn why(app: &App, call: Call, id: &str) -> Answered {
-    call.must_get()?;
-    let namespace = call.namespace();
+pub async fn why(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.must_get()?;
+    let namespace = req.namespace();
     let state = app.server()?.state();
-    let Some(job) = state.job(&namespace, id) else { return Err(Failure::not_found("job not found")) };
-    app.check_region(call.text("region"))?;
+    let Some(job) = state.job(&namespace, id) else { return Err(ApiError::not_found("job not found")) };
+    app.check_region(req.text("region"))?;
     let explanations = nomadd_server::jobs::why(&state, job);
-    answer::json(
-        &call,
+    response::json(
+        &req,
         &json!({ "JobID": id, "Namespace": namespace, "Status": job.status, "Explanations": explanations }),
     )
 }

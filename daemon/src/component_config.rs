@@ -13,7 +13,7 @@ use nomadd_model::{PreemptionConfig, SchedulerConfiguration, Text};
 use nomadd_server::autopilot::Settings;
 use nomadd_server::config::SearchConfig;
 
-use crate::folders::Folders;
+use crate::data_dir::DataDirs;
 use crate::{driver_config, integrations};
 
 /// Applies the Raft snapshot and log retention settings.
@@ -24,9 +24,9 @@ pub fn raft_limits(config: &Config, limits: &mut nomadd_raft::Limits) {
 }
 
 /// The server's configuration.
-pub fn server(config: &Config, name: &str, id: &str, folder: PathBuf) -> nomadd_server::Config {
+pub fn server(config: &Config, name: &str, id: &str, directory: PathBuf) -> nomadd_server::Config {
     let of = &config.server;
-    let mut server = nomadd_server::Config::new(folder);
+    let mut server = nomadd_server::Config::new(directory);
     server.region = config.region.as_str().into();
     server.datacenter = config.datacenter.as_str().into();
     server.name = name.into();
@@ -115,14 +115,14 @@ pub fn tags(config: &Config, id: &str) -> BTreeMap<Text, Text> {
 }
 
 /// The client's configuration.
-pub fn client(config: &Config, folders: &Folders, name: &str) -> anyhow::Result<ClientConfig> {
+pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<ClientConfig> {
     let of = &config.client;
     let development = config.mode == Mode::Development;
-    let mut client = if development { ClientConfig::dev(&folders.state) } else { ClientConfig::new(&folders.state) };
-    client.state_dir = folders.state.clone();
-    client.alloc_dir = folders.allocations.clone();
-    client.host_volumes_dir = folders.host_volumes.clone();
-    client.host_volume_plugin_dir = folders.host_volume_plugins.clone();
+    let mut client = if development { ClientConfig::dev(&dirs.state) } else { ClientConfig::new(&dirs.state) };
+    client.state_dir = dirs.state.clone();
+    client.alloc_dir = dirs.allocations.clone();
+    client.host_volumes_dir = dirs.host_volumes.clone();
+    client.host_volume_plugin_dir = dirs.host_volume_plugins.clone();
     client.template = of.template.clone();
     client.artifact = integrations::artifact(&of.artifact);
     client.vault = integrations::vaults(config);
@@ -237,27 +237,27 @@ pub mod tests {
     }
 
     #[test]
-    fn ports_lead_in_from_every_address_only_where_no_host_network_is_named() {
-        let folder = tempfile::tempdir().unwrap();
+    fn ports_are_mapped_on_all_addresses_only_without_host_networks() {
+        let directory = tempfile::tempdir().unwrap();
         for (line, expected) in [
             ("", Reach::EveryAddress),
             ("bind_wildcard_default_host_network = false", Reach::OwnAddress),
             ("host_network \"vpn\" {\n    cidr = \"10.8.0.0/16\"\n  }", Reach::OwnAddress),
         ] {
             let config = loaded(&format!("client {{\n  {line}\n}}\n")).config;
-            let config = Config { data_dir: Some(folder.path().to_owned()), ..config };
-            let client = client(&config, &Folders::prepare(&config).unwrap(), "n").unwrap();
+            let config = Config { data_dir: Some(directory.path().to_owned()), ..config };
+            let client = client(&config, &DataDirs::prepare(&config).unwrap(), "n").unwrap();
             assert_eq!(client.network.reach, expected, "{line}");
         }
     }
 
     #[test]
     fn a_node_registers_the_address_that_is_advertised() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let text = "addresses {\n  http = \"127.0.0.1\"\n}\nadvertise {\n  http = \"10.0.0.8:80\"\n}\n\
             tls {\n  http = true\n  ca_file = \"/ca\"\n  cert_file = \"/cert\"\n  key_file = \"/key\"\n}\n";
-        let config = Config { data_dir: Some(folder.path().to_owned()), ..loaded(text).config };
-        let client = client(&config, &Folders::prepare(&config).unwrap(), "n").unwrap();
+        let config = Config { data_dir: Some(directory.path().to_owned()), ..loaded(text).config };
+        let client = client(&config, &DataDirs::prepare(&config).unwrap(), "n").unwrap();
         assert_eq!((client.http_address.as_str(), client.https), ("10.0.0.8:80", true));
     }
 }

@@ -24,7 +24,7 @@ fn modules(facts: &Facts) -> Option<Finding> {
 fn firewalld(Firewalld { bridge, zone }: &Firewalld) -> Finding {
     let place = match zone.as_deref() {
         Some(zone) if OPEN_ZONES.contains(&zone) => {
-            return Finding::well("firewalld", format!("the bridge {bridge} is in the zone {zone}"));
+            return Finding::passed("firewalld", format!("the bridge {bridge} is in the zone {zone}"));
         }
         Some(zone) => format!("the zone {zone}"),
         None => "its default zone".to_owned(),
@@ -47,7 +47,8 @@ fn nft(facts: &Facts) -> Option<Finding> {
 fn api(facts: &Facts) -> Option<Finding> {
     let addresses = Some(facts.open_api.join(", ")).filter(|addresses| !addresses.is_empty())?;
     let message = format!(
-        "the API listens on {addresses} without ACLs or client certificates: whoever reaches it can run programs on every node and read all variables"
+        "the API listens on {addresses} without ACLs or client certificates: anyone who can reach it can run code \
+         on every node and read all variables"
     );
     let repair = "set acl { enabled = true } on every agent and run `nomadctl acl bootstrap`; or set \
         tls { http = true, verify_https_client = true }; or addresses { http = \"127.0.0.1\" }";

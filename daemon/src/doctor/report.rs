@@ -4,11 +4,11 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use serde_json::json;
 
-use crate::doctor::judge::{Finding, Verdict, exit_code};
+use crate::doctor::checks::{Finding, Verdict, exit_code};
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Form {
+pub enum Format {
     /// One line per finding.
     #[default]
     Text,
@@ -17,11 +17,11 @@ pub enum Form {
 }
 
 /// Prints the findings to stdout. A closed pipe is ignored.
-pub fn write(findings: &[Finding], form: Form) {
+pub fn write(findings: &[Finding], form: Format) {
     let mut out = io::stdout().lock();
     let text = match form {
-        Form::Json => format!("{:#}\n", json(findings)),
-        Form::Text => {
+        Format::Json => format!("{:#}\n", json(findings)),
+        Format::Text => {
             let coloured = out.is_terminal() && std::env::var_os("NO_COLOR").is_none();
             lines(findings, if coloured { Colour::On } else { Colour::Off })
         }
@@ -37,7 +37,7 @@ enum Colour {
 
 fn word(verdict: Verdict) -> (&'static str, &'static str) {
     match verdict {
-        Verdict::Well => ("ok", "32"),
+        Verdict::Passed => ("ok", "32"),
         Verdict::Advice => ("advice", "33"),
         Verdict::Unknown => ("unknown", "35"),
         Verdict::Problem => ("problem", "31"),
@@ -60,8 +60,8 @@ fn lines(findings: &[Finding], colour: Colour) -> String {
     text.push_str(&format!(
         "\n{}, {}, {}.\n",
         plural(count(Verdict::Problem), "problem", "problems"),
-        plural(count(Verdict::Advice), "piece of advice", "pieces of advice"),
-        plural(count(Verdict::Unknown), "thing that could not be looked at", "things that could not be looked at"),
+        plural(count(Verdict::Advice), "recommendation", "recommendations"),
+        plural(count(Verdict::Unknown), "incomplete check", "incomplete checks"),
     ));
     text
 }
@@ -83,14 +83,14 @@ mod tests {
             repair: repair.map(str::to_owned),
         };
         vec![
-            finding("kernel", Verdict::Well, "Linux 6.1", None),
+            finding("kernel", Verdict::Passed, "Linux 6.1", None),
             finding("cni", Verdict::Advice, "missing", Some("apt-get install x")),
             finding("ports", Verdict::Problem, "taken", Some("end it")),
         ]
     }
 
     #[test]
-    fn lines_are_plain_where_nobody_looks_and_coloured_where_somebody_does() {
+    fn lines_are_coloured_only_on_request() {
         let plain = lines(&findings(), Colour::Off);
         assert_eq!(
             plain,
@@ -99,7 +99,7 @@ mod tests {
              \x20                       repair: apt-get install x\n\
              problem  ports          taken\n\
              \x20                       repair: end it\n\
-             \n1 problem, 1 piece of advice, 0 things that could not be looked at.\n"
+             \n1 problem, 1 recommendation, 0 incomplete checks.\n"
         );
         let coloured = lines(&findings(), Colour::On);
         assert!(coloured.contains("\u{1b}[31mproblem \u{1b}[0m ports"), "{coloured}");

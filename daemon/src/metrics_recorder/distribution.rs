@@ -10,7 +10,7 @@ const ERROR: f64 = 0.01;
 /// Enough for seventeen powers of ten.
 const BUCKETS: u32 = 2048;
 /// One nanosecond, since values are in milliseconds. Smaller values count as 0.
-const LEAST: f64 = 1e-6;
+const MIN_VALUE: f64 = 1e-6;
 
 /// One histogram. Intervals are numbered, and the caller passes the current number.
 #[derive(Clone, Default)]
@@ -39,7 +39,7 @@ impl Distribution {
         // A thread with an older interval number may arrive after one with a newer number.
         if self.intervals.last().is_none_or(|newest| newest.number < running) {
             self.intervals.retain(|before| before.number + 1 == running);
-            let sketch = Summary::new(ERROR, BUCKETS, LEAST);
+            let sketch = Summary::new(ERROR, BUCKETS, MIN_VALUE);
             self.intervals.push(Interval { number: running, squares: 0.0, sketch });
         }
         if let Some(newest) = self.intervals.last_mut() {
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interval_is_told_until_the_next_one_has_ended() {
+    fn an_interval_is_reported_until_the_next_one_ends() {
         let all = of(&[(1.0, 4), (3.0, 4), (50.0, 5), (7.0, 4)]);
         assert_eq!((all.count, all.sum), (4, 61.0));
         let told = |running| all.newest(running).map(|interval| (interval.count(), interval.sum(), interval.max()));

@@ -9,15 +9,15 @@ use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
-use nomadd_filter::truth;
+use nomadd_filter::parse_bool;
 use nomadd_model::Text;
 use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::authorize::{Authorization, Scope};
-use crate::failure::Failure;
-use crate::park::Spot;
+use crate::error::ApiError;
+use crate::park::ParkHandle;
 use crate::route::Access;
 
 /// The largest body of an ordinary request, in bytes.
@@ -29,19 +29,19 @@ static LARGE_BODIES: Semaphore = Semaphore::const_new(4);
 /// The largest snapshot that may be restored, in bytes.
 pub const MAX_SNAPSHOT: usize = 2 << 30;
 /// How long a client may take to send a body.
-const BODY_TIME: Duration = Duration::from_secs(60);
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the rest of a rejected body is read and discarded.
-const DRAIN_TIME: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum and default wait of a blocking query.
 const MAX_WAIT: Duration = Duration::from_secs(300);
 /// The maximum number of JSON objects in a request; a job with 2,000 groups has fewer. Each can take two bytes of body
 /// but kilobytes of memory.
-const MAX_NOUNS: usize = 50_000;
+const MAX_JSON_OBJECTS: usize = 50_000;
 /// The maximum number of query parameters.
 const MAX_PARAMETERS: usize = 256;
 
 /// A request.
-pub struct Call {
+pub struct ApiRequest {
     /// Its method; `POST` is treated as `PUT` where Nomad does.
     pub method: Method,
     /// The path and query as received.
@@ -55,14 +55,14 @@ pub struct Call {
     /// The WebSocket upgrade, if the client requested one.
     pub upgrade: Option<WebSocketUpgrade>,
     /// Lets a blocking query be parked; `None` if the request is not eligible.
-    pub(crate) spot: Option<Spot>,
+    pub(crate) park_handle: Option<ParkHandle>,
     /// The caller's permissions. Empty until the route's rule has been enforced.
     pub access: Authorization,
     /// The route's access rule.
     pub(crate) rule: Access,
 }
 
-impl Call {
+impl ApiRequest {
     /// The first value of a parameter; "" if it has no value.
     pub fn parameter(&self, name: &str) -> Option<&str> {
         self.parameters.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
@@ -72,12 +72,12 @@ impl Call {
         self.parameter(name).unwrap_or_default()
     }
     /// A boolean parameter: false if absent, true if present without a value.
-    pub fn switch(&self, name: &str) -> Result<bool, Failure> {
+    pub fn flag(&self, name: &str) -> Result<bool, ApiError> {
         match self.parameter(name) {
             None => Ok(false),
             Some("") => Ok(true),
-            Some(text) => truth(text).ok_or_else(|| {
-                Failure::bad_request(format!(
+            Some(text) => parse_bool(text).ok_or_else(|| {
+                ApiError::bad_request(format!(
                     "Failed to parse value of {name:?} ({text:?}) as a bool: true or false is expected"
                 ))
             }),
@@ -88,11 +88,11 @@ impl Call {
         self.parameter("stale").is_some_and(asks_for_stale)
     }
     /// A numeric parameter; `None` if absent or empty.
-    pub fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, Failure> {
+    pub fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, ApiError> {
         match self.parameter(name) {
             None | Some("") => Ok(None),
             Some(text) => text.parse().map(Some).map_err(|_| {
-                Failure::bad_request(format!("Failed to parse value of {name:?} ({text:?}): a number is expected"))
+                ApiError::bad_request(format!("Failed to parse value of {name:?} ({text:?}): a number is expected"))
             }),
         }
     }
@@ -105,12 +105,12 @@ impl Call {
         self.method == Method::PUT || self.method == Method::POST
     }
     /// Rejects methods other than GET and HEAD.
-    pub fn must_get(&self) -> Result<(), Failure> {
-        if self.is_get() { Ok(()) } else { Err(Failure::method()) }
+    pub fn must_get(&self) -> Result<(), ApiError> {
+        if self.is_get() { Ok(()) } else { Err(ApiError::method()) }
     }
     /// Rejects methods other than PUT and POST.
-    pub fn must_put(&self) -> Result<(), Failure> {
-        if self.is_put() { Ok(()) } else { Err(Failure::method()) }
+    pub fn must_put(&self) -> Result<(), ApiError> {
+        if self.is_put() { Ok(()) } else { Err(ApiError::method()) }
     }
 
     /// The namespace that the request names, or `default`.
@@ -133,33 +133,33 @@ impl Call {
         }
     }
     /// The index that a blocking query waits to exceed; 0 does not block.
-    pub fn index(&self) -> Result<u64, Failure> {
+    pub fn index(&self) -> Result<u64, ApiError> {
         match self.text("index") {
             "" => Ok(0),
-            text => text.parse().map_err(|_| Failure::bad_request("Invalid index")),
+            text => text.parse().map_err(|_| ApiError::bad_request("Invalid index")),
         }
     }
     /// How long a blocking query waits.
-    pub fn wait(&self) -> Result<Duration, Failure> {
+    pub fn wait(&self) -> Result<Duration, ApiError> {
         match self.text("wait") {
             "" => Ok(MAX_WAIT),
             text => {
                 let span =
-                    nomadd_model::Duration::parse(text).map_err(|_| Failure::bad_request("Invalid wait time"))?;
+                    nomadd_model::Duration::parse(text).map_err(|_| ApiError::bad_request("Invalid wait time"))?;
                 Ok(if span.0 <= 0 { MAX_WAIT } else { span.to_std().min(MAX_WAIT) })
             }
         }
     }
 
     /// The original deadline of a blocking query that was parked and has been replayed.
-    pub fn waits_until(&self) -> Option<Instant> {
-        self.spot.as_ref()?.until
+    pub fn replayed_deadline(&self) -> Option<Instant> {
+        self.park_handle.as_ref()?.until
     }
     /// Awaits `wait`, which ends by `until`. If the request is parked meanwhile, this never returns and the request is
     /// replayed.
-    pub async fn rest(&self, until: Instant, wait: impl Future<Output = ()> + Send + 'static) {
-        match &self.spot {
-            Some(spot) => spot.rest(until, Box::pin(wait)).await,
+    pub async fn wait_or_park(&self, until: Instant, wait: impl Future<Output = ()> + Send + 'static) {
+        match &self.park_handle {
+            Some(park_handle) => park_handle.wait_or_park(until, Box::pin(wait)).await,
             None => wait.await,
         }
     }
@@ -169,25 +169,25 @@ impl Call {
         std::mem::take(self.body.get_mut().unwrap_or_else(PoisonError::into_inner))
     }
     /// Reads the whole body.
-    pub async fn bytes(&mut self) -> Result<Bytes, Failure> {
+    pub async fn bytes(&mut self) -> Result<Bytes, ApiError> {
         self.limited(MAX_BODY).await
     }
     /// Reads the whole body, up to a limit in bytes.
-    pub async fn limited(&mut self, most: usize) -> Result<Bytes, Failure> {
+    pub async fn limited(&mut self, limit: usize) -> Result<Bytes, ApiError> {
         let body = self.take_body();
-        tokio::time::timeout(BODY_TIME, collect(body, most)).await.unwrap_or_else(|_| {
-            Err(Failure::new(
+        tokio::time::timeout(BODY_TIMEOUT, collect(body, limit)).await.unwrap_or_else(|_| {
+            Err(ApiError::new(
                 StatusCode::REQUEST_TIMEOUT,
-                format!("the request's body did not arrive within {} s", BODY_TIME.as_secs()),
+                format!("the request's body did not arrive within {} s", BODY_TIMEOUT.as_secs()),
             ))
         })
     }
     /// Reads the body as JSON.
-    pub async fn json<T: DeserializeOwned>(&mut self) -> Result<T, Failure> {
+    pub async fn json<T: DeserializeOwned>(&mut self) -> Result<T, ApiError> {
         decode(&self.bytes().await?)
     }
     /// Reads the body as JSON; an empty body gives the default value.
-    pub async fn json_or_default<T: DeserializeOwned + Default>(&mut self) -> Result<T, Failure> {
+    pub async fn json_or_default<T: DeserializeOwned + Default>(&mut self) -> Result<T, ApiError> {
         let bytes = self.bytes().await?;
         if bytes.is_empty() { Ok(T::default()) } else { decode(&bytes) }
     }
@@ -195,29 +195,29 @@ impl Call {
 
 /// Whether a value of `stale` enables it. Every value does except an explicit false.
 pub(crate) fn asks_for_stale(value: &str) -> bool {
-    truth(value) != Some(false)
+    parse_bool(value) != Some(false)
 }
 
 /// Collects a body. Large bodies need a permit, which bounds the memory of concurrent requests.
-async fn collect(mut body: Body, most: usize) -> Result<Bytes, Failure> {
+async fn collect(mut body: Body, limit: usize) -> Result<Bytes, ApiError> {
     let too_large =
-        || Failure::new(StatusCode::PAYLOAD_TOO_LARGE, format!("the request's body has more than {most} bytes"));
-    if usize::try_from(body.size_hint().lower()).map_or(true, |told| told > most) {
-        drain(body, most).await;
+        || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("the request's body has more than {limit} bytes"));
+    if usize::try_from(body.size_hint().lower()).map_or(true, |declared| declared > limit) {
+        drain(body, limit).await;
         return Err(too_large());
     }
-    let (mut first, mut rest, mut turn) = (Bytes::new(), Vec::new(), None);
+    let (mut first, mut rest, mut permit) = (Bytes::new(), Vec::new(), None);
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Failure::bad_request(format!("the request's body broke off: {error}")))?;
+        let frame = frame.map_err(|error| ApiError::bad_request(format!("cannot read the request body: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
         let length = first.len() + rest.len() + data.len();
-        if length > most {
-            drop((first, rest, turn));
-            drain(body, most).await;
+        if length > limit {
+            drop((first, rest, permit));
+            drain(body, limit).await;
             return Err(too_large());
         }
-        if length > SMALL_BODY && turn.is_none() {
-            turn = LARGE_BODIES.acquire().await.ok();
+        if length > SMALL_BODY && permit.is_none() {
+            permit = LARGE_BODIES.acquire().await.ok();
         }
         // Most bodies arrive in one chunk, which needs no copy.
         if first.is_empty() && rest.is_empty() {
@@ -233,9 +233,9 @@ async fn collect(mut body: Body, most: usize) -> Result<Bytes, Failure> {
 }
 
 /// Discards the rest of a body for a short time, because a client that is still sending does not read the response.
-async fn drain(mut body: Body, most: usize) {
+async fn drain(mut body: Body, limit: usize) {
     let read = async {
-        let mut left = 4 * most;
+        let mut left = 4 * limit;
         while let Some(Ok(frame)) = body.frame().await {
             left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
             if left == 0 {
@@ -244,42 +244,42 @@ async fn drain(mut body: Body, most: usize) {
         }
     };
     // The response is the same whether the body ended or the timeout passed.
-    let _either = tokio::time::timeout(DRAIN_TIME, read).await;
+    let _either = tokio::time::timeout(DRAIN_TIMEOUT, read).await;
 }
 
 /// Decodes a JSON body.
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     if bytes.is_empty() {
-        return Err(Failure::bad_request("Request body is empty"));
+        return Err(ApiError::bad_request("Request body is empty"));
     }
-    if bytes.len() > MAX_NOUNS && nouns(bytes) > MAX_NOUNS {
-        let text = format!("the request has more than {MAX_NOUNS} objects");
-        return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+    if bytes.len() > MAX_JSON_OBJECTS && count_objects(bytes) > MAX_JSON_OBJECTS {
+        let text = format!("the request has more than {MAX_JSON_OBJECTS} objects");
+        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
     // serde_json itself rejects nesting deeper than 128.
     serde_json::from_slice(bytes).map_err(|error| {
         // Use Go's wording where Nomad's clients match it.
         let text = error.to_string();
         if error.is_eof() || text.contains("EOF while parsing") {
-            return Failure::bad_request("unexpected EOF");
+            return ApiError::bad_request("unexpected EOF");
         }
         if text.starts_with("expected value") {
             let line = bytes.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
             let at = String::from_utf8_lossy(line.get(error.column().saturating_sub(1)..).unwrap_or_default())
                 .chars()
                 .next();
-            return Failure::bad_request(format!(
+            return ApiError::bad_request(format!(
                 "invalid character {:?} looking for beginning of value",
                 at.unwrap_or('\n')
             ));
         }
-        Failure::bad_request(text)
+        ApiError::bad_request(text)
     })
 }
 
 /// An upper bound on the structs that a JSON text decodes to: its objects, plus each `null` in a list, which decodes to
 /// a default struct.
-fn nouns(json: &[u8]) -> usize {
+fn count_objects(json: &[u8]) -> usize {
     let (mut count, mut quoted, mut escaped, mut before) = (0, false, false, b' ');
     for &byte in json {
         if quoted {
@@ -295,11 +295,11 @@ fn nouns(json: &[u8]) -> usize {
 }
 
 /// Parses a query string; `+` is a space.
-pub fn parameters(query: &str) -> Result<Vec<(String, String)>, Failure> {
+pub fn parameters(query: &str) -> Result<Vec<(String, String)>, ApiError> {
     let mut parameters = Vec::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         if parameters.len() == MAX_PARAMETERS {
-            return Err(Failure::bad_request(format!("more than {MAX_PARAMETERS} query parameters")));
+            return Err(ApiError::bad_request(format!("more than {MAX_PARAMETERS} query parameters")));
         }
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         parameters.push((unescape(key)?, unescape(value)?));
@@ -308,12 +308,12 @@ pub fn parameters(query: &str) -> Result<Vec<(String, String)>, Failure> {
 }
 
 /// Decodes a name or value of a query.
-pub(crate) fn unescape(text: &str) -> Result<String, Failure> {
+pub(crate) fn unescape(text: &str) -> Result<String, ApiError> {
     let spaced = text.replace('+', " ");
     percent_encoding::percent_decode_str(&spaced)
         .decode_utf8()
         .map(|text| text.into_owned())
-        .map_err(|_| Failure::bad_request(format!("the query parameter {text:?} is not UTF-8")))
+        .map_err(|_| ApiError::bad_request(format!("the query parameter {text:?} is not UTF-8")))
 }
 
 #[cfg(test)]
@@ -324,14 +324,14 @@ mod tests {
 
     #[test]
     fn a_small_body_cannot_become_a_large_request() {
-        assert_eq!(nouns(br#"{"a": null, "b": "\\\"{", "c": [null, {}, "{", 1]}"#), 3);
+        assert_eq!(count_objects(br#"{"a": null, "b": "\\\"{", "c": [null, {}, "{", 1]}"#), 3);
         for group in ["{}", "null"] {
             let read = |count| {
                 let groups = vec![group; count].join(",");
                 decode::<JobRegisterRequest>(format!(r#"{{"Job": {{"TaskGroups": [{groups}]}}}}"#).as_bytes())
             };
             assert_eq!(read(3).unwrap().job.unwrap().task_groups.unwrap().len(), 3);
-            assert!(read(MAX_NOUNS).is_err(), "{group}");
+            assert!(read(MAX_JSON_OBJECTS).is_err(), "{group}");
         }
     }
 }

@@ -8,15 +8,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Up to this many watchers are never throttled.
-const FEW: usize = 64;
+const UNTHROTTLED_WATCHERS: usize = 64;
 /// The time that each watcher adds to the interval between rounds: about 5,000 responses a second in total.
-const EACH: Duration = Duration::from_micros(200);
+const DELAY_PER_WATCHER: Duration = Duration::from_micros(200);
 /// The maximum interval between two rounds.
-const LONGEST: Duration = Duration::from_secs(3);
+const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Counts the watchers and schedules their rounds.
 #[derive(Debug, Default)]
-pub struct Crowd {
+pub struct WatchThrottle {
     waiting: AtomicUsize,
     round: Mutex<Option<Round>>,
 }
@@ -29,34 +29,36 @@ struct Round {
 
 /// A registered watcher, counted until it is dropped.
 #[derive(Debug)]
-pub struct Place<'a> {
-    crowd: &'a Crowd,
+pub struct Watcher<'a> {
+    throttle: &'a WatchThrottle,
     since: Instant,
 }
 
-impl Crowd {
+impl WatchThrottle {
     /// Registers a watcher.
-    pub fn join(&self) -> Place<'_> {
+    pub fn join(&self) -> Watcher<'_> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        Place { crowd: self, since: Instant::now() }
+        Watcher { throttle: self, since: Instant::now() }
     }
 }
 
-impl Place<'_> {
+impl Watcher<'_> {
     /// Returns when to respond to a change; `None` means now.
-    pub fn when(&self) -> Option<Instant> {
-        let waiting = self.crowd.waiting.load(Ordering::Relaxed);
-        if waiting <= FEW {
+    pub fn next_round(&self) -> Option<Instant> {
+        let waiting = self.throttle.waiting.load(Ordering::Relaxed);
+        if waiting <= UNTHROTTLED_WATCHERS {
             return None;
         }
         let now = Instant::now();
-        let mut round = self.crowd.round.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut round = self.throttle.round.lock().unwrap_or_else(PoisonError::into_inner);
         match *round {
             // This watcher belongs to the round in progress.
             Some(Round { began, .. }) if self.since < began => None,
             Some(Round { next, .. }) if now < next => Some(next),
             _ => {
-                let pause = EACH.saturating_mul(u32::try_from(waiting).unwrap_or(u32::MAX)).min(LONGEST);
+                let pause = DELAY_PER_WATCHER
+                    .saturating_mul(u32::try_from(waiting).unwrap_or(u32::MAX))
+                    .min(MAX_ROUND_INTERVAL);
                 *round = Some(Round { began: now, next: now + pause });
                 None
             }
@@ -64,9 +66,9 @@ impl Place<'_> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for Watcher<'_> {
     fn drop(&mut self) {
-        self.crowd.waiting.fetch_sub(1, Ordering::Relaxed);
+        self.throttle.waiting.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -75,17 +77,17 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_few_are_answered_at_once_and_many_in_rounds() {
-        let crowd = Crowd::default();
-        let few: Vec<_> = (0..FEW).map(|_| crowd.join()).collect();
-        assert!(few.iter().all(|place| place.when().is_none()));
-        let many: Vec<_> = (0..1000).map(|_| crowd.join()).collect();
+    async fn few_watchers_wake_at_once_and_many_in_rounds() {
+        let throttle = WatchThrottle::default();
+        let few: Vec<_> = (0..UNTHROTTLED_WATCHERS).map(|_| throttle.join()).collect();
+        assert!(few.iter().all(|watcher| watcher.next_round().is_none()));
+        let many: Vec<_> = (0..1000).map(|_| throttle.join()).collect();
         tokio::time::advance(Duration::from_millis(1)).await;
-        assert!(many.iter().all(|place| place.when().is_none()), "all of one round are answered together");
-        let again = crowd.join();
-        let next = again.when();
+        assert!(many.iter().all(|watcher| watcher.next_round().is_none()), "all of one round are answered together");
+        let again = throttle.join();
+        let next = again.next_round();
         assert!(next.is_some_and(|next| next > Instant::now() + Duration::from_millis(200)), "{next:?}");
-        tokio::time::advance(LONGEST).await;
-        assert!(again.when().is_none(), "then comes the next round");
+        tokio::time::advance(MAX_ROUND_INTERVAL).await;
+        assert!(again.next_round().is_none(), "then comes the next round");
     }
 }

@@ -7,74 +7,76 @@ use std::time::Duration;
 use nomadd_config::Config;
 use nomadd_fs::Durability;
 
-use crate::folders::MAX_STATE_FILE_BYTES;
+use crate::data_dir::MAX_STATE_FILE_BYTES;
 
 /// The timeout for resolving the name: long enough to skip a name server that is down, and shorter than the heartbeat
 /// timeout of a restarting node.
-const OWN_NAME: Duration = Duration::from_secs(7);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Picks the one address to advertise among those of a name, preferring the bind address's family. As in Nomad, 0.0.0.0
 /// prefers IPv4: firewalls usually allow it, while a dual-stack host resolves IPv6 first.
-pub fn told(bind: SocketAddr, found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
+pub fn preferred_address(bind: SocketAddr, found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
     found.min_by_key(|address| address.is_ipv6() != bind.is_ipv6())
 }
 
 /// The RPC address to advertise, as `HOST:PORT`. As in Nomad a name is replaced by its address, so that peers can
 /// reconnect during a DNS outage. The result is saved in the server's directory for a start during such an outage.
-pub async fn reached_at(config: &Config, folder: &Path) -> String {
+pub async fn rpc_address(config: &Config, directory: &Path) -> String {
     let name = &config.advertise_rpc;
     if name.parse::<SocketAddr>().is_ok() {
         return name.clone();
     }
     let bind = config.rpc.first().copied().unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], config.ports.rpc)));
     let gossip = config.advertise_serf.parse::<SocketAddr>().ok().map(|address| address.ip());
-    let found = match tokio::time::timeout(OWN_NAME, tokio::net::lookup_host(name)).await {
+    let found = match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(name)).await {
         Ok(Ok(found)) => {
-            let is_own = |address: &SocketAddr| Some(address.ip()) == gossip || is_here(address);
+            let is_own = |address: &SocketAddr| Some(address.ip()) == gossip || is_local(address);
             Ok(own(bind, gossip, &found.filter(is_own).collect::<Vec<_>>()))
         }
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("no name server answers".to_owned()),
+        Err(_) => Err("the DNS lookup timed out".to_owned()),
     };
-    instead_of(name, found, &folder.join("advertised"))
+    resolved_or_saved(name, found, &directory.join("advertised"))
 }
 
 /// Picks the address that gossip advertises, or else the only one of its family. Returns `None` if that is ambiguous: a
 /// host often resolves its own name to 127.0.1.1, or to addresses on all its networks, including those of containers.
 fn own(bind: SocketAddr, gossip: Option<IpAddr>, found: &[SocketAddr]) -> Option<SocketAddr> {
     let usable = || found.iter().copied().filter(|address| !address.ip().is_loopback());
-    let best = told(bind, usable())?;
+    let best = preferred_address(bind, usable())?;
     let is_only = usable().filter(|address| address.is_ipv6() == best.is_ipv6()).count() == 1;
     usable().find(|address| Some(address.ip()) == gossip).or(is_only.then_some(best))
 }
 
 /// Whether the address is local. DNS or the saved file may still have a previous address.
-fn is_here(address: &SocketAddr) -> bool {
+fn is_local(address: &SocketAddr) -> bool {
     std::net::UdpSocket::bind((address.ip(), 0)).is_ok()
 }
 
 /// The address to advertise for a name: the resolved one, the saved one if DNS failed, or else the name itself.
-fn instead_of(name: &str, found: Result<Option<SocketAddr>, String>, kept: &Path) -> String {
+fn resolved_or_saved(name: &str, found: Result<Option<SocketAddr>, String>, saved: &Path) -> String {
     match found {
         Ok(Some(address)) => {
             // If the write fails, a start during a DNS outage advertises the name.
-            drop(nomadd_fs::write_atomic(kept, format!("{name} {address}\n").as_bytes(), 0o600, Durability::Unsynced));
+            drop(nomadd_fs::write_atomic(saved, format!("{name} {address}\n").as_bytes(), 0o600, Durability::Unsynced));
             address.to_string()
         }
         Ok(None) => {
             tracing::warn!(
-                "this host does not know which address others reach by the name {name:?} of advertise.rpc: they look it up whenever they connect, and cannot while no name server answers; write the address there"
+                "cannot determine this host's address for the name {name:?} in advertise.rpc; peers resolve it on \
+                 each connection, which fails during a DNS outage; set an IP address instead"
             );
             name.to_owned()
         }
         Err(reason) => {
-            let text = nomadd_fs::read_text(kept, MAX_STATE_FILE_BYTES).unwrap_or_default();
+            let text = nomadd_fs::read_text(saved, MAX_STATE_FILE_BYTES).unwrap_or_default();
             let last = text.trim_end().split_once(' ').filter(|(of, _)| *of == name);
-            let last = last.and_then(|(_, address)| address.parse::<SocketAddr>().ok()).filter(is_here);
+            let last = last.and_then(|(_, address)| address.parse::<SocketAddr>().ok()).filter(is_local);
             let told = last.map_or_else(|| name.to_owned(), |address| address.to_string());
             tracing::warn!(
                 %reason,
-                "the name {name:?} of advertise.rpc cannot be resolved, and others are told {told}: restart this agent when it can be, if they do not reach this server there"
+                "cannot resolve the name {name:?} in advertise.rpc, so {told} is advertised; if peers cannot reach \
+                 this server there, restart the agent once the name resolves"
             );
             told
         }
@@ -86,15 +88,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_servers_are_told_an_address_of_the_family_that_gossip_is_bound_to() {
+    fn the_advertised_address_has_the_bind_address_family() {
         let found = ["[fd00::1]:4648", "10.0.0.1:4648"].map(|text| text.parse::<SocketAddr>().unwrap());
         for (bind, expected) in [("0.0.0.0:4648", found[1]), ("[::]:4648", found[0])] {
-            assert_eq!(told(bind.parse().unwrap(), found.into_iter()), Some(expected), "{bind}");
+            assert_eq!(preferred_address(bind.parse().unwrap(), found.into_iter()), Some(expected), "{bind}");
         }
     }
 
     #[test]
-    fn an_address_takes_the_place_of_a_name_only_where_it_is_certain() {
+    fn a_name_is_replaced_only_by_an_unambiguous_address() {
         let bind: SocketAddr = "0.0.0.0:4647".parse().unwrap();
         let gossip = Some("10.0.0.1".parse::<IpAddr>().unwrap());
         for (found, gossip, expected) in [
@@ -110,16 +112,16 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_starts_without_a_name_server_is_where_it_was() {
-        let folder = tempfile::tempdir().unwrap();
-        let kept = folder.path().join("advertised");
-        let silent = || Err("no name server answers".to_owned());
-        assert_eq!(instead_of("s1:4647", silent(), &kept), "s1:4647", "it was never resolved");
+    fn the_saved_address_is_used_during_a_dns_outage() {
+        let directory = tempfile::tempdir().unwrap();
+        let saved = directory.path().join("advertised");
+        let silent = || Err("the DNS lookup timed out".to_owned());
+        assert_eq!(resolved_or_saved("s1:4647", silent(), &saved), "s1:4647", "it was never resolved");
         let address = "127.0.0.1:4647".parse().unwrap();
-        assert_eq!(instead_of("s1:4647", Ok(Some(address)), &kept), "127.0.0.1:4647");
-        assert_eq!(instead_of("s1:4647", silent(), &kept), "127.0.0.1:4647");
-        assert_eq!(instead_of("s2:4647", silent(), &kept), "s2:4647", "that was the address of another name");
-        std::fs::write(&kept, "s1:4647 192.0.2.1:4647\n").unwrap();
-        assert_eq!(instead_of("s1:4647", silent(), &kept), "s1:4647", "this host is no longer there");
+        assert_eq!(resolved_or_saved("s1:4647", Ok(Some(address)), &saved), "127.0.0.1:4647");
+        assert_eq!(resolved_or_saved("s1:4647", silent(), &saved), "127.0.0.1:4647");
+        assert_eq!(resolved_or_saved("s2:4647", silent(), &saved), "s2:4647", "that was the address of another name");
+        std::fs::write(&saved, "s1:4647 192.0.2.1:4647\n").unwrap();
+        assert_eq!(resolved_or_saved("s1:4647", silent(), &saved), "s1:4647", "this host is no longer there");
     }
 }

@@ -5,17 +5,17 @@ use std::fmt::Display;
 use axum::body::Body;
 use axum::http::{Response, StatusCode, header};
 
-use crate::answer::{self, Meta};
+use crate::response::{self, Meta};
 
 /// A rejected or failed request.
 #[derive(Debug)]
-pub struct Failure {
+pub struct ApiError {
     status: StatusCode,
     message: String,
     meta: Option<Meta>,
 }
 
-impl Failure {
+impl ApiError {
     /// An error with any status. Errno numbers are removed from the message.
     pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self { status, message: nomadd_text::without_errno(&message.into()).into_owned(), meta: None }
@@ -55,7 +55,7 @@ impl Failure {
 
     /// Prefixes the message with `context`.
     #[must_use]
-    pub fn within(mut self, context: &str) -> Self {
+    pub fn with_context(mut self, context: &str) -> Self {
         self.message = format!("{context}: {}", self.message);
         self
     }
@@ -78,25 +78,25 @@ impl Failure {
             .headers_mut()
             .insert(header::CONTENT_TYPE, header::HeaderValue::from_static("text/plain; charset=utf-8"));
         if let Some(meta) = &self.meta {
-            answer::put_meta(&mut response, meta);
+            response::put_meta(&mut response, meta);
         }
         response
     }
 }
 
-impl Display for Failure {
+impl Display for ApiError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl From<nomadd_server::EndpointError> for Failure {
+impl From<nomadd_server::EndpointError> for ApiError {
     fn from(error: nomadd_server::EndpointError) -> Self {
         let status = StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         Self::new(status, error.message)
     }
 }
-impl From<nomadd_model::InvalidId> for Failure {
+impl From<nomadd_model::InvalidId> for ApiError {
     fn from(error: nomadd_model::InvalidId) -> Self {
         Self::internal(error)
     }

@@ -7,47 +7,47 @@ use std::time::Duration;
 
 use nomadd_client::Client;
 use nomadd_config::Drain;
-use nomadd_http::{App, Method, ask};
+use nomadd_http::{App, Method, request};
 use nomadd_model::NodeId;
 use nomadd_rpc::Connection;
 use serde_json::{Value, json};
 
-use crate::agent::say;
+use crate::agent::print_line;
 use crate::sd_notify;
 
 /// Servers migrate the last allocation slightly after the deadline.
 const GRACE: Duration = Duration::from_secs(5);
 /// The wait of each blocking query.
-const LOOK: Duration = Duration::from_secs(2);
+const QUERY_WAIT: Duration = Duration::from_secs(2);
 /// The interval between polls, and between retries of a failed request.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a host shutdown waits for tasks. It covers `kill_timeout` and `shutdown_delay`, in sequence for ordered
 /// tasks, and poststop tasks, which have no other limit. systemd itself gives up after half an hour.
-const LONGEST_END: Duration = Duration::from_secs(900);
+const HOST_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(900);
 /// How often the service manager's stop timeout is extended, and by how much.
-const SIGN_OF_LIFE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
+const TIMEOUT_EXTENSION: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
 
 /// Stops all tasks for a host shutdown, in the order that their jobs define and including poststop tasks.
-pub async fn end_tasks(client: &Client, connection: &dyn Connection) {
-    say(format_args!("==> The host shuts down: ending its tasks..."));
+pub async fn stop_tasks(client: &Client, connection: &dyn Connection) {
+    print_line(format_args!("==> The host is shutting down; stopping tasks..."));
     let ended = client.stop_with_host(connection);
     tokio::pin!(ended);
-    let (pause, patience) = SIGN_OF_LIFE;
-    let deadline = tokio::time::Instant::now() + LONGEST_END;
+    let (interval, extension) = TIMEOUT_EXTENSION;
+    let deadline = tokio::time::Instant::now() + HOST_SHUTDOWN_TIMEOUT;
     while tokio::time::Instant::now() < deadline {
-        sd_notify::tell(&format!(
-            "EXTEND_TIMEOUT_USEC={}\nSTATUS=The host shuts down; waiting for {} allocations",
-            patience.as_micros(),
+        sd_notify::notify(&format!(
+            "EXTEND_TIMEOUT_USEC={}\nSTATUS=The host is shutting down; waiting for {} allocations",
+            extension.as_micros(),
             client.running()
         ));
-        if tokio::time::timeout(pause, &mut ended).await.is_ok() {
-            say(format_args!("==> All tasks have ended"));
+        if tokio::time::timeout(interval, &mut ended).await.is_ok() {
+            print_line(format_args!("==> All tasks have stopped"));
             return;
         }
     }
     let running = client.running();
-    tracing::error!(running, "tasks did not end within {} s; systemd ends them", LONGEST_END.as_secs());
+    tracing::error!(running, "tasks did not stop within {} s; systemd will kill them", HOST_SHUTDOWN_TIMEOUT.as_secs());
 }
 
 /// Drains the node. Returns when its tasks have stopped and their files have migrated, when the deadline passes, or if
@@ -56,8 +56,8 @@ pub async fn drain(app: &App, client: &Client, drain: Drain) {
     let deadline = drain.deadline.to_std() + GRACE;
     let end = tokio::time::Instant::now() + deadline;
     // The service manager's stop timeout does not allow for a drain.
-    sd_notify::tell(&format!("EXTEND_TIMEOUT_USEC={}", (deadline + GRACE).as_micros()));
-    say(format_args!("==> Draining this node (at most {} s)...", deadline.as_secs()));
+    sd_notify::notify(&format!("EXTEND_TIMEOUT_USEC={}", (deadline + GRACE).as_micros()));
+    print_line(format_args!("==> Draining this node (at most {} s)...", deadline.as_secs()));
     let empty = async {
         drained(app, client.node_id(), drain).await?;
         ended(app, client.node_id()).await;
@@ -65,11 +65,11 @@ pub async fn drain(app: &App, client: &Client, drain: Drain) {
     };
     match tokio::time::timeout_at(end, empty).await {
         Ok(Ok(())) => match tokio::time::timeout_at(end, client.handed_over()).await {
-            Ok(()) => say(format_args!("==> Drained")),
-            Err(_) => tracing::warn!("this node was drained, but files of its allocations stay behind"),
+            Ok(()) => print_line(format_args!("==> Drained")),
+            Err(_) => tracing::warn!("this node was drained, but the files of some allocations were not migrated"),
         },
         Ok(Err(error)) => tracing::warn!("this node was not drained: {error}"),
-        Err(_) => tracing::warn!("this node was not drained within {} s: its tasks go on", deadline.as_secs()),
+        Err(_) => tracing::warn!("this node was not drained within {} s; its tasks keep running", deadline.as_secs()),
     }
 }
 
@@ -81,18 +81,18 @@ async fn drained(app: &App, node: NodeId, drain: Drain) -> Result<(), String> {
         "DrainSpec": { "Deadline": nanoseconds, "IgnoreSystemJobs": drain.ignore_system_jobs },
         "Meta": { "message": "shutting down" },
     });
-    ask(app, Method::PUT, &format!("{path}/drain"), &order).await?;
+    request(app, Method::PUT, &format!("{path}/drain"), &order).await?;
     loop {
-        match ask(app, Method::GET, &path, &Value::Null).await {
+        match request(app, Method::GET, &path, &Value::Null).await {
             Ok(node) if node["DrainStrategy"].is_null() => return Ok(()),
             Ok(node) => {
                 let since = node["ModifyIndex"].as_u64().unwrap_or_default();
-                let path = format!("{path}?index={since}&wait={}s", LOOK.as_secs());
-                let _changed = ask(app, Method::GET, &path, &Value::Null).await;
+                let path = format!("{path}?index={since}&wait={}s", QUERY_WAIT.as_secs());
+                let _changed = request(app, Method::GET, &path, &Value::Null).await;
             }
             Err(error) => {
                 tracing::warn!("waiting for the drain of this node: {error}");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -101,12 +101,12 @@ async fn drained(app: &App, node: NodeId, drain: Drain) -> Result<(), String> {
 /// Waits until the drained allocations have stopped. A forced drain, or one at its deadline, completes before they do.
 async fn ended(app: &App, node: NodeId) {
     loop {
-        match ask(app, Method::GET, &format!("/v1/node/{node}/allocations"), &Value::Null).await {
+        match request(app, Method::GET, &format!("/v1/node/{node}/allocations"), &Value::Null).await {
             Ok(allocations) if !allocations.as_array().into_iter().flatten().any(is_leaving) => return,
             Ok(_) => {}
             Err(error) => tracing::warn!("waiting for the tasks of this node: {error}"),
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_told_to_go_is_waited_for_until_it_has_ended() {
+    fn a_drained_allocation_is_awaited_until_it_is_terminal() {
         for (migrate, desired, client, leaving) in [
             (json!(null), "run", "running", false),
             (json!(true), "run", "running", true),

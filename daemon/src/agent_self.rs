@@ -5,23 +5,28 @@
 
 use std::path::Path;
 
-use nomadd_config::{Artifact, Client, Config, Consul, Join, Mode, Search, Secret, Server, Ui, Vault};
+use nomadd_config::{Artifact, Client, Config, Consul, Drain, Join, Mode, Search, Secret, Server, Ui, Vault};
 use serde_json::{Map, Value, json};
 
 /// Nomad's default TTL of the ACL cache, in nanoseconds.
-const HALF_MINUTE: u64 = 30_000_000_000;
+const ACL_CACHE_TTL: u64 = 30_000_000_000;
 
 /// The `config` object of `/v1/agent/self`.
 pub fn configuration(config: &Config, name: &str) -> Map<String, Value> {
     let mut all = Map::new();
-    for part in [agent(config, name), surroundings(config)] {
+    for part in [agent(config, name), blocks(config)] {
         if let Value::Object(fields) = part {
             all.extend(fields);
         }
     }
     all.insert("Server".to_owned(), server(&config.server));
     let mut of_client = client(&config.client);
+    // One `json!` with all keys would exceed the macro recursion limit.
     of_client["Artifact"] = artifact(&config.client.artifact);
+    of_client["HostVolumesDir"] = json!(path(config.client.host_volumes_dir.as_deref()));
+    of_client["HostVolumePluginDir"] = json!(path(config.client.host_volume_plugin_dir.as_deref()));
+    of_client["ChrootEnv"] = json!(config.client.chroot_env);
+    of_client["Drain"] = config.client.drain_on_shutdown.map_or(Value::Null, drain);
     all.insert("Client".to_owned(), of_client);
     all
 }
@@ -57,11 +62,11 @@ fn agent(config: &Config, name: &str) -> Value {
     })
 }
 
-fn surroundings(config: &Config) -> Value {
+fn blocks(config: &Config) -> Value {
     json!({
         "Files": config.files,
         "ConfigPaths": config.files,
-        "ACL": { "Enabled": config.acl.enabled, "PolicyTTL": HALF_MINUTE, "RoleTTL": HALF_MINUTE, "TokenTTL": HALF_MINUTE,
+        "ACL": { "Enabled": config.acl.enabled, "PolicyTTL": ACL_CACHE_TTL, "RoleTTL": ACL_CACHE_TTL, "TokenTTL": ACL_CACHE_TTL,
             "TokenMinExpirationTTL": config.acl.token_min_expiration_ttl, "TokenMaxExpirationTTL": config.acl.token_max_expiration_ttl,
             "ReplicationToken": redacted(&config.acl.replication_token) },
         "Audit": { "Enabled": null, "Filters": null, "Sinks": null },
@@ -204,6 +209,10 @@ fn join(join: &Join) -> Value {
     })
 }
 
+fn drain(drain: Drain) -> Value {
+    json!({ "Deadline": drain.deadline.to_string(), "IgnoreSystemJobs": drain.ignore_system_jobs, "Force": drain.force })
+}
+
 fn search(search: &Search) -> Value {
     json!({
         "FuzzyEnabled": search.fuzzy_enabled,
@@ -221,7 +230,7 @@ fn server(server: &Server) -> Value {
         "OIDCIssuer": server.oidc_issuer,
         "ACLTokenGCThreshold": server.gc.acl_token.to_string(),
         "DataDir": path(server.data_dir.as_deref()),
-        "DefaultSchedulerConfig": crate::describe::scheduler(&server.scheduler),
+        "DefaultSchedulerConfig": crate::component_config::scheduler(&server.scheduler),
         "EnableEventBroker": true,
         "NonVotingServer": false,
         "RaftSnapshotInterval": server.raft_snapshot_interval.to_string(),
@@ -264,11 +273,6 @@ fn client(client: &Client) -> Value {
         "ServerJoin": join(&client.join),
         "StateDir": client.state_dir.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
         "AllocDir": client.alloc_dir.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
-        "HostVolumesDir": path(client.host_volumes_dir.as_deref()),
-        "HostVolumePluginDir": path(client.host_volume_plugin_dir.as_deref()),
-        "ChrootEnv": client.chroot_env,
-        "Drain": client.drain_on_shutdown.map(|drain| json!({ "Deadline": drain.deadline.to_string(),
-            "IgnoreSystemJobs": drain.ignore_system_jobs, "Force": drain.force })),
         "NetworkInterface": client.network_interface,
         "NetworkSpeed": client.network_speed,
         "CpuCompute": client.cpu_total_compute,

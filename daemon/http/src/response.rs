@@ -8,9 +8,9 @@ use nomadd_server::{Server, status};
 use serde::Serialize;
 use serde_json::ser::{PrettyFormatter, Serializer};
 
-use crate::call::Call;
-use crate::failure::Failure;
+use crate::error::ApiError;
 use crate::page;
+use crate::request::ApiRequest;
 
 // These are sent in title case, as Nomad's clients expect.
 const INDEX: HeaderName = HeaderName::from_static("x-nomad-index");
@@ -18,7 +18,7 @@ const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-nomad-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-nomad-lastcontact");
 
 /// The result of a handler.
-pub type Answered = Result<Response<Body>, Failure>;
+pub type ApiResult = Result<Response<Body>, ApiError>;
 
 /// The query metadata of a read, sent as `X-Nomad-*` headers.
 #[derive(Clone, Debug, Default)]
@@ -37,11 +37,11 @@ pub struct Meta {
 
 impl Meta {
     /// The metadata for a read of this server's state at `index`.
-    pub fn of(server: &Server, call: &Call, index: u64) -> Self {
-        let last_contact = if call.is_stale() { server.raft().last_contact() } else { Duration::ZERO };
+    pub fn of(server: &Server, req: &ApiRequest, index: u64) -> Self {
+        let last_contact = if req.is_stale() { server.raft().last_contact() } else { Duration::ZERO };
         Self {
             index,
-            min_index: min_index(call.uri.path()),
+            min_index: min_index(req.uri.path()),
             known_leader: status::has_leader(server),
             last_contact,
             next_token: None,
@@ -68,8 +68,8 @@ fn min_index(path: &str) -> u64 {
 }
 
 /// A JSON response with the query metadata headers.
-pub fn read<T: Serialize + ?Sized>(call: &Call, meta: &Meta, body: &T) -> Answered {
-    let mut response = json(call, body)?;
+pub fn read<T: Serialize + ?Sized>(req: &ApiRequest, meta: &Meta, body: &T) -> ApiResult {
+    let mut response = json(req, body)?;
     put_meta(&mut response, meta);
     Ok(response)
 }
@@ -88,45 +88,45 @@ pub(crate) fn put_meta(response: &mut Response<Body>, meta: &Meta) {
 }
 
 /// A JSON response to a write, with the write's index as a header.
-pub fn written<T: Serialize + ?Sized>(call: &Call, index: u64, body: &T) -> Answered {
-    let mut response = json(call, body)?;
+pub fn written<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
+    let mut response = json(req, body)?;
     response.headers_mut().insert(INDEX, HeaderValue::from(index.max(1)));
     Ok(response)
 }
 
 /// Like [`written`], with the query metadata fields that Nomad embeds in the body.
-pub fn written_with_meta<T: Serialize + ?Sized>(call: &Call, index: u64, body: &T) -> Answered {
-    let mut value = serde_json::to_value(body).map_err(Failure::internal)?;
+pub fn written_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
+    let mut value = serde_json::to_value(body).map_err(ApiError::internal)?;
     if let Some(fields) = value.as_object_mut() {
         fields.insert("Index".into(), index.into());
         fields.insert("KnownLeader".into(), false.into());
         fields.insert("LastContact".into(), 0.into());
         fields.insert("NextToken".into(), "".into());
     }
-    written(call, index, &value)
+    written(req, index, &value)
 }
 
 /// Like [`written`], with the index also in the body.
-pub fn written_with<T: Serialize + ?Sized>(call: &Call, index: u64, body: &T) -> Answered {
-    let mut value = serde_json::to_value(body).map_err(Failure::internal)?;
+pub fn written_with<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
+    let mut value = serde_json::to_value(body).map_err(ApiError::internal)?;
     value["Index"] = index.into();
-    written(call, index, &value)
+    written(req, index, &value)
 }
 
 /// Like [`read`], with the query metadata also in the body.
-pub fn read_with_meta<T: Serialize + ?Sized>(call: &Call, meta: &Meta, body: &T) -> Answered {
-    let mut value = serde_json::to_value(body).map_err(Failure::internal)?;
+pub fn read_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, meta: &Meta, body: &T) -> ApiResult {
+    let mut value = serde_json::to_value(body).map_err(ApiError::internal)?;
     if let Some(fields) = value.as_object_mut() {
         fields.insert("Index".into(), meta.reported_index().into());
         fields.insert("KnownLeader".into(), meta.known_leader.into());
         fields.insert("LastContact".into(), meta.contact_in_json().into());
         fields.insert("NextToken".into(), "".into());
     }
-    read(call, meta, &value)
+    read(req, meta, &value)
 }
 
 /// Like [`read`], for JSON that is already serialized.
-pub fn read_bytes(meta: &Meta, bytes: impl Into<Body>) -> Answered {
+pub fn read_bytes(meta: &Meta, bytes: impl Into<Body>) -> ApiResult {
     let mut response = json_bytes(bytes);
     put_meta(&mut response, meta);
     Ok(response)
@@ -138,13 +138,13 @@ pub(crate) fn put_index(response: &mut Response<Body>, index: u64) {
 }
 
 /// A JSON response without metadata.
-pub fn json<T: Serialize + ?Sized>(call: &Call, body: &T) -> Answered {
-    Ok(json_bytes(bytes(call, body)?))
+pub fn json<T: Serialize + ?Sized>(req: &ApiRequest, body: &T) -> ApiResult {
+    Ok(json_bytes(bytes(req, body)?))
 }
 
 /// Serializes a body: compact, or indented by four spaces if the request has `pretty`.
-pub fn bytes<T: Serialize + ?Sized>(call: &Call, body: &T) -> Result<Vec<u8>, Failure> {
-    text(body, call.switch("pretty")?).map_err(Failure::internal)
+pub fn bytes<T: Serialize + ?Sized>(req: &ApiRequest, body: &T) -> Result<Vec<u8>, ApiError> {
+    text(body, req.flag("pretty")?).map_err(ApiError::internal)
 }
 
 /// Serializes a body, compact or indented.

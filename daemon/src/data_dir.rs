@@ -12,7 +12,7 @@ use nomadd_config::Config;
 pub const MAX_STATE_FILE_BYTES: u64 = 1 << 20;
 
 /// The agent's directories. A temporary data directory is removed on drop.
-pub struct Folders {
+pub struct DataDirs {
     /// The server's data.
     pub server: PathBuf,
     /// The client's state.
@@ -32,12 +32,12 @@ struct Temporary(PathBuf);
 impl Drop for Temporary {
     fn drop(&mut self) {
         if let Err(error) = nomadd_driver::remove_tree(&self.0) {
-            tracing::warn!(%error, path = %self.0.display(), "something of the temporary folder stays");
+            tracing::warn!(%error, path = %self.0.display(), "cannot remove the temporary directory completely");
         }
     }
 }
 
-impl Folders {
+impl DataDirs {
     /// The configured directories, with defaults below `root`.
     pub fn below(root: &Path, config: &Config) -> Self {
         let or = |chosen: &Option<PathBuf>, name: &str| chosen.clone().unwrap_or_else(|| root.join(name));
@@ -53,7 +53,7 @@ impl Folders {
 
     /// The directories with persistent state. An agent that finds them empty starts afresh, without its jobs, their
     /// files and container volumes.
-    fn kept(&self, config: &Config) -> Vec<PathBuf> {
+    fn state_dirs(&self, config: &Config) -> Vec<PathBuf> {
         let volumes = images(&self.allocations).join("volumes");
         let of_client = [self.allocations.clone(), self.state.clone(), volumes];
         let of_client = of_client.into_iter().filter(|_| config.client.enabled);
@@ -62,8 +62,8 @@ impl Folders {
 
     /// The old and new location of the container volumes, if a change of `client.alloc_dir` would strand them. Images
     /// and volumes are stored next to the allocation directory.
-    fn left_behind(&self, root: &Path) -> Option<(PathBuf, PathBuf)> {
-        let [before, now] = [&root.join("alloc"), &self.allocations].map(|folder| images(folder).join("volumes"));
+    fn stranded_volumes(&self, root: &Path) -> Option<(PathBuf, PathBuf)> {
+        let [before, now] = [&root.join("alloc"), &self.allocations].map(|directory| images(directory).join("volumes"));
         // Dot files there are the volumes' lock files.
         let is_volume = |entry: std::fs::DirEntry| !entry.file_name().as_encoded_bytes().starts_with(b".");
         let has_volumes = std::fs::read_dir(&before).ok()?.flatten().any(is_volume);
@@ -81,37 +81,38 @@ impl Folders {
                     .permissions(std::fs::Permissions::from_mode(0o711))
                     .tempdir()
                     .map(|made| Temporary(made.keep()))
-                    .context("cannot make a temporary folder")?,
+                    .context("cannot create a temporary directory")?,
             ),
         };
         let root = temporary.as_ref().map(|made| made.0.as_path());
         let root = root.or(config.data_dir.as_deref()).unwrap_or(Path::new("."));
-        let folders = Self::below(root, config);
-        for folder in folders.kept(config).iter().filter(|_| temporary.is_none()) {
-            if let Some(missing) = nomadd_runtime::mounts::missing(folder) {
-                anyhow::bail!("cannot use the folder {}: {missing}", folder.display());
+        let dirs = Self::below(root, config);
+        for directory in dirs.state_dirs(config).iter().filter(|_| temporary.is_none()) {
+            if let Some(missing) = nomadd_runtime::mounts::missing(directory) {
+                anyhow::bail!("cannot use the directory {}: {missing}", directory.display());
             }
         }
-        if let Some((before, now)) = folders.left_behind(root).filter(|_| config.client.enabled) {
+        if let Some((before, now)) = dirs.stranded_volumes(root).filter(|_| config.client.enabled) {
             anyhow::bail!(
-                "the volumes of containers are in {}, and with this client.alloc_dir they belong in {}: move that folder there while no task uses them, or make an empty one to begin without them",
+                "container volumes are in {}, but with this client.alloc_dir they belong in {}; move the directory \
+                 while no task uses them, or create an empty one to start without them",
                 before.display(),
                 now.display()
             );
         }
         let wanted = [
             // This comes first: missing parents get its mode, and tasks of other users must traverse them too.
-            (config.client.enabled, &folders.allocations),
-            (config.server.enabled, &folders.server),
-            (config.client.enabled, &folders.state),
+            (config.client.enabled, &dirs.allocations),
+            (config.server.enabled, &dirs.server),
+            (config.client.enabled, &dirs.state),
         ];
-        for (_, folder) in wanted.into_iter().filter(|(enabled, _)| *enabled) {
-            let mode = if *folder == folders.allocations { 0o711 } else { 0o700 };
-            DirBuilder::new().recursive(true).mode(mode).create(folder).with_context(|| {
-                format!("cannot make the folder {}; check data_dir and its permissions", folder.display())
+        for (_, directory) in wanted.into_iter().filter(|(enabled, _)| *enabled) {
+            let mode = if *directory == dirs.allocations { 0o711 } else { 0o700 };
+            DirBuilder::new().recursive(true).mode(mode).create(directory).with_context(|| {
+                format!("cannot create the directory {}; check data_dir and its permissions", directory.display())
             })?;
         }
-        Ok(Self { temporary, ..folders })
+        Ok(Self { temporary, ..dirs })
     }
 
     /// Whether the state is discarded when the agent exits.
@@ -129,24 +130,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tasks_of_other_users_pass_through_a_new_data_dir_but_not_into_the_agents_own_folders() {
+    fn a_new_data_dir_is_traversable_but_its_state_is_private() {
         let flags = ["data_dir = \"/data\"\nclient {\n  enabled = true\n}\n".to_owned()];
         let loaded = nomadd_config::load(Mode::Configured, &[], &flags, &Interfaces::default()).unwrap();
         let temporary = tempfile::tempdir().unwrap();
         let data = temporary.path().join("data");
         let mut config = Config { data_dir: Some(data.clone()), ..loaded.config };
         config.server.enabled = true;
-        let folders = Folders::prepare(&config).unwrap();
-        let mode = |folder: &PathBuf| std::fs::metadata(folder).unwrap().permissions().mode() & 0o777;
-        let modes = [&data, &folders.allocations, &folders.server, &folders.state].map(mode);
+        let dirs = DataDirs::prepare(&config).unwrap();
+        let mode = |directory: &PathBuf| std::fs::metadata(directory).unwrap().permissions().mode() & 0o777;
+        let modes = [&data, &dirs.allocations, &dirs.server, &dirs.state].map(mode);
         assert_eq!(modes, [0o711, 0o711, 0o700, 0o700]);
     }
 
     #[test]
-    fn an_agent_waits_for_a_disk_that_is_there_for_the_volumes_of_containers() {
+    fn the_state_directories_include_container_volumes() {
         let flags = ["data_dir = \"/data\"\nclient {\n  enabled = true\n}\n".to_owned()];
         let config = nomadd_config::load(Mode::Configured, &[], &flags, &Interfaces::default()).unwrap().config;
-        let kept = Folders::below(Path::new("/data"), &config).kept(&config);
+        let kept = DataDirs::below(Path::new("/data"), &config).state_dirs(&config);
         assert_eq!(kept, ["/data/alloc", "/data/client", "/data/images/volumes"].map(PathBuf::from));
     }
 
@@ -161,19 +162,19 @@ mod tests {
         std::fs::write(before.join(".db.lock"), "").unwrap();
         config.data_dir = Some(data);
         config.client.alloc_dir = Some(disk.join("alloc"));
-        Folders::prepare(&config).unwrap();
+        DataDirs::prepare(&config).unwrap();
         std::fs::create_dir(before.join("db")).unwrap();
-        let told = Folders::prepare(&config).err().unwrap().to_string();
+        let told = DataDirs::prepare(&config).err().unwrap().to_string();
         assert!(told.contains(before.to_str().unwrap()) && told.contains(now.to_str().unwrap()), "{told}");
         std::fs::create_dir(disk.join("images")).unwrap();
         std::fs::rename(before, now).unwrap();
-        Folders::prepare(&config).unwrap();
+        DataDirs::prepare(&config).unwrap();
     }
 
     #[test]
-    fn what_is_mounted_in_a_temporary_folder_does_not_go_with_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let [share, made] = ["share", "made"].map(|name| folder.path().join(name));
+    fn removing_a_temporary_directory_spares_mounts_in_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let [share, made] = ["share", "made"].map(|name| directory.path().join(name));
         let place = made.join("alloc");
         std::fs::create_dir(&share).unwrap();
         std::fs::create_dir_all(&place).unwrap();

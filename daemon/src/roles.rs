@@ -21,27 +21,27 @@ use nomadd_server::{Server, Surface};
 use nomadd_state::CommandSet;
 use tokio::time::Instant;
 
-use crate::folders::Folders;
+use crate::advertise::preferred_address;
+use crate::data_dir::DataDirs;
 use crate::network::Dialer;
-use crate::own_address::told;
-use crate::{describe, join};
+use crate::{component_config, join};
 
 /// This environment variable makes the agent simulate the next release, with one more command set. It is only for tests
 /// of rolling upgrades; a data directory used with it is rejected without it.
 const REHEARSE: &str = "NOMADD_REHEARSE_NEXT_RELEASE";
 
 /// The timeout of a leadership transfer at shutdown.
-const HAND_OVER: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a leaving server waits to be removed. The leader may be waiting for another server's response.
-const REMOVAL: Duration = Duration::from_secs(8);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(8);
 /// How often the agent checks whether its server is up to date.
-const LOOK: Duration = Duration::from_secs(1);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the local server may lag before the client uses other servers: longer than an election, and shorter than
 /// the node's heartbeat timeout.
-const PATIENCE: Duration = Duration::from_secs(3);
+const FAILOVER_DELAY: Duration = Duration::from_secs(3);
 
 /// The server of this agent.
-pub struct ServerHalf {
+pub struct ServerRole {
     pub server: Server,
     pub raft: Raft,
     pub recovered: Recovered,
@@ -51,12 +51,12 @@ pub struct ServerHalf {
     pub encrypted: bool,
 }
 
-impl ServerHalf {
+impl ServerRole {
     /// Opens the Raft log, listens for RPC and joins gossip.
     pub async fn start(
         config: &Config,
         name: &str,
-        folders: &Folders,
+        dirs: &DataDirs,
         host_address: Option<SocketAddr>,
         network: &Network,
         runtime: &Runtime,
@@ -64,41 +64,40 @@ impl ServerHalf {
         let dialer = Arc::new(Dialer(network.clone()));
         let member =
             nomadd_raft::Server { name: format!("{name}.{}", config.region), address: config.advertise_rpc.clone() };
-        let durability = if folders.is_temporary() { Durability::NoSync } else { Durability::Sync };
-        let mut raft_config =
-            nomadd_raft::Config::new(folders.server.join("raft"), member, durability, runtime.clone());
+        let durability = if dirs.is_temporary() { Durability::NoSync } else { Durability::Sync };
+        let mut raft_config = nomadd_raft::Config::new(dirs.server.join("raft"), member, durability, runtime.clone());
         raft_config.peers = Some(Arc::clone(&dialer) as _);
         let named = [&config.server.join.start[..], &config.server.join.retry[..]].concat();
         // A server with join addresses tries them before it bootstraps, because a cluster may exist there.
-        let looks = !named.is_empty() && config.mode != Mode::Development;
+        let joins_first = !named.is_empty() && config.mode != Mode::Development;
         let alone = config.server.bootstrap_expect == 1;
-        raft_config.bootstrap = if alone && !looks { Bootstrap::Alone } else { Bootstrap::Wait };
+        raft_config.bootstrap = if alone && !joins_first { Bootstrap::Alone } else { Bootstrap::Wait };
         raft_config.commands = commands();
-        describe::raft_limits(config, &mut raft_config.limits);
-        let (raft, recovered) = Raft::open(raft_config).await.context("cannot open the server's log")?;
+        component_config::raft_limits(config, &mut raft_config.limits);
+        let (raft, recovered) = Raft::open(raft_config).await.context("cannot open the Raft log")?;
         // Bind after opening the log, so that a second agent on the same data directory gets the clearer error.
         let listeners = listen(config).await?;
         let id = raft.id().to_string();
-        let mut server_config = describe::server(config, name, &id, folders.server.clone());
+        let mut server_config = component_config::server(config, name, &id, dirs.server.clone());
         server_config.dial = Some(dialer);
         let server = Server::start(server_config, raft.clone(), runtime.clone()).context("cannot start the server")?;
         let surface = Surface::new(server.clone());
         for listener in listeners {
             listener.serve(network, Arc::new(surface.clone()), runtime);
         }
-        let keyring = keyring(config, &folders.server)?;
+        let keyring = keyring(config, &dirs.server)?;
         let encrypted = keyring.is_some();
         let gossip = if config.mode == Mode::Development {
             None
         } else {
-            let mut tags = describe::tags(config, &id);
+            let mut tags = component_config::tags(config, &id);
             tags.extend(host_address.map(|address| (ADDRESS_TAG.into(), address.to_string().into())));
-            Some(gossip(config, name, tags, folders, keyring, runtime).await?)
+            Some(gossip(config, name, tags, dirs, keyring, runtime).await?)
         };
         if let Some(gossip) = &gossip {
             if alone && raft.configuration().members.is_empty() {
                 // If no server responds, this one bootstraps the cluster.
-                let _nobody = join::once(gossip, &named, config.ports.serf).await;
+                let _no_peers = join::once(gossip, &named, config.ports.serf).await;
             }
             Cluster::start(server.clone(), gossip.clone());
             join::start(gossip, &config.server.join, config.ports.serf).await?;
@@ -110,19 +109,20 @@ impl ServerHalf {
     /// Leaves gracefully: transfers leadership and announces the departure.
     pub async fn leave(&self) {
         if self.server.leads() && !self.server.others().is_empty() {
-            match tokio::time::timeout(HAND_OVER, self.raft.transfer(None)).await {
-                Ok(Ok(())) => tracing::info!("handed the leadership over"),
-                Ok(Err(error)) => tracing::warn!(%error, "the leadership was not handed over"),
-                Err(_) => tracing::warn!("the leadership was not handed over in time"),
+            match tokio::time::timeout(TRANSFER_TIMEOUT, self.raft.transfer(None)).await {
+                Ok(Ok(())) => tracing::info!("transferred leadership"),
+                Ok(Err(error)) => tracing::warn!(%error, "leadership transfer failed"),
+                Err(_) => tracing::warn!("leadership transfer timed out"),
             }
         }
         if let Some(gossip) = &self.gossip {
             gossip.leave().await;
             // Keep serving until removed: with two voters, both are needed to commit the removal.
-            let removed = tokio::time::timeout(REMOVAL, self.raft.until_removed());
+            let removed = tokio::time::timeout(REMOVAL_TIMEOUT, self.raft.until_removed());
             if !self.server.others().is_empty() && removed.await.is_err() {
                 tracing::warn!(
-                    "the other servers have not removed this one in time: see nomadctl operator raft list-peers there"
+                    "timed out waiting for the other servers to remove this one; check nomadctl operator raft \
+                     list-peers on one of them"
                 );
             }
         }
@@ -132,7 +132,7 @@ impl ServerHalf {
     pub async fn stop(&self) {
         if self.server.leads() && !self.server.others().is_empty() {
             // If the transfer fails, the other servers hold an election.
-            let _either = tokio::time::timeout(HAND_OVER, self.raft.transfer(None)).await;
+            let _either = tokio::time::timeout(TRANSFER_TIMEOUT, self.raft.transfer(None)).await;
         }
         if let Some(gossip) = &self.gossip {
             gossip.stop().await;
@@ -146,7 +146,7 @@ fn commands() -> CommandSet {
     match std::env::var_os(REHEARSE) {
         None => CommandSet::CURRENT,
         Some(_) => {
-            tracing::warn!("{REHEARSE} is set: this agent acts as a release that does not exist yet, for tests only");
+            tracing::warn!("{REHEARSE} is set: this agent simulates the next release, for tests only");
             CommandSet::NEXT
         }
     }
@@ -169,14 +169,14 @@ async fn listen(config: &Config) -> anyhow::Result<Vec<RpcListener>> {
 
 fn keyring(config: &Config, folder: &Path) -> anyhow::Result<Option<Keyring>> {
     let first = Some(config.server.encrypt.0.as_str()).filter(|key| !key.is_empty());
-    Keyring::load(&folder.join("serf.keyring"), first).context("cannot use the keys of gossip (server.encrypt)")
+    Keyring::load(&folder.join("serf.keyring"), first).context("cannot use the gossip keys (server.encrypt)")
 }
 
 async fn gossip(
     config: &Config,
     name: &str,
     tags: BTreeMap<Text, Text>,
-    folders: &Folders,
+    dirs: &DataDirs,
     keyring: Option<Keyring>,
     runtime: &Runtime,
 ) -> anyhow::Result<Gossip> {
@@ -184,15 +184,15 @@ async fn gossip(
     let found = tokio::net::lookup_host(&config.advertise_serf)
         .await
         .with_context(|| format!("advertise.serf {:?} cannot be resolved", config.advertise_serf))?;
-    let advertise =
-        told(bind, found).with_context(|| format!("advertise.serf {:?} has no address", config.advertise_serf))?;
+    let advertise = preferred_address(bind, found)
+        .with_context(|| format!("advertise.serf {:?} has no address", config.advertise_serf))?;
     let settings = nomadd_gossip::Config {
         name: format!("{name}.{}", config.region).into(),
         bind,
         advertise,
         tags,
         keyring,
-        folder: Some(folders.server.join("serf")),
+        folder: Some(dirs.server.join("serf")),
         pace: Pace::default(),
         runtime: runtime.clone(),
     };
@@ -201,48 +201,48 @@ async fn gossip(
 
 /// Dials servers, and reaches the local one in-process.
 #[derive(Debug)]
-struct Near {
+struct LocalFirstDialer {
     address: String,
     own: InProcess,
     others: Dialer,
 }
 
-impl Dial for Near {
+impl Dial for LocalFirstDialer {
     fn dial(&self, address: &str) -> Arc<dyn Connection> {
         if address == self.address { Arc::new(self.own.clone()) } else { self.others.dial(address) }
     }
 }
 
 /// The server list of a client whose agent also runs a server.
-fn way_of_node(half: &ServerHalf, config: &Config, network: &Network, runtime: &Runtime) -> Servers {
-    let own = InProcess::new(Arc::new(half.surface.clone()));
-    let dial = Near { address: config.advertise_rpc.clone(), own, others: Dialer(network.clone()) };
+fn local_server_list(role: &ServerRole, config: &Config, network: &Network, runtime: &Runtime) -> Servers {
+    let own = InProcess::new(Arc::new(role.surface.clone()));
+    let dial = LocalFirstDialer { address: config.advertise_rpc.clone(), own, others: Dialer(network.clone()) };
     let servers = Servers::start(Vec::new(), &config.region, Arc::new(dial), runtime.clone());
     servers.keep_to(&config.advertise_rpc);
-    if half.gossip.is_some() {
-        runtime.tasks.spawn(TaskKind::Background, choose(servers.clone(), half.server.clone()));
+    if role.gossip.is_some() {
+        runtime.tasks.spawn(TaskKind::Background, failover_loop(servers.clone(), role.server.clone()));
     }
     servers
 }
 
 /// Pins the client to the local server, and fails over to the others while that one is unavailable because of a full
 /// disk, a lost log or a partition.
-async fn choose(servers: Servers, server: Server) {
-    let (mut well, mut is_away) = (Instant::now(), false);
+async fn failover_loop(servers: Servers, server: Server) {
+    let (mut last_healthy, mut failed_over) = (Instant::now(), false);
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
         if server.catch_up().await.is_ok() {
-            well = Instant::now();
-            if std::mem::take(&mut is_away) {
-                tracing::info!("the server of this agent is up to date again, and its node uses it");
+            last_healthy = Instant::now();
+            if std::mem::take(&mut failed_over) {
+                tracing::info!("the local server is up to date again; the client has switched back to it");
                 servers.keep_to(&server.config().rpc_address);
             }
-        } else if !is_away && well.elapsed() > PATIENCE {
+        } else if !failed_over && last_healthy.elapsed() > FAILOVER_DELAY {
             let others = others(&server);
             if !others.is_empty() {
-                tracing::warn!("the server of this agent is not up to date: its node uses other servers meanwhile");
+                tracing::warn!("the local server is not up to date; the client is using other servers");
                 servers.set(others);
-                is_away = true;
+                failed_over = true;
             }
         }
     }
@@ -262,7 +262,7 @@ fn others(server: &Server) -> Vec<String> {
 }
 
 /// The client of this agent.
-pub struct ClientHalf {
+pub struct ClientRole {
     pub client: Client,
     /// The connection to the servers.
     pub connection: Arc<dyn Connection>,
@@ -270,26 +270,26 @@ pub struct ClientHalf {
     pub servers: Option<Servers>,
 }
 
-impl ClientHalf {
+impl ClientRole {
     /// Starts the client, connected to the local server if there is one and otherwise to the configured servers.
     pub async fn start(
         config: &Config,
         client_config: ClientConfig,
-        folders: &Folders,
-        server: Option<&ServerHalf>,
+        dirs: &DataDirs,
+        server: Option<&ServerRole>,
         network: &Network,
         runtime: &Runtime,
     ) -> anyhow::Result<Self> {
         let (connection, servers): (Arc<dyn Connection>, _) = match server {
-            Some(half) => (Arc::new(way_of_node(half, config, network, runtime)), None),
+            Some(role) => (Arc::new(local_server_list(role, config, network, runtime)), None),
             None => {
                 let of = &config.client;
                 let written: Vec<String> =
                     of.servers.iter().chain(&of.join.start).chain(&of.join.retry).cloned().collect();
                 let dialer = Arc::new(Dialer(network.clone()));
                 let servers = Servers::start(Vec::new(), &config.region, dialer, runtime.clone());
-                let kept = folders.state.join("servers");
-                join::find(servers.clone(), written, of.join.clone(), config.ports.rpc, kept, runtime);
+                let saved = dirs.state.join("servers");
+                join::find(servers.clone(), written, of.join.clone(), config.ports.rpc, saved, runtime);
                 (Arc::new(servers.clone()), Some(servers))
             }
         };

@@ -16,21 +16,21 @@ use tikv_jemallocator::Jemalloc;
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 /// How often the process samples its CPU time.
-const PAUSE: Duration = Duration::from_secs(5);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// This much CPU time between two samples counts as a burst.
 const BURST: Duration = Duration::from_millis(250);
 
 /// Starts jemalloc's background thread, and a task that releases memory and code pages after each burst. Start-up
 /// counts as the first burst.
-pub fn keep_small(runtime: &Runtime) {
+pub fn start_reclaimer(runtime: &Runtime) {
     if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
-        tracing::debug!(%error, "unused memory goes back only while there is work");
+        tracing::debug!(%error, "cannot start jemalloc's background thread; unused memory is released only during activity");
     }
     let pool = runtime.pool.clone();
     runtime.tasks.spawn(TaskKind::Background, async move {
         let (mut burst, mut before) = (true, processor_time());
         loop {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
             let now = processor_time();
             if now.saturating_sub(before) > BURST {
                 burst = true;
@@ -56,7 +56,7 @@ fn purge() {
     let code =
         unsafe { tikv_jemalloc_sys::mallctl(c"arena.4096.purge".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
     if code != 0 {
-        tracing::debug!(code, "unused memory goes back only by and by");
+        tracing::debug!(code, "cannot purge jemalloc's arenas; unused memory is released gradually");
     }
 }
 

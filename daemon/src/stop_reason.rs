@@ -14,11 +14,11 @@ use crate::sd_notify;
 
 /// The timeout of the query. systemd may be busy stopping hundreds of units, and without its response tasks are killed
 /// in no order.
-const ANSWER_LIMIT: Duration = Duration::from_secs(20);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How much time the rest of the shutdown gets after the query.
-const REST: Duration = Duration::from_secs(30);
+const REMAINING_STOP_TIME: Duration = Duration::from_secs(30);
 /// The assumption if systemd does not respond: tasks keep running, and `drain_on_shutdown` applies.
-const IN_DOUBT: &str = "taken for a stop of the agent alone, and not for a restart";
+const ASSUMPTION: &str = "assuming a plain stop, not a host shutdown or a restart";
 /// This directory exists if systemd booted the host (sd_booted(3)).
 const BOOTED: &str = "/run/systemd/system";
 /// The systemctl options that select the system's and the user's service manager.
@@ -26,12 +26,12 @@ const SYSTEM: &str = "--system";
 const USER: &str = "--user";
 
 /// Whether the host is shutting down.
-pub async fn goes_down() -> bool {
+pub async fn is_host_shutdown() -> bool {
     has_job(&jobs(SYSTEM, "shutdown.target").await, "shutdown.target", "start")
 }
 
 /// Whether the agent is being restarted.
-pub async fn comes_back() -> bool {
+pub async fn is_restart() -> bool {
     let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     match own_unit(&cgroups) {
         Some((manager, unit)) => has_job(&jobs(manager, unit).await, unit, "restart"),
@@ -44,17 +44,17 @@ async fn jobs(manager: &str, unit: &str) -> String {
     if !Path::new(BOOTED).is_dir() {
         return String::new();
     }
-    sd_notify::tell(&format!("EXTEND_TIMEOUT_USEC={}", (ANSWER_LIMIT + REST).as_micros()));
+    sd_notify::notify(&format!("EXTEND_TIMEOUT_USEC={}", (QUERY_TIMEOUT + REMAINING_STOP_TIME).as_micros()));
     // As root, systemctl uses systemd's private socket, which works after D-Bus has stopped.
     let mut asked = Command::new("systemctl");
     asked.args([manager, "list-jobs", "--plain", "--no-legend", "--no-pager", unit]);
     asked.stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    match tokio::time::timeout(ANSWER_LIMIT, asked.output()).await {
+    match tokio::time::timeout(QUERY_TIMEOUT, asked.output()).await {
         Ok(Ok(output)) => return String::from_utf8_lossy(&output.stdout).into_owned(),
         Ok(Err(error)) => {
-            tracing::warn!(%error, unit, "cannot ask systemd why the agent is stopped (systemctl): {IN_DOUBT}");
+            tracing::warn!(%error, unit, "cannot ask systemd why the agent is stopped (systemctl): {ASSUMPTION}");
         }
-        Err(_) => tracing::warn!(unit, "systemd does not say why the agent is stopped: {IN_DOUBT}"),
+        Err(_) => tracing::warn!(unit, "systemd did not report why the agent is being stopped: {ASSUMPTION}"),
     }
     String::new()
 }
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_goes_down_when_its_last_target_is_to_be_reached() {
+    fn a_job_for_shutdown_target_means_a_host_shutdown() {
         let is_ordered = |jobs: &str| has_job(jobs, "shutdown.target", "start");
         assert!(is_ordered("2093 shutdown.target start waiting\n"));
         assert!(!is_ordered("2093 shutdown.target stop waiting\n"));
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_is_restarted_comes_back() {
+    fn a_restart_job_means_a_restart() {
         let unit = own_unit("5:memory:/system.slice/nomadd.service\n0::/system.slice/nomadd.service\n");
         assert_eq!(unit, Some((SYSTEM, "nomadd.service")));
         assert!(has_job("17 nomadd.service restart running\n", "nomadd.service", "restart"));

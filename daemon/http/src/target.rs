@@ -1,0 +1,184 @@
+//! Decides which agent serves a request: this one, the leader, any server, a node, or another region.
+//!
+//! This is a pure function of the request and the agent's role; `forward` carries out the decision.
+
+use axum::http::Method;
+use nomadd_model::NodeId;
+
+use crate::route::{self, Served};
+
+/// The agent's current role in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AgentRole {
+    /// The only server of its cluster.
+    Alone,
+    /// The leader of several servers.
+    Leader,
+    /// A server that is not the leader.
+    Follower,
+    /// An agent without a server.
+    Client,
+}
+
+/// The node that a request refers to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeRef {
+    /// No node in particular.
+    NoNode,
+    /// The node of this agent.
+    ThisNode,
+    /// Another node.
+    Node(NodeId),
+    /// An allocation that this agent does not know.
+    Unknown,
+}
+
+/// The parts of a request that decide its target.
+#[derive(Clone, Copy, Debug)]
+pub struct RequestInfo<'a> {
+    /// The method.
+    pub method: &'a Method,
+    /// The path, not decoded.
+    pub path: &'a str,
+    /// The region that the caller names; "" is this one.
+    pub region: &'a str,
+    /// Whether stale data is acceptable.
+    pub stale: bool,
+    /// The node that the request refers to.
+    pub node_ref: NodeRef,
+    /// The `server_id` parameter, or "".
+    pub server: &'a str,
+    /// How many times the request has been forwarded.
+    pub hops: u8,
+}
+
+/// The agent that serves a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target<'a> {
+    /// This agent, immediately.
+    Here,
+    /// This agent, once it has applied all writes acknowledged so far.
+    AfterReadIndex,
+    /// The leader.
+    Leader,
+    /// Any server.
+    AnyServer,
+    /// The server with this name or ID; `leader` means the leader.
+    Server(&'a str),
+    /// The agent of a node.
+    Node(NodeId),
+    /// A server of another region.
+    Region(&'a str),
+}
+
+/// Chooses the target of a request that reached an agent with this role in `region`.
+pub fn choose_target<'a>(info: &RequestInfo<'a>, role: AgentRole, region: &str) -> Target<'a> {
+    let client = role == AgentRole::Client;
+    // A forwarded request reaches a client-only agent only from a server, and is meant for this node.
+    if client && info.hops > 0 {
+        return Target::Here;
+    }
+    let served = route::served(info.path);
+    match served {
+        Served::Agent | Served::ServerAgent if info.node_ref != NodeRef::NoNode => return node(info, client),
+        Served::Agent | Served::ServerAgent if !info.server.is_empty() => {
+            return if client { Target::AnyServer } else { Target::Server(info.server) };
+        }
+        Served::ServerAgent if client => return Target::AnyServer,
+        Served::Agent | Served::ServerAgent | Served::Locally => return Target::Here,
+        _ => {}
+    }
+    if !info.region.is_empty() && info.region != region {
+        return if client { Target::AnyServer } else { Target::Region(info.region) };
+    }
+    let reads = served == Served::Query || matches!(*info.method, Method::GET | Method::HEAD | Method::OPTIONS);
+    match served {
+        Served::Node => node(info, client),
+        _ if client => Target::AnyServer,
+        Served::AnyServer => Target::Here,
+        _ if role == AgentRole::Alone => Target::Here,
+        Served::Leader => at_leader(role),
+        Served::LeaderUnlessStale if !info.stale => at_leader(role),
+        _ if !reads => at_leader(role),
+        _ if info.stale => Target::Here,
+        _ => Target::AfterReadIndex,
+    }
+}
+
+fn at_leader<'a>(role: AgentRole) -> Target<'a> {
+    if role == AgentRole::Leader { Target::Here } else { Target::Leader }
+}
+
+fn node<'a>(info: &RequestInfo<'a>, client: bool) -> Target<'a> {
+    match info.node_ref {
+        NodeRef::NoNode | NodeRef::ThisNode => Target::Here,
+        NodeRef::Node(_) | NodeRef::Unknown if client => Target::AnyServer,
+        NodeRef::Node(id) => Target::Node(id),
+        NodeRef::Unknown => Target::Here,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodeId = NodeId([7; 16]);
+
+    fn info<'a>(method: &'a Method, path: &'a str) -> RequestInfo<'a> {
+        RequestInfo { method, path, region: "", stale: false, node_ref: NodeRef::NoNode, server: "", hops: 0 }
+    }
+
+    #[track_caller]
+    fn check(info: RequestInfo<'_>, alone: Target<'_>, leader: Target<'_>, follower: Target<'_>, client: Target<'_>) {
+        let all = [
+            (AgentRole::Alone, alone),
+            (AgentRole::Leader, leader),
+            (AgentRole::Follower, follower),
+            (AgentRole::Client, client),
+        ];
+        for (role, expected) in all {
+            assert_eq!(choose_target(&info, role, "global"), expected, "{role:?} {info:?}");
+        }
+    }
+
+    #[test]
+    fn writes_go_to_the_leader_and_reads_wait_for_what_it_has_acknowledged() {
+        use Target::{AfterReadIndex, AnyServer, Here, Leader};
+        check(info(&Method::PUT, "/v1/jobs"), Here, Here, Leader, AnyServer);
+        check(info(&Method::DELETE, "/v1/job/a/b"), Here, Here, Leader, AnyServer);
+        check(info(&Method::GET, "/v1/jobs"), Here, AfterReadIndex, AfterReadIndex, AnyServer);
+        check(RequestInfo { stale: true, ..info(&Method::GET, "/v1/jobs") }, Here, Here, Here, AnyServer);
+        check(info(&Method::POST, "/v1/search"), Here, AfterReadIndex, AfterReadIndex, AnyServer);
+        check(info(&Method::GET, "/v1/operator/snapshot"), Here, Here, Leader, AnyServer);
+        check(info(&Method::GET, "/v1/status/leader"), Here, Here, Here, AnyServer);
+    }
+
+    #[test]
+    fn agent_routes_are_local_and_node_routes_go_to_the_node() {
+        use Target::{AnyServer, Here, Node, Server};
+        check(info(&Method::GET, "/v1/agent/self"), Here, Here, Here, Here);
+        check(info(&Method::GET, "/v1/agent/members"), Here, Here, Here, AnyServer);
+        check(info(&Method::GET, "/ui/"), Here, Here, Here, Here);
+        let logs = info(&Method::GET, "/v1/client/fs/logs/x");
+        check(RequestInfo { node_ref: NodeRef::ThisNode, ..logs }, Here, Here, Here, Here);
+        check(RequestInfo { node_ref: NodeRef::Node(NODE), ..logs }, Node(NODE), Node(NODE), Node(NODE), AnyServer);
+        check(RequestInfo { node_ref: NodeRef::Unknown, ..logs }, Here, Here, Here, AnyServer);
+        check(RequestInfo { node_ref: NodeRef::Unknown, hops: 2, ..logs }, Here, Here, Here, Here);
+        for path in ["/v1/agent/monitor", "/v1/metrics"] {
+            let of_leader = RequestInfo { server: "leader", ..info(&Method::GET, path) };
+            check(of_leader, Server("leader"), Server("leader"), Server("leader"), AnyServer);
+            let of_node = RequestInfo { node_ref: NodeRef::Node(NODE), ..info(&Method::GET, path) };
+            check(of_node, Node(NODE), Node(NODE), Node(NODE), AnyServer);
+        }
+    }
+
+    #[test]
+    fn a_server_forwards_to_another_region() {
+        use Target::{AfterReadIndex, AnyServer, Here, Region};
+        let jobs = info(&Method::GET, "/v1/jobs");
+        let eu = RequestInfo { region: "eu", ..jobs };
+        check(eu, Region("eu"), Region("eu"), Region("eu"), AnyServer);
+        let own = RequestInfo { region: "global", ..jobs };
+        check(own, Here, AfterReadIndex, AfterReadIndex, AnyServer);
+    }
+}
