@@ -1,4 +1,4 @@
-//! What must hold for the `periodic` and `parameterized` blocks.
+//! Validates the `periodic` and `parameterized` blocks.
 
 use nomadd_model::Job;
 use nomadd_model::spec::ParameterizedJobConfig;

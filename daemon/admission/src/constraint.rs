@@ -1,4 +1,4 @@
-//! What must hold for constraints, affinities and spreads, wherever they stand.
+//! Validates constraints, affinities and spreads at every level of a job.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,12 @@ use nomadd_model::{Affinity, Job, JobType, Spread};
 use crate::operand;
 use crate::problems::Problems;
 
-/// How many bytes the regular expressions of a job may have in all. A few bytes can take a server a millisecond and more.
-const MOST_PATTERNS: usize = 10_000;
+/// The maximum total size of a job's regular expressions, in bytes. A few bytes can take more than a millisecond to
+/// compile.
+const MAX_PATTERN_BYTES: usize = 10_000;
 
-/// Refuses more regular expressions than servers should compile whenever they look at a job: those of the job itself count for each
-/// group. To be asked before the others here, which compile them.
+/// Limits the regular expressions that servers compile on every evaluation. Job-level ones count once per group. Call
+/// this before the other checks, which compile them.
 pub(crate) fn check_patterns(job: &Job) -> Result<(), String> {
     let groups = || job.task_groups.iter();
     let tasks = || groups().flat_map(|group| &group.tasks);
@@ -22,14 +23,14 @@ pub(crate) fn check_patterns(job: &Job) -> Result<(), String> {
     let devices = tasks().flat_map(|task| &task.resources.devices);
     let of_devices: usize = devices.map(|device| patterns(&device.constraints, &device.affinities)).sum();
     match of_job + of_groups + of_tasks + of_devices {
-        0..=MOST_PATTERNS => Ok(()),
+        0..=MAX_PATTERN_BYTES => Ok(()),
         length => Err(format!(
-            "the regular expressions of constraints and affinities have {length} bytes, those of the job counted for each group; a job may have {MOST_PATTERNS}"
+            "the regular expressions of constraints and affinities total {length} bytes, with job-level ones counted once per group; the limit is {MAX_PATTERN_BYTES}"
         )),
     }
 }
 
-/// How many bytes of regular expressions there are.
+/// The total size of the regular expressions, in bytes.
 fn patterns(constraints: &[Constraint], affinities: &[Affinity]) -> usize {
     let constraints = constraints.iter().map(|each| (&each.operand, &each.r_target));
     let affinities = affinities.iter().map(|each| (&each.operand, &each.r_target));
@@ -56,24 +57,24 @@ fn constraint(constraint: &Constraint) -> Problems {
             problems.push_if(r_target.is_empty(), "Set contains constraint requires an RTarget");
         }
         "regexp" => {
-            if let Err(wrong) = operand::regexp(r_target) {
-                problems.push(format!("Regular expression failed to compile: {wrong}"));
+            if let Err(error) = operand::regexp(r_target) {
+                problems.push(format!("Regular expression failed to compile: {error}"));
             }
         }
         "version" => {
-            if let Err(wrong) = operand::version(r_target) {
-                problems.push(format!("Version constraint is invalid: {wrong}"));
+            if let Err(error) = operand::version(r_target) {
+                problems.push(format!("Version constraint is invalid: {error}"));
             }
         }
         "semver" => {
-            if let Err(wrong) = operand::semver(r_target) {
-                problems.push(format!("Semver constraint is invalid: {wrong}"));
+            if let Err(error) = operand::semver(r_target) {
+                problems.push(format!("Semver constraint is invalid: {error}"));
             }
         }
         "distinct_property" => match r_target.as_str() {
             "" => {}
             text => match text.parse::<u64>() {
-                Err(wrong) => problems.push(format!("Failed to convert RTarget {text:?} to uint64: {wrong}")),
+                Err(error) => problems.push(format!("Failed to convert RTarget {text:?} to uint64: {error}")),
                 Ok(0) => problems.push("Distinct Property must have an allowed count of 1 or greater: 0 < 1"),
                 Ok(_) => {}
             },
@@ -118,18 +119,18 @@ fn affinity(affinity: &Affinity) -> Problems {
             problems.push_if(r_target.is_empty(), "Set contains operators require an RTarget");
         }
         "regexp" => {
-            if let Err(wrong) = operand::regexp(r_target) {
-                problems.push(format!("Regular expression failed to compile: {wrong}"));
+            if let Err(error) = operand::regexp(r_target) {
+                problems.push(format!("Regular expression failed to compile: {error}"));
             }
         }
         "version" => {
-            if let Err(wrong) = operand::version(r_target) {
-                problems.push(format!("Version affinity is invalid: {wrong}"));
+            if let Err(error) = operand::version(r_target) {
+                problems.push(format!("Version affinity is invalid: {error}"));
             }
         }
         "semver" => {
-            if let Err(wrong) = operand::semver(r_target) {
-                problems.push(format!("Semver affinity is invalid: {wrong}"));
+            if let Err(error) = operand::semver(r_target) {
+                problems.push(format!("Semver affinity is invalid: {error}"));
             }
         }
         "=" | "==" | "is" | "!=" | "not" | "<" | "<=" | ">" | ">=" => {
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn every_operator_says_what_it_misses() {
+    fn every_operator_reports_its_missing_operand() {
         let none: &[&str] = &[];
         for (left, operator, right, expected) in [
             ("${attr.x}", "=", "1", none),
@@ -219,10 +220,10 @@ mod tests {
 
     #[test]
     fn weights_and_percentages_have_bounds() {
-        let wish = Affinity { l_target: "a".into(), operand: "=".into(), r_target: "b".into(), weight: 0 };
-        assert_eq!(affinity(&wish).into_texts(), ["Affinity weight cannot be zero"]);
+        let preference = Affinity { l_target: "a".into(), operand: "=".into(), r_target: "b".into(), weight: 0 };
+        assert_eq!(affinity(&preference).into_texts(), ["Affinity weight cannot be zero"]);
         assert_eq!(
-            affinity(&Affinity { weight: 101, ..wish }).into_texts(),
+            affinity(&Affinity { weight: 101, ..preference }).into_texts(),
             ["Affinity weight must be within the range [-100,100]"]
         );
         let target = |value: &str, percent| SpreadTarget { value: value.into(), percent };

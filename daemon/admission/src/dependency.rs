@@ -1,4 +1,4 @@
-//! What must hold for the `depends_on` blocks of one job. Cycles between jobs are the state's to refuse.
+//! Validates the `depends_on` blocks of one job. The state rejects cycles between jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +56,8 @@ fn blocks(dependencies: &[Dependency], owner: &str) -> Problems {
     problems
 }
 
-/// A cycle with its first group repeated at the end. A depth-first search with its own stack, as a job may have thousands of groups.
+/// Finds a cycle, and returns it with its first group repeated at the end. The depth-first search is iterative, because
+/// a job may have thousands of groups.
 fn cycle<'a>(waits_for: &BTreeMap<&'a str, Vec<&'a str>>) -> Option<Vec<&'a str>> {
     let (mut entered, mut finished) = (BTreeSet::new(), BTreeSet::new());
     for (&start, edges) in waits_for {

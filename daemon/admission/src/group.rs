@@ -1,4 +1,4 @@
-//! What must hold for a group.
+//! Validates a task group.
 
 use std::collections::BTreeMap;
 
@@ -73,7 +73,7 @@ pub(crate) fn check(group: &TaskGroup, job: &Job, context: &AdmissionContext<'_>
     problems
 }
 
-/// The names of tasks, and that one leads at most.
+/// Checks that task names are unique, and that at most one task is the leader.
 fn names(group: &TaskGroup) -> Problems {
     let mut problems = Problems::default();
     let mut seen: BTreeMap<&Text, usize> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! What must hold for a task's `identity`, `vault` and `secret` blocks, and the identity that `vault` implies.
+//! Validates a task's `identity`, `vault` and `secret` blocks, and adds the identity that `vault` implies.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,11 @@ use crate::AdmissionContext;
 use crate::problems::Problems;
 use crate::template::leaves;
 
-/// What the servers know of a Vault cluster that is enabled.
+/// The servers' configuration of an enabled Vault cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct VaultCluster {
-    /// The identity of tasks that have none for it. Without one they get the audience `vault.io` and a TTL of an hour.
+    /// The identity for tasks that define none for this cluster. If absent, they get the audience `vault.io` and a TTL
+    /// of an hour.
     pub default_identity: Option<WorkloadIdentity>,
 }
 
@@ -114,7 +115,7 @@ fn secret(Secret { name, provider, path, config, env }: &Secret, task: &Task) ->
     problems
 }
 
-/// What an author should know of a task's identities.
+/// Warnings about a task's identities and Vault policies.
 pub(crate) fn warnings(task: &Task) -> Vec<String> {
     let is_stale =
         |identity: &&WorkloadIdentity| identity.env && identity.ttl.0 > 0 && identity.change_mode != "restart";

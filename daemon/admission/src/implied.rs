@@ -9,10 +9,10 @@ use nomadd_model::spec::Constraint;
 use nomadd_model::{BRIDGE_PLUGINS, CONTAINER_DRIVERS, Job, NetworkResource, Port, Service, Task, TaskGroup};
 use serde_json::Value;
 
-/// How old the CNI plugins of a node may be.
-const OLDEST_PLUGIN: &str = ">= 0.4.0";
+/// The minimum version of a node's CNI plugins.
+const MIN_PLUGIN_VERSION: &str = ">= 0.4.0";
 
-/// Adds the implied constraints; what is there already is not added again.
+/// Adds the implied constraints that are not already present.
 pub(crate) fn add_constraints(job: &mut Job) {
     for group in &mut job.task_groups {
         let (services, checks) = of_nomad(group);
@@ -40,22 +40,25 @@ pub(crate) fn add_constraints(job: &mut Job) {
         }
         if needs_bridge(group) {
             for plugin in BRIDGE_PLUGINS {
-                add(group, constraint(&format!("${{attr.plugins.cni.version.{plugin}}}"), "semver", OLDEST_PLUGIN));
+                add(
+                    group,
+                    constraint(&format!("${{attr.plugins.cni.version.{plugin}}}"), "semver", MIN_PLUGIN_VERSION),
+                );
             }
         }
     }
 }
 
-/// Whether the group is on the bridge, or in the host's network with a container that will be.
+/// Whether the group uses bridge mode, or uses host mode and has a container that will be put on the bridge.
 fn needs_bridge(group: &TaskGroup) -> bool {
     let in_hosts = group.networks.first().is_none_or(|network| matches!(network.mode.as_str(), "" | "host"));
     group.networks.iter().any(|network| network.mode == "bridge")
         || in_hosts && group.tasks.iter().any(|task| is_container_on_bridge(group, task))
 }
 
-/// Whether a node will give a container a network on the bridge: the job says so, the container changes its network, or one of its
-/// ports has another number inside. The client decides by the same rule (`allocation/network.rs`), when it knows the numbers that
-/// were drawn.
+/// Whether a container will get a bridge network: the job requests one, the container modifies its network, or one of
+/// its ports maps to a different number. The client applies the same rule (`allocation/network.rs`) once dynamic ports
+/// are assigned.
 fn is_container_on_bridge(group: &TaskGroup, task: &Task) -> bool {
     if !CONTAINER_DRIVERS.contains(&task.driver.as_str()) {
         return false;
@@ -89,13 +92,13 @@ fn services_of(group: &TaskGroup) -> impl Iterator<Item = &Service> {
     group.services.iter().chain(group.tasks.iter().flat_map(|task| &task.services))
 }
 
-/// Whether it is what Nomad's servers, those of today or earlier ones, add for services of Consul.
+/// Whether this is the constraint that current or earlier Nomad servers add for Consul services.
 fn is_added_for_consul(constraint: &Constraint) -> bool {
     let Constraint { l_target, r_target, operand } = constraint;
     l_target == "${attr.consul.version}" && operand == "semver" && matches!(r_target.as_str(), ">= 1.7.0" | ">= 1.8.0")
 }
 
-/// Whether Nomad's own registry is used, and with checks.
+/// Whether the group has services of provider `nomad`, and whether any of them has checks.
 fn of_nomad(group: &TaskGroup) -> (bool, bool) {
     let own: Vec<_> = services_of(group).filter(|service| service.provider == "nomad").collect();
     (!own.is_empty(), own.iter().any(|service| !service.checks.is_empty()))
@@ -105,7 +108,7 @@ fn constraint(left: &str, operand: &str, right: &str) -> Constraint {
     Constraint { l_target: left.into(), r_target: right.into(), operand: operand.into() }
 }
 
-/// The author's own constraint on the same attribute stands.
+/// Adds a constraint, unless the job has its own on the same attribute.
 fn add_unless_named(group: &mut TaskGroup, left: &str, operand: &str, right: &str) {
     if group.constraints.iter().all(|existing| existing.l_target != left) {
         group.constraints.push(constraint(left, operand, right));

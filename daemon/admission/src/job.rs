@@ -1,11 +1,11 @@
-//! What must hold for the job itself, and the way down into its groups.
+//! Validates job-level fields, and then each group.
 
 use std::collections::BTreeMap;
 
 use nomadd_model::{Job, JobType, Text};
 
 use crate::problems::Problems;
-use crate::{AdmissionContext, batch, constraint, dependency, group, places};
+use crate::{AdmissionContext, batch, constraint, dependency, group, scope};
 
 pub(crate) fn check(job: &Job, unknown_type: Option<&str>, context: &AdmissionContext<'_>) -> Problems {
     let mut problems = Problems::default();
@@ -50,11 +50,11 @@ pub(crate) fn check(job: &Job, unknown_type: Option<&str>, context: &AdmissionCo
         problems.nest(format_args!("Task group {} validation failed", group.name), group::check(group, job, context));
     }
     problems.extend(submission(job, context));
-    problems.extend(places::check(job, context));
+    problems.extend(scope::check(job, context));
     problems
 }
 
-/// The names and counts of groups.
+/// Checks the names, counts and shutdown delays of groups.
 fn names(job: &Job) -> Problems {
     let mut problems = Problems::default();
     let mut seen: BTreeMap<&Text, usize> = BTreeMap::new();
@@ -79,7 +79,7 @@ fn names(job: &Job) -> Problems {
     problems
 }
 
-/// What may be submitted at all.
+/// Checks the cluster's limits, and the fields that only a dispatch may set.
 fn submission(job: &Job, context: &AdmissionContext<'_>) -> Problems {
     let mut problems = Problems::default();
     let limits = context.limits;

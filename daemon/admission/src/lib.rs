@@ -1,9 +1,8 @@
-//! Admission: whether a written job is taken, and what it becomes.
+//! Admission: validates a submitted job and converts it to its canonical form.
 //!
-//! Owns validation, defaults that servers fill in, implied constraints, warnings, and the plain refusal of what this build
-//! cannot do. Pure: a job and what is known of the cluster go in, a canonical job or a list of errors comes out.
-//! A room of its own because three callers share it: the server before every registration and plan, `job validate` of
-//! the command line without a server, and tests; the server room would bring raft and sockets with it.
+//! This crate handles validation, server-side defaults, implied constraints, warnings, and the rejection of unsupported
+//! features. It is pure: it takes a job and facts about the cluster, and returns a canonical job or a list of errors.
+//! It is separate from the server so that `job validate` can run it offline, without depending on Raft and networking.
 
 mod batch;
 mod constraint;
@@ -14,9 +13,9 @@ mod implied;
 mod job;
 mod network;
 mod operand;
-mod places;
 mod policy;
 mod problems;
+mod scope;
 mod service;
 mod task;
 mod task_inputs;
@@ -39,52 +38,52 @@ pub use problems::{error_text, warning_text};
 
 use problems::Problems;
 
-/// What is known of the cluster when a job comes in.
+/// The cluster facts that admission needs.
 #[derive(Clone, Copy)]
 pub struct AdmissionContext<'a> {
     /// The region of the server.
     pub region: &'a str,
     /// The namespace of the request, for a job that names none.
     pub namespace: &'a str,
-    /// How large a job may be.
+    /// The limits on priority and count.
     pub limits: Limits,
     /// The cluster's scheduler configuration.
     pub scheduler: &'a SchedulerConfiguration,
-    /// Namespaces and node pools.
+    /// Looks up namespaces, node pools, Vault clusters and nodes.
     pub places: &'a dyn Places,
-    /// Who knows the configurations of drivers.
+    /// Validates driver configurations.
     pub drivers: &'a dyn Drivers,
-    /// The job of that namespace and id as it is kept now.
+    /// The currently registered job with this namespace and ID.
     pub existing: Option<&'a Job>,
-    /// When the job came in.
+    /// The submission time.
     pub now: Time,
 }
 
-/// How large a job may be.
+/// The cluster's limits on jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The priority of a job that names none.
     pub default_priority: i64,
     /// The highest priority.
     pub max_priority: i64,
-    /// The most allocations that all groups of a job may ask for; 0 means no limit.
+    /// The maximum total count of a job's groups; 0 means no limit.
     pub max_count: i64,
 }
 
 impl Default for Limits {
-    /// Nomad's: priority 50 of at most 100, 50,000 allocations.
+    /// Nomad's defaults: priority 50 of at most 100, and 50,000 allocations.
     fn default() -> Self {
         Self { default_priority: 50, max_priority: 100, max_count: 50_000 }
     }
 }
 
-/// Namespaces, node pools and Vault clusters by name.
+/// Looks up the cluster objects that a job refers to.
 pub trait Places {
     /// The namespace of that name.
     fn namespace(&self, name: &str) -> Option<&Namespace>;
     /// The node pool of that name.
     fn node_pool(&self, name: &str) -> Option<&NodePool>;
-    /// The Vault cluster of that name, if it is enabled. Without a server every one is taken to be.
+    /// The Vault cluster of that name, if it is enabled. Without a server, every cluster is assumed to be.
     fn vault(&self, _cluster: &str) -> Option<VaultCluster> {
         Some(VaultCluster::default())
     }
@@ -96,12 +95,12 @@ pub trait Places {
 
 /// Checks the `config` block of tasks.
 pub trait Drivers {
-    /// What is wrong with a configuration, one sentence each; nothing for a driver that is not known here, because a
-    /// node may have it, unless its name looks misspelt.
+    /// Returns one message per error in a configuration. An unknown driver passes, because a node may have it, unless
+    /// its name looks misspelt.
     fn check(&self, driver: &str, config: &Map<String, Value>) -> Vec<String>;
 }
 
-/// Knows no driver.
+/// Accepts every driver configuration.
 pub struct NoDrivers;
 
 impl Drivers for NoDrivers {
@@ -110,7 +109,7 @@ impl Drivers for NoDrivers {
     }
 }
 
-/// Knows the drivers that come with nomadd.
+/// Validates the configurations of the built-in drivers.
 pub struct BuiltinDrivers;
 
 impl Drivers for BuiltinDrivers {
@@ -119,21 +118,21 @@ impl Drivers for BuiltinDrivers {
     }
 }
 
-/// A job that is taken.
+/// An accepted job.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Admitted {
-    /// The canonical job, with implied constraints; indexes, version and status are the state's to fill in.
+    /// The canonical job, with implied constraints. The state fills in its indexes, version and status.
     pub job: Job,
-    /// What its author should know, one sentence each; `warning_text` joins them.
+    /// The warnings, which `warning_text` formats.
     pub warnings: Vec<String>,
 }
 
-/// A job that is not taken: what is wrong with it. Displays as Nomad's list.
+/// A rejected job. Displays as Nomad's multi-error list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdmissionError {
-    /// One text for each error; those of groups and tasks hold lists of their own.
+    /// One message per error. Those of groups and tasks contain nested lists.
     pub errors: Vec<String>,
-    /// Warnings that came up all the same.
+    /// The warnings found alongside the errors.
     pub warnings: Vec<String>,
 }
 
@@ -144,7 +143,7 @@ impl std::fmt::Display for AdmissionError {
 }
 impl std::error::Error for AdmissionError {}
 
-/// Admits a written job, or says everything that is wrong with it.
+/// Admits a submitted job, or returns all of its errors.
 pub fn admit(written: spec::Job, context: &AdmissionContext<'_>) -> Result<Admitted, AdmissionError> {
     if let Err(long) = written.check_names() {
         return Err(AdmissionError { errors: vec![long.to_string()], warnings: Vec::new() });
@@ -163,11 +162,12 @@ pub fn admit(written: spec::Job, context: &AdmissionContext<'_>) -> Result<Admit
     }
     identity::add_vault_identities(&mut job, context);
     implied::add_constraints(&mut job);
-    keep(&mut job, context);
+    reset_server_fields(&mut job, context);
     Ok(Admitted { job, warnings })
 }
 
-/// The canonical job; for a type that is none, the rest of the job as a batch job, so that all of it is checked.
+/// Canonicalizes a job. If its type is invalid, returns that type and treats the job as a batch job, so that the rest
+/// can still be checked.
 fn canonical(written: spec::Job, context: &AdmissionContext<'_>) -> (Job, Option<String>) {
     let namespace = written.namespace.as_deref().filter(|name| !name.is_empty()).unwrap_or(context.namespace);
     let node_pool = context
@@ -193,8 +193,8 @@ fn canonical(written: spec::Job, context: &AdmissionContext<'_>) -> (Job, Option
     }
 }
 
-/// Sets what the server says about a job and its author cannot, and keeps the ids of scaling policies.
-fn keep(job: &mut Job, context: &AdmissionContext<'_>) {
+/// Resets the fields that only the server may set, and preserves the IDs of scaling policies.
+fn reset_server_fields(job: &mut Job, context: &AdmissionContext<'_>) {
     job.submit_time = context.now.unix_nanos();
     job.status = JobStatus::Pending;
     job.status_description.clear();
@@ -223,7 +223,8 @@ fn keep(job: &mut Job, context: &AdmissionContext<'_>) {
     }
 }
 
-/// Gives a policy the id that it has already. One that is written may belong to the job of which this one is a copy.
+/// Gives a policy its existing ID. A submitted ID is ignored, because it may belong to the job that this one was copied
+/// from.
 fn keep_id(policy: &mut ScalingPolicy, old: Option<&ScalingPolicy>) {
     policy.id = old.map_or(ObjectId::NONE, |old| old.id);
     policy.create_index = old.map_or(0, |old| old.create_index);

@@ -1,4 +1,4 @@
-//! What must hold for the network of a group, and for the ports of a group and of its tasks.
+//! Validates a group's network, and the ports of the group and its tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use nomadd_model::{HIGHEST_PORT, NetworkResource, Port, TaskGroup};
 
 use crate::problems::Problems;
 
-/// Who has the ports that all tasks of a group share.
+/// The owner of group-level ports in error messages.
 const GROUP: &str = "taskgroup network";
 
 pub(crate) fn check(group: &TaskGroup) -> Problems {
@@ -29,7 +29,7 @@ pub(crate) fn check(group: &TaskGroup) -> Problems {
     ports.problems
 }
 
-/// What must hold for the kind of a group's network, and for its names.
+/// Checks a network's mode, hostname and DNS settings.
 fn kind(network: &NetworkResource) -> Problems {
     let mut problems = Problems::default();
     let NetworkResource { mode, dns, hostname, .. } = network;
@@ -40,7 +40,7 @@ fn kind(network: &NetworkResource) -> Problems {
             "network mode {other:?} is none of \"host\", \"bridge\", \"none\" and \"cni/NAME\" with the name of a network"
         )),
     }
-    // What refers to the allocation is known on its node.
+    // A hostname with references can only be checked on the client.
     if !hostname.contains("${") && !hostname.is_empty() && !is_host_name(hostname) {
         problems.push(format!("Hostname {hostname:?} is not a valid DNS name"));
     }
@@ -48,7 +48,7 @@ fn kind(network: &NetworkResource) -> Problems {
     for text in texts
         .filter(|text| text.is_empty() || text.contains(|letter: char| letter.is_whitespace() || letter.is_control()))
     {
-        problems.push(format!("{text:?} in the dns block cannot stand in a resolv.conf"));
+        problems.push(format!("{text:?} in the dns block is not valid in resolv.conf: it is empty or contains whitespace or control characters"));
     }
     problems
 }
@@ -62,7 +62,7 @@ fn is_host_name(name: &str) -> bool {
     name.len() <= 253 && name.split('.').all(is_part)
 }
 
-/// The ports that were seen: the labels of the group's, and the owners of all by host network and number.
+/// The ports seen so far: the group's labels, and the owner of each static port by host network and number.
 #[derive(Default)]
 struct Ports<'a> {
     labels: BTreeSet<&'a str>,
@@ -73,7 +73,8 @@ struct Ports<'a> {
 impl<'a> Ports<'a> {
     fn add(&mut self, network: &NetworkResource, port: &'a Port, owner: &str) {
         let Port { host_network, ignore_collision, label, to, value } = port;
-        // Tasks with networks of their own may name ports alike: each sees those of the others under their tasks' names.
+        // Task-level networks may reuse labels, because each task sees the others' ports prefixed with their task
+        // names.
         if self.labels.contains(label.as_str()) {
             self.problems.push(format!("Port label {label} already in use by {GROUP}"));
         } else if owner == GROUP {

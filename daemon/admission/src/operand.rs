@@ -1,30 +1,30 @@
-//! Right sides of operators that have a grammar of their own, parsed as the scheduler will parse them.
+//! Validates regular expressions and version requirements, parsing them as the scheduler does.
 
 use nomadd_scheduler::constraint::version::Requirements;
 
-/// The largest compiled form of a pattern, in bytes; a larger one would only cost servers memory.
-const LARGEST_PATTERN: usize = 1 << 20;
+/// The maximum compiled size of a regular expression, in bytes, which bounds server memory.
+const MAX_COMPILED_PATTERN_BYTES: usize = 1 << 20;
 
-/// Whether a text is a regular expression of bearable size. A value that only a node knows is taken as it is.
+/// Checks the syntax and size of a regular expression. A reference to a node's value is not checked.
 pub(crate) fn regexp(text: &str) -> Result<(), String> {
     if is_reference(text) {
         return Ok(());
     }
-    match regex::RegexBuilder::new(text).size_limit(LARGEST_PATTERN).build() {
+    match regex::RegexBuilder::new(text).size_limit(MAX_COMPILED_PATTERN_BYTES).build() {
         Ok(_) => Ok(()),
-        // The last line says what is wrong; those before it draw the place.
-        Err(wrong) => {
-            Err(wrong.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned())
+        // The last line states the cause; the earlier ones point at the position.
+        Err(error) => {
+            Err(error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned())
         }
     }
 }
 
-/// Whether a text is a list of version requirements, such as `>= 1.2, < 3`.
+/// Checks a list of version requirements, such as `>= 1.2, < 3`.
 pub(crate) fn version(text: &str) -> Result<(), String> {
     requirements(text, false)
 }
 
-/// Whether a text is a list of requirements by SemVer 2.0.
+/// Checks a list of SemVer 2.0 requirements.
 pub(crate) fn semver(text: &str) -> Result<(), String> {
     requirements(text, true)
 }
@@ -33,7 +33,7 @@ fn requirements(text: &str, strict: bool) -> Result<(), String> {
     if is_reference(text) {
         return Ok(());
     }
-    Requirements::parse(text, strict).map(drop).map_err(|wrong| wrong.to_string())
+    Requirements::parse(text, strict).map(drop).map_err(|error| error.to_string())
 }
 
 fn is_reference(text: &str) -> bool {

@@ -1,4 +1,4 @@
-//! What must hold for the policies of a group: restart, reschedule, update, migrate, disconnect, scaling.
+//! Validates a group's restart, reschedule, update, migrate, disconnect and scaling policies.
 
 use nomadd_model::{
     DisconnectStrategy, Duration, JobType, MigrateStrategy, ReschedulePolicy, RestartPolicy, ScalingPolicy,
@@ -7,9 +7,9 @@ use nomadd_model::{
 
 use crate::problems::Problems;
 
-const LEAST_RESTART_INTERVAL: Duration = Duration::from_secs(5);
-const LEAST_RESCHEDULE_INTERVAL: Duration = Duration::from_secs(15);
-const LEAST_RESCHEDULE_DELAY: Duration = Duration::from_secs(5);
+const MIN_RESTART_INTERVAL: Duration = Duration::from_secs(5);
+const MIN_RESCHEDULE_INTERVAL: Duration = Duration::from_secs(15);
+const MIN_RESCHEDULE_DELAY: Duration = Duration::from_secs(5);
 
 pub(crate) fn restart(policy: &RestartPolicy) -> Problems {
     let RestartPolicy { attempts, delay, interval, mode, render_templates: _ } = policy;
@@ -20,8 +20,8 @@ pub(crate) fn restart(policy: &RestartPolicy) -> Problems {
     if *attempts == 0 && mode != "fail" {
         problems.push(format!("Restart policy {mode:?} with {attempts} attempts is ambiguous"));
     }
-    if *interval < LEAST_RESTART_INTERVAL {
-        problems.push(format!("Interval can not be less than {LEAST_RESTART_INTERVAL} (got {interval})"));
+    if *interval < MIN_RESTART_INTERVAL {
+        problems.push(format!("Interval can not be less than {MIN_RESTART_INTERVAL} (got {interval})"));
     }
     if delay.0.saturating_mul(*attempts) > interval.0 {
         problems.push(format!(
@@ -50,8 +50,8 @@ pub(crate) fn reschedule(policy: &ReschedulePolicy) -> Problems {
         problems.push(text);
         delays_make_sense = false;
     };
-    if *delay < LEAST_RESCHEDULE_DELAY {
-        delays(format!("Delay cannot be less than {LEAST_RESCHEDULE_DELAY} (got {delay})"));
+    if *delay < MIN_RESCHEDULE_DELAY {
+        delays(format!("Delay cannot be less than {MIN_RESCHEDULE_DELAY} (got {delay})"));
     }
     if !matches!(delay_function.as_str(), "constant" | "exponential" | "fibonacci") {
         delays(format!(
@@ -59,16 +59,16 @@ pub(crate) fn reschedule(policy: &ReschedulePolicy) -> Problems {
         ));
     }
     if delay_function != "constant" {
-        if *max_delay < LEAST_RESCHEDULE_DELAY {
-            delays(format!("Max Delay cannot be less than {LEAST_RESCHEDULE_DELAY} (got {max_delay})"));
+        if *max_delay < MIN_RESCHEDULE_DELAY {
+            delays(format!("Max Delay cannot be less than {MIN_RESCHEDULE_DELAY} (got {max_delay})"));
         }
         if max_delay < delay {
             delays(format!("Max Delay cannot be less than Delay {delay} (got {max_delay})"));
         }
     }
     if !unlimited {
-        if *interval < LEAST_RESCHEDULE_INTERVAL {
-            problems.push(format!("Interval cannot be less than {LEAST_RESCHEDULE_INTERVAL} (got {interval})"));
+        if *interval < MIN_RESCHEDULE_INTERVAL {
+            problems.push(format!("Interval cannot be less than {MIN_RESCHEDULE_INTERVAL} (got {interval})"));
         }
         if delays_make_sense {
             problems.extend(attempts_fit(policy));
@@ -83,7 +83,8 @@ fn attempts_fit(policy: &ReschedulePolicy) -> Problems {
     let mut problems = Problems::default();
     let (mut possible, mut needed) = (0, 0_i64);
     let (mut last, mut before) = (0_i64, 0_i64);
-    // Every function has reached its ceiling by then (a doubled nanosecond outgrows 292 years); from there on it is constant.
+    // Every delay function reaches its maximum within 100 attempts, because doubling a nanosecond overflows sooner.
+    // After that the delay is constant.
     let growing = (*attempts).min(100);
     for attempt in 0..growing {
         let next = match delay_function.as_str() {

@@ -1,28 +1,28 @@
-//! Lists of errors and warnings, and Nomad's texts for them.
+//! Collects errors and warnings, and formats them as Nomad does.
 
-/// What was found to be wrong, in order.
+/// An ordered list of error messages.
 #[derive(Default)]
 pub(crate) struct Problems(Vec<String>);
 
 impl Problems {
-    /// Adds one.
+    /// Adds an error.
     pub(crate) fn push(&mut self, text: impl Into<String>) {
         self.0.push(text.into());
     }
 
-    /// Adds one if it is so.
+    /// Adds an error if the condition is true.
     pub(crate) fn push_if(&mut self, wrong: bool, text: &str) {
         if wrong {
             self.push(text);
         }
     }
 
-    /// Adds all of another list.
+    /// Appends another list.
     pub(crate) fn extend(&mut self, other: Self) {
         self.0.extend(other.0);
     }
 
-    /// Adds another list as one problem that is named by `place`.
+    /// Adds another list as one error, prefixed with `place`.
     pub(crate) fn nest(&mut self, place: std::fmt::Arguments<'_>, inner: Self) {
         if !inner.0.is_empty() {
             self.push(format!("{place}: {}", error_text(&inner.0)));
@@ -34,7 +34,7 @@ impl Problems {
     }
 }
 
-/// Nomad's text of a list of errors; empty for none.
+/// Formats errors as Nomad does. Empty if there are none.
 pub fn error_text(errors: &[String]) -> String {
     let head = match errors.len() {
         0 => return String::new(),
@@ -45,7 +45,7 @@ pub fn error_text(errors: &[String]) -> String {
     format!("{head}{points}\n\n")
 }
 
-/// Nomad's text of a list of warnings; empty for none.
+/// Formats warnings as Nomad does. Empty if there are none.
 pub fn warning_text(warnings: &[String]) -> String {
     let head = match warnings.len() {
         0 => return String::new(),

@@ -1,4 +1,4 @@
-//! What must hold for services and their checks, of groups and of tasks.
+//! Validates the services and checks of groups and tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use nomadd_model::{Duration, NetworkResource, Service, ServiceCheck, Task, TaskG
 
 use crate::problems::Problems;
 
-const LEAST_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn of_group(group: &TaskGroup) -> Problems {
     let mut problems = Problems::default();
@@ -96,7 +96,7 @@ fn labels(networks: &[NetworkResource]) -> impl Iterator<Item = &str> {
         .map(|port| port.label.as_str())
 }
 
-/// That every check which connects somewhere knows a port.
+/// Checks that every network check has a port.
 fn check_ports(service: &Service) -> Problems {
     let mut problems = Problems::default();
     for check in &service.checks {
@@ -192,14 +192,14 @@ fn of_consul(check: &ServiceCheck) -> Problems {
 fn of_any(check: &ServiceCheck) -> Problems {
     let mut problems = Problems::default();
     if check.interval.0 == 0 {
-        problems.push(format!("missing required value interval. Interval cannot be less than {LEAST_INTERVAL}"));
-    } else if check.interval < LEAST_INTERVAL {
-        problems.push(format!("interval ({}) cannot be lower than {LEAST_INTERVAL}", check.interval));
+        problems.push(format!("missing required value interval. Interval cannot be less than {MIN_INTERVAL}"));
+    } else if check.interval < MIN_INTERVAL {
+        problems.push(format!("interval ({}) cannot be lower than {MIN_INTERVAL}", check.interval));
     }
     if check.timeout.0 == 0 {
-        problems.push(format!("missing required value timeout. Timeout cannot be less than {LEAST_INTERVAL}"));
-    } else if check.timeout < LEAST_INTERVAL {
-        problems.push(format!("timeout ({}) is lower than required minimum timeout {LEAST_INTERVAL}", check.timeout));
+        problems.push(format!("missing required value timeout. Timeout cannot be less than {MIN_INTERVAL}"));
+    } else if check.timeout < MIN_INTERVAL {
+        problems.push(format!("timeout ({}) is lower than required minimum timeout {MIN_INTERVAL}", check.timeout));
     }
     if check.kind == "http" {
         problems.push_if(check.path.is_empty(), "http type must have http path");
@@ -210,7 +210,7 @@ fn of_any(check: &ServiceCheck) -> Problems {
     problems
 }
 
-/// The name with something valid in the place of every `${…}`, which only the client knows.
+/// Replaces every `${…}` with a valid placeholder, because only the client can resolve it.
 fn without_references(name: &str) -> String {
     let mut text = String::new();
     let mut rest = name;

@@ -1,4 +1,4 @@
-//! What must hold for a task: names, driver, resources, logs, lifecycle, services.
+//! Validates a task: its name, driver, resources, logs, lifecycle and services.
 
 use nomadd_model::spec::{Constraint, TaskLifecycle};
 use nomadd_model::{JobType, LogConfig, Resources, Task, TaskGroup};
@@ -11,7 +11,7 @@ pub(crate) fn check(task: &Task, group: &TaskGroup, kind: JobType, context: &Adm
     match &*task.name {
         "" => problems.push("Missing task name"),
         "alloc" => problems.push("Task cannot be named \"alloc\""),
-        // The name is a folder of the allocation.
+        // The name is used as a directory in the allocation.
         name if name.contains(['/', '\\']) => problems.push("Task name cannot include slashes"),
         "." | ".." => problems.push("Task name cannot be a relative path"),
         name if name.contains('\0') => problems.push("Task name cannot include null characters"),
@@ -20,11 +20,11 @@ pub(crate) fn check(task: &Task, group: &TaskGroup, kind: JobType, context: &Adm
     if task.driver.is_empty() {
         problems.push("Missing task driver");
     } else {
-        for wrong in context.drivers.check(&task.driver, &task.config) {
-            problems.push(wrong);
+        for error in context.drivers.check(&task.driver, &task.config) {
+            problems.push(error);
         }
     }
-    problems.extend(waits(task, group, kind));
+    problems.extend(stop_timeouts(task, group, kind));
     problems.extend(resources(&task.resources));
     problems.extend(logs(&task.log_config, group.ephemeral_disk.size_mb));
     problems.extend(constraint::constraints(&task.constraints));
@@ -47,8 +47,8 @@ pub(crate) fn check(task: &Task, group: &TaskGroup, kind: JobType, context: &Adm
     problems
 }
 
-/// How long its end may take.
-fn waits(task: &Task, group: &TaskGroup, kind: JobType) -> Problems {
+/// Checks `kill_timeout` and `shutdown_delay`.
+fn stop_timeouts(task: &Task, group: &TaskGroup, kind: JobType) -> Problems {
     let mut problems = Problems::default();
     if task.kill_timeout.0 < 0 {
         problems.push("KillTimeout must be a positive value");

@@ -1,4 +1,4 @@
-//! What must hold for a task's artifacts, dispatch payload and actions.
+//! Validates a task's artifacts, dispatch payload and actions.
 
 use std::collections::BTreeSet;
 

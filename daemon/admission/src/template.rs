@@ -1,4 +1,4 @@
-//! What must hold for the `template` blocks of a task. Inline templates are parsed, so that errors show at registration.
+//! Validates a task's `template` blocks. Inline templates are parsed, so that errors show at registration.
 
 use std::collections::BTreeMap;
 

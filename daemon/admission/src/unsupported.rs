@@ -1,6 +1,7 @@
-//! The plain refusal of what a job asks for and this build cannot do: one sentence each, naming block and place.
+//! Rejects job features that this release does not support, naming the block and its location.
 //!
-//! A block that would be ignored would be a promise that is not kept. Whoever builds one of these takes its line out.
+//! Ignoring such a block would silently break the job's expectations. Remove a feature's line here when you implement
+//! it.
 
 use nomadd_model::spec::Consul;
 use nomadd_model::{Job, NetworkResource, Service, Task, TaskGroup};
@@ -8,26 +9,26 @@ use nomadd_model::{Job, NetworkResource, Service, Task, TaskGroup};
 use crate::problems::Problems;
 
 pub(crate) fn check(job: &Job) -> Problems {
-    let mut refused = Refused { place: String::new(), problems: Problems::default() };
-    refused.block_if(job.multiregion.is_some(), "multiregion");
-    refused.block_if(named(&job.consul_namespace), "consul_namespace");
+    let mut unsupported = Unsupported { place: String::new(), problems: Problems::default() };
+    unsupported.block_if(job.multiregion.is_some(), "multiregion");
+    unsupported.block_if(is_non_default(&job.consul_namespace), "consul_namespace");
     for group in &job.task_groups {
-        refused.group(group);
+        unsupported.group(group);
     }
-    refused.problems
+    unsupported.problems
 }
 
-/// Whether a text names something else than what is there without it.
-fn named(text: &str) -> bool {
+/// Whether a name is neither empty nor `default`.
+fn is_non_default(text: &str) -> bool {
     !matches!(text, "" | "default")
 }
 
-struct Refused {
+struct Unsupported {
     place: String,
     problems: Problems,
 }
 
-impl Refused {
+impl Unsupported {
     fn block_if(&mut self, written: bool, block: &str) {
         if written {
             let place = &self.place;
@@ -52,7 +53,7 @@ impl Refused {
             self.block_if(!mount.se_linux_label.is_empty(), "selinux_label in a volume_mount");
         }
         self.block_if(task.schedule.is_some(), "schedule");
-        // No agent tells of devices: such a job would wait for ever.
+        // No agent fingerprints devices, so such a job would never be placed.
         self.block_if(!task.resources.devices.is_empty(), "device in the resources block");
         let numa = task.resources.numa.as_ref();
         self.block_if(
@@ -72,13 +73,13 @@ impl Refused {
         let name = &service.name;
         self.block_if(service.connect.is_some(), &format!("connect of service {name:?}"));
         self.block_if(service.identity.is_some(), &format!("identity of service {name:?}"));
-        self.block_if(named(&service.cluster), &format!("cluster of service {name:?}"));
+        self.block_if(is_non_default(&service.cluster), &format!("cluster of service {name:?}"));
     }
 
-    /// The network of a task, of jobs from before groups had one: it only ever gave out ports.
+    /// Checks a deprecated task-level network, which only supports ports.
     fn old_network(&mut self, network: &NetworkResource) {
         let mode = network.mode.as_str();
-        let which = "in the network block of a task (the group's network block takes it)";
+        let which = "in the network block of a task (set it in the group's network block)";
         self.block_if(!matches!(mode, "" | "host" | "bridge"), &format!("mode {mode:?} {which}"));
         self.block_if(network.dns.is_some(), &format!("dns {which}"));
         self.block_if(!network.hostname.is_empty(), &format!("hostname {which}"));
@@ -87,8 +88,8 @@ impl Refused {
 
     fn consul(&mut self, consul: Option<&Consul>) {
         let Some(Consul { namespace, cluster, partition }) = consul else { return };
-        self.block_if(named(namespace), "namespace in the consul block");
-        self.block_if(named(cluster), "cluster in the consul block");
-        self.block_if(named(partition), "partition in the consul block");
+        self.block_if(is_non_default(namespace), "namespace in the consul block");
+        self.block_if(is_non_default(cluster), "cluster in the consul block");
+        self.block_if(is_non_default(partition), "partition in the consul block");
     }
 }

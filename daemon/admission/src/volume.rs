@@ -1,5 +1,4 @@
-//! What must hold for the volumes that a group asks for, and for where its tasks mount them, and for tasks that are CSI
-//! plugins.
+//! Validates a group's volumes, its tasks' volume mounts, and `csi_plugin` blocks.
 
 use std::path::Path;
 
@@ -10,7 +9,7 @@ use nomadd_model::{
 
 use crate::problems::Problems;
 
-/// Nomad's words for how mounts pass between a volume and its task.
+/// Nomad's mount propagation modes.
 const PROPAGATION: [&str; 4] = ["", "private", "host-to-task", "bidirectional"];
 
 pub(crate) fn of_group(group: &TaskGroup, kind: JobType) -> Problems {

@@ -111,7 +111,7 @@ fn group_warnings(job: &Job, group: &TaskGroup) -> Vec<String> {
     warnings
 }
 
-/// A service without a delay loses requests while it is stopped.
+/// Without a shutdown delay, a service drops requests while it stops.
 fn shutdown_delay(group: &TaskGroup) -> Option<String> {
     let services = group.services.iter().chain(group.tasks.iter().flat_map(|task| &task.services)).count();
     let delayed = group.shutdown_delay.is_some_and(|delay| delay.0 > 0)

@@ -164,6 +164,9 @@ fn service(unused: &mut Unused, service: &Service) {
         unused.push_if(is_set, &format!("{key} of service {:?}", service.name), reason);
     }
     for check in &service.checks {
+        if ["${NOMAD_", "${node.", "${attr.", "${meta."].iter().any(|start| check.body.contains(start)) {
+            unused.0.push(format!("body in a check of service {:?} is sent without interpolation", service.name));
+        }
         for (key, reason) in unused_check_keys(check, service) {
             unused.push_if(true, &format!("{key} in a {} check of service {:?}", check.kind, service.name), reason);
         }

@@ -168,7 +168,8 @@ impl Scope<'_> {
         }
         let inherits = self.task.is_some_and(|task| !CONTAINER_DRIVERS.contains(&task.driver.as_str()));
         let is_from_vault = name.starts_with("VAULT_") && self.task.is_some_and(|task| task.vault.is_some());
-        if kind == Kind::ShellScript || is_from_vault || inherits && USUAL_HOST_VARIABLES.contains(&name) {
+        let is_for_task = matches!(kind, Kind::ShellScript | Kind::PassedOn);
+        if is_for_task || is_from_vault || inherits && USUAL_HOST_VARIABLES.contains(&name) {
             return None;
         }
         let cause = match kind {

@@ -1,4 +1,4 @@
-//! Admission against what Nomad was recorded to answer, and against every job of the corpus.
+//! Admission against recorded Nomad responses, and against every job of the corpus.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read its input has failed")]
 
@@ -93,7 +93,7 @@ fn recorded_refusals_have_the_recorded_texts() {
     for path in ["jobs/register-invalid.http", "plan/plan-type-change.http"] {
         let Some((request, answer)) = exchange(path) else { return };
         let mut job = request["Job"].clone();
-        // The recorded base job also renders a template, which this build refuses on its own account.
+        // Remove the recorded job's template, which is validated separately here and would add an error.
         if let Some(task) = job.pointer_mut("/TaskGroups/0/Tasks/0") {
             task["Templates"] = Value::Null;
         }
@@ -107,7 +107,7 @@ fn recorded_refusals_have_the_recorded_texts() {
 }
 
 #[test]
-fn a_taken_job_is_what_the_peer_answers_for_it() {
+fn an_admitted_job_matches_nomads_response() {
     let (Some((_, parsed)), Some((_, read))) = (exchange("jobs/parse.http"), exchange("job/read.http")) else { return };
     let mut read: Value = serde_json::from_str(&read).unwrap();
     let Admitted { job, warnings } = admitted(&serde_json::from_str(&parsed).unwrap()).unwrap();
@@ -125,7 +125,7 @@ fn a_taken_job_is_what_the_peer_answers_for_it() {
 }
 
 #[test]
-fn every_job_of_the_corpus_is_taken_or_refused_with_sentences() {
+fn every_corpus_job_is_admitted_or_rejected_with_messages() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
     if !folder.join("manifest.json").exists() {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "the corpus is required when CI=true");
@@ -150,7 +150,7 @@ fn every_job_of_the_corpus_is_taken_or_refused_with_sentences() {
     assert!(taken >= 40, "only {taken} jobs are taken");
 }
 
-/// Every number of a job made as large or small as can be, every text emptied: nothing may panic.
+/// Replaces every number or every string of a job with an extreme value.
 fn extreme(value: &Value, to: &Value) -> Value {
     match value {
         Value::Number(_) if to.is_number() => to.clone(),
@@ -168,7 +168,7 @@ fn extreme(value: &Value, to: &Value) -> Value {
 }
 
 #[test]
-fn extreme_values_are_refused_or_taken_but_never_fatal() {
+fn extreme_values_never_panic() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
     if !folder.join("manifest.json").exists() {
         println!("skipped: no corpus at {}", folder.display());

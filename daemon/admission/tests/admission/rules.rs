@@ -1,11 +1,11 @@
-//! Each rule by itself: what it refuses and in which words, what it warns of, and what it adds to a job.
+//! Each rule on its own: its errors, its warnings, and what it adds to a job.
 
 use nomadd_admission::{Drivers, NoDrivers};
 use serde_json::{Map, Value, json};
 
 use crate::{admit_in, admitted, cluster, error};
 
-/// A job that is taken, to be spoiled.
+/// A minimal valid job for tests to modify.
 fn job() -> Value {
     json!({"ID": "x", "TaskGroups": [{"Name": "g", "Tasks": [{"Name": "t", "Driver": "raw_exec"}]}]})
 }
@@ -67,7 +67,7 @@ fn every_rule_has_its_sentence() {
     let cases: &[(Change, &str)] = &[
         (|job| job["ID"] = json!(""), "Missing job ID"),
         (|job| job["ID"] = json!("a b"), "Job ID contains a space"),
-        (|job| job["ID"] = json!("a".repeat(1100)), "in the job has 1100 bytes; a name may have 1024"),
+        (|job| job["ID"] = json!("a".repeat(1100)), "in the job is 1100 bytes long; the limit for a name is 1024"),
         (|job| job["Priority"] = json!(101), "job priority must be between [1, 100]"),
         (|job| job["Datacenters"] = json!([""]), "Job datacenter must be non-empty string"),
         (|job| job["Type"] = json!("daemon"), "Invalid job type: \"daemon\""),
@@ -186,7 +186,7 @@ fn a_groups_http_check_may_name_its_task_and_have_an_address_in_its_query() {
 }
 
 #[test]
-fn what_this_build_cannot_do_is_refused_by_block_and_place() {
+fn unsupported_blocks_are_rejected_with_their_location() {
     type Change = fn(&mut Value);
     let cases: &[(Change, &str)] = &[
         (|job| job["Multiregion"] = json!({}), "multiregion"),
@@ -196,7 +196,7 @@ fn what_this_build_cannot_do_is_refused_by_block_and_place() {
         ),
         (
             |job| job["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({"Networks": [{"Mode": "none"}]}),
-            "group \"g\", task \"t\": mode \"none\" in the network block of a task (the group's network block takes it)",
+            "group \"g\", task \"t\": mode \"none\" in the network block of a task (set it in the group's network block)",
         ),
         (|job| job["TaskGroups"][0]["Tasks"][0]["Schedule"] = json!({}), "group \"g\", task \"t\": schedule"),
         (
@@ -265,7 +265,7 @@ fn a_container_whose_port_is_another_one_inside_needs_the_bridge_too() {
 }
 
 #[test]
-fn what_no_network_can_be_is_refused_and_what_has_no_effect_is_said() {
+fn invalid_networks_are_rejected_and_unused_keys_draw_warnings() {
     for (network, expected) in [
         (json!({"Mode": "weave"}), "network mode \"weave\" is none of"),
         (json!({"Mode": "cni/"}), "network mode \"cni/\" is none of"),
@@ -275,17 +275,17 @@ fn what_no_network_can_be_is_refused_and_what_has_no_effect_is_said() {
         let text = error(&with(|job| job["TaskGroups"][0]["Networks"] = json!([network])));
         assert!(text.contains(expected), "{expected:?} is not in {text}");
     }
-    let said = |network: Value| {
+    let warnings_for = |network: Value| {
         let job = with(|job| job["TaskGroups"][0]["Networks"] = json!([network]));
         admitted(&job).unwrap().warnings.join(" ")
     };
-    assert!(said(json!({"Hostname": "web"})).contains("hostname of a network of mode \"host\" has no effect"));
-    assert!(said(json!({"Mode": "none", "CNI": {"Args": {"a": "b"}}})).contains("cni of a network"));
-    assert_eq!(said(json!({"Mode": "cni/mine", "CNI": {"Args": {"a": "b"}}})), "");
+    assert!(warnings_for(json!({"Hostname": "web"})).contains("hostname of a network of mode \"host\" has no effect"));
+    assert!(warnings_for(json!({"Mode": "none", "CNI": {"Args": {"a": "b"}}})).contains("cni of a network"));
+    assert_eq!(warnings_for(json!({"Mode": "cni/mine", "CNI": {"Args": {"a": "b"}}})), "");
 }
 
 #[test]
-fn a_driver_has_its_say() {
+fn driver_errors_reject_the_job() {
     struct Picky;
     impl Drivers for Picky {
         fn check(&self, driver: &str, config: &Map<String, Value>) -> Vec<String> {
@@ -337,7 +337,7 @@ fn a_job_read_from_nomad_may_end_without_its_servers() {
 }
 
 #[test]
-fn a_host_volume_may_say_how_it_is_accessed() {
+fn a_host_volume_may_set_an_access_mode() {
     let volume = |access: &str, attachment: &str| {
         let request = json!({"Name": "v", "Type": "host", "Source": "data", "AccessMode": access,
             "AttachmentMode": attachment});
@@ -364,7 +364,7 @@ fn regular_expressions_have_a_limit_for_all_groups_together() {
     let pattern = |length: usize| json!({"LTarget": "${attr.a}", "Operand": "regexp", "RTarget": "a".repeat(length)});
     let many = |count: usize| with(|job| job["Constraints"] = (0..count).map(|_| pattern(100)).collect());
     assert!(admitted(&many(100)).is_ok());
-    assert!(error(&many(101)).contains("the regular expressions of constraints and affinities have 10100 bytes"));
+    assert!(error(&many(101)).contains("the regular expressions of constraints and affinities total 10100 bytes"));
     let of_two_groups = with(|job| {
         let group = job["TaskGroups"][0].clone();
         (job["Constraints"], job["TaskGroups"]) = (json!([pattern(5_001)]), json!([group, group]));
@@ -435,7 +435,7 @@ fn a_vault_block_implies_an_identity_and_no_author_chooses_a_parent() {
 }
 
 #[test]
-fn disk_in_a_task_is_taken_with_a_warning() {
+fn disk_in_a_task_is_accepted_with_a_warning() {
     let taken = admitted(&with(|job| job["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({"DiskMB": 100}))).unwrap();
     assert!(taken.warnings[0].contains("ephemeral_disk"), "{:?}", taken.warnings);
 }

@@ -13,6 +13,8 @@ pub(super) enum Kind {
     Config,
     /// In the `config` of a task that runs `sh -c` or the like. The shell resolves ordinary variables itself.
     ShellScript,
+    /// In a script's arguments or in metadata, where an ordinary variable is probably meant for whatever reads the value.
+    PassedOn,
 }
 
 /// A string that contains a reference.
@@ -52,9 +54,14 @@ pub(super) fn of_task(task: &Task) -> Vec<Field<'_>> {
     }
     for template in &task.templates {
         fields.add("template", Kind::Plain, [&template.source_path, &template.dest_path]);
+        let script = template.change_script.iter().flat_map(|script| script.args.iter().chain([&script.command]));
+        fields.add("change_script", Kind::PassedOn, script);
     }
     fields.add("volume_mount", Kind::Plain, task.volume_mounts.iter().map(|mount| &mount.destination));
     fields.add("secret", Kind::Plain, task.secrets.iter().map(|secret| &secret.path));
+    fields.add("meta", Kind::PassedOn, task.meta.values());
+    let checks = task.services.iter().flat_map(|service| &service.checks);
+    fields.add("check", Kind::PassedOn, checks.flat_map(|check| check.args.iter().chain([&check.command])));
     fields.add_services(&task.services);
     fields.0
 }

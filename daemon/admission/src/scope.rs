@@ -1,11 +1,11 @@
-//! Where a job may be: its region, its namespace, its node pool, and what the namespace allows. Called by `job`.
+//! Validates a job's region, namespace and node pool, and enforces the namespace's restrictions.
 
 use nomadd_model::{CONTAINER_DRIVERS, Job, Namespace, NamespaceNodePoolConfiguration, glob};
 
 use crate::AdmissionContext;
 use crate::problems::Problems;
 
-/// The region, namespace and node pool that the job names, and what the namespace allows.
+/// Checks the job's region, namespace and node pool, and the namespace's restrictions.
 pub(crate) fn check(job: &Job, context: &AdmissionContext<'_>) -> Problems {
     let mut problems = Problems::default();
     if *job.region != *context.region {
@@ -21,17 +21,17 @@ pub(crate) fn check(job: &Job, context: &AdmissionContext<'_>) -> Problems {
     problems
 }
 
-/// What of the job its namespace does not allow.
+/// Checks the job against its namespace's restrictions.
 fn allowed(job: &Job, namespace: &Namespace) -> Problems {
     let mut problems = Problems::default();
     if let Some(capabilities) = &namespace.capabilities {
         let drivers = job.task_groups.iter().flat_map(|group| &group.tasks).map(|task| task.driver.as_str());
         let (enabled, mut disabled) = (&capabilities.enabled_task_drivers, capabilities.disabled_task_drivers.clone());
-        // Who disables docker means its containers, and these have other names, too.
+        // Disabling `docker` also disables the other names of the container driver.
         if disabled.iter().any(|name| name == "docker") {
             disabled.extend(CONTAINER_DRIVERS.map(str::to_owned).into_iter().filter(|name| !enabled.contains(name)));
         }
-        problems.extend(refused("task driver", drivers, enabled, &disabled, job));
+        problems.extend(disallowed("task driver", drivers, enabled, &disabled, job));
         let modes = job.task_groups.iter().flat_map(|group| {
             let own = group.networks.iter().map(|network| network.mode.as_str());
             // A group without a network shares the host's.
@@ -39,7 +39,7 @@ fn allowed(job: &Job, namespace: &Namespace) -> Problems {
                 .map(|mode| if mode.is_empty() { "host" } else { mode })
         });
         let (enabled, disabled) = (&capabilities.enabled_network_modes, &capabilities.disabled_network_modes);
-        problems.extend(refused("group network mode", modes, enabled, disabled, job));
+        problems.extend(disallowed("group network mode", modes, enabled, disabled, job));
     }
     if let Some(pools) = &namespace.node_pool_configuration
         && !is_allowed(&job.node_pool, pools)
@@ -49,8 +49,8 @@ fn allowed(job: &Job, namespace: &Namespace) -> Problems {
     problems
 }
 
-/// Nomad's sentence about what is used and not allowed.
-fn refused<'a>(
+/// Reports, in Nomad's wording, the values that are used but not allowed.
+fn disallowed<'a>(
     what: &str,
     used: impl Iterator<Item = &'a str>,
     enabled: &[String],
@@ -78,7 +78,8 @@ fn refused<'a>(
     problems
 }
 
-/// Whether jobs of a namespace may ask for a pool. Its default always is; an empty list of allowed ones leaves only that.
+/// Whether a namespace allows a node pool. Its default pool is always allowed; an empty allow list permits only that
+/// one.
 fn is_allowed(pool: &str, configuration: &NamespaceNodePoolConfiguration) -> bool {
     let NamespaceNodePoolConfiguration { allowed, default, denied } = configuration;
     let default = if default.is_empty() { "default" } else { default };
