@@ -30,7 +30,7 @@ use failure::Failure;
 pub fn main() -> ExitCode {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        let Some(error) = panic.payload_as_str().and_then(unprinted) else { return default_hook(panic) };
+        let Some(error) = panic.payload_as_str().and_then(print_error) else { return default_hook(panic) };
         let Failure { code, message } = Failure::from_write_error(&error);
         if !message.is_empty() {
             // Not `eprintln!`, which would panic in turn: standard error may be on the same full disk.

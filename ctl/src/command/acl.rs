@@ -12,7 +12,7 @@ use nomadd_model::Time;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure};
+use crate::failure::CommandResult;
 use crate::output::Output;
 
 /// The `acl` subcommands.

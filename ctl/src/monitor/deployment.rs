@@ -88,7 +88,7 @@ async fn watch_one(context: &Context, id: &str, length: IdLength, indent: &str) 
                     // The retry messages move the cursor, so the block is drawn again below them.
                     (live.shown, newest) = (0, None);
                 }
-                retry::retry_after_error(context, deployment_request(id, index), error, unfetched).await?
+                retry::retry_after_error(context, deployment_request(id, index), error, fetch_failure).await?
             }
         };
         let (found, now_index) = require_deployment(id, response)?;
@@ -123,7 +123,8 @@ async fn watch_one(context: &Context, id: &str, length: IdLength, indent: &str) 
 
 /// Whether a deployment is in progress and has not placed anything yet.
 pub async fn is_empty(context: &Context, id: &str) -> Result<bool, Failure> {
-    let (deployment, _) = require_deployment(id, retry::call(context, deployment_request(id, 0), unfetched).await?)?;
+    let (deployment, _) =
+        require_deployment(id, retry::call(context, deployment_request(id, 0), fetch_failure).await?)?;
     Ok(is_in_progress(deployment.status) && deployment.task_groups.values().all(|group| group.placed_allocs == 0))
 }
 

@@ -91,7 +91,7 @@ const WITH_OMITTED_FIELDS: &[Complete] = &[
     model::Template::complete,
     model::Variable::complete,
     model::VariableMetadata::complete,
-    model::VolumeRequest::complete,
+    model::spec::VolumeRequest::complete,
 ];
 
 /// Adds `key` as null to every object that may lack it. Returns whether anything was added.

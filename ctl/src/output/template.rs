@@ -61,7 +61,7 @@ fn value(response: &serde_json::Value) -> Value {
 }
 
 fn json(value: Option<&Value>, pretty: bool) -> String {
-    let json = value.map(back).unwrap_or_default();
+    let json = value.map(to_json).unwrap_or_default();
     if pretty { format!("{json:#}") } else { json.to_string() }
 }
 
@@ -72,7 +72,7 @@ fn to_json(value: &Value) -> serde_json::Value {
         Value::Uint(number) => (*number).into(),
         Value::Float(number) => (*number).into(),
         Value::String(text) => text.as_ref().into(),
-        Value::List(items) => items.iter().map(back).collect(),
+        Value::List(items) => items.iter().map(to_json).collect(),
         Value::Map(fields) => fields.iter().map(|(key, field)| (key.to_string(), to_json(field))).collect(),
         _ => serde_json::Value::Null,
     }

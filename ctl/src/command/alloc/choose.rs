@@ -250,7 +250,7 @@ mod tests {
             ("a", "", Some("2")),
             ("b", "api", None),
         ] {
-            assert_eq!(best_match(group, task).as_deref(), expected, "{group} {task}");
+            assert_eq!(best(group, task).as_deref(), expected, "{group} {task}");
         }
     }
 

@@ -141,7 +141,7 @@ mod tests {
         assert_eq!(["Job:web", "*", ""].map(refused), [""; 3]);
         assert!(refused("job:web").contains("did you mean \"Job\"?"));
         assert!(refused("Jobs").contains("did you mean \"Job\"?"));
-        assert!(refused("Flowers").contains("there are ACLPolicy, "));
+        assert!(refused("Flowers").contains("the topics are ACLPolicy, "));
     }
 
     #[test]

@@ -145,7 +145,7 @@ fn decide(job: &Job, allocations: &[AllocationListStub], since: u64) -> Option<J
     let last = || newest().filter(|found| found.next_allocation.is_none());
     if !job.kind.is_batch() {
         let wanted = || last().filter(|found| found.desired_status == DesiredStatus::Run);
-        let failed = wanted().filter(|found| found.client_status == ClientStatus::Failed).map(outcome).max();
+        let failed = wanted().filter(|found| found.client_status == ClientStatus::Failed).map(allocation_outcome).max();
         // Scheduling is complete at this point, so a job without desired allocations has succeeded.
         let runs = |found: &AllocationListStub| found.client_status == ClientStatus::Running;
         return failed.or_else(|| wanted().all(runs).then_some(JobOutcome::Succeeded));
@@ -153,7 +153,7 @@ fn decide(job: &Job, allocations: &[AllocationListStub], since: u64) -> Option<J
     if job.status != JobStatus::Dead || !newest().all(|allocation| allocation.client_status.is_terminal()) {
         return None;
     }
-    last().map(outcome).max().or(Some(JobOutcome::Succeeded))
+    last().map(allocation_outcome).max().or(Some(JobOutcome::Succeeded))
 }
 
 /// Returns the outcome of a job whose allocations succeeded, but whose groups may have pending or failed dependencies.
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn a_failure_suggests_job_why() {
-        let told = |namespace, outcome| describe(namespace, "web", outcome);
+        let describe = |namespace, outcome| describe(namespace, "web", outcome);
         assert_eq!(describe("default", JobOutcome::Succeeded), "Job \"web\" succeeded");
         assert!(describe("default", JobOutcome::TimedOut).contains("exceeded max_run_duration"));
         assert_eq!(describe("default", JobOutcome::Failed(3)), "Job \"web\" failed: see 'nomadctl job why web'");

@@ -66,7 +66,7 @@ pub async fn run(args: &Args, last: Option<usize>, found: &ResolvedJob, context:
         return Err(Failure::new(format!("No allocation of job {:?} {text}", found.id)));
     }
     if sources.is_empty() {
-        let files = failure::command("job logs", &found.client.namespace, &crate::text::shell_word(&found.id));
+        let files = failure::command("job logs", &found.client.namespace, &text::shell_word(&found.id));
         let text =
             "No journal could be read. Log files have no timestamps, so --since, --until and --journal need a journal";
         return Err(Failure::new(format!("{text}:\n{}\n'{files}' shows the log files.", open_errors.join("\n"))));
