@@ -1,4 +1,4 @@
-//! Compiled rules by the policies that they were made of, so that a request does not parse policies.
+//! A cache of compiled ACLs, keyed by their policies, so that a request does not parse policies.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,15 +7,15 @@ use nomadd_model::{AclPolicy, Grant, Workload};
 
 use crate::Acl;
 
-/// The cache starts over when it has this many entries.
+/// The cache is cleared when it reaches this many entries.
 const MAX_ENTRIES: usize = 1024;
 
-/// Management, refused, the workload's names, and each policy's name and modify index.
+/// The management flag, the refusal flag, the workload's names, and each policy's name and modify index.
 type Key = (bool, bool, Option<[nomadd_model::Text; 4]>, Vec<(nomadd_model::Text, u64)>);
 
 #[derive(Debug)]
 struct Entry {
-    /// Compared on each hit, since a restored snapshot can bring other rules under the same name and index.
+    /// Compared on each hit, because a restored snapshot can bring different rules under the same name and index.
     policies: Vec<Arc<AclPolicy>>,
     acl: Arc<Acl>,
     id: u64,
@@ -26,12 +26,12 @@ struct Entry {
 pub struct AclCache(Mutex<(BTreeMap<Key, Entry>, u64)>);
 
 impl AclCache {
-    /// The rules of a grant.
+    /// Returns the compiled ACL of a grant.
     pub fn get(&self, grant: &Grant) -> Arc<Acl> {
         self.get_with_id(grant).1
     }
 
-    /// The rules of a grant with a number that no other rules of this cache have, for keys of cached answers.
+    /// Returns the compiled ACL of a grant and an ID that is unique within this cache, for use in response cache keys.
     pub fn get_with_id(&self, grant: &Grant) -> (u64, Arc<Acl>) {
         let names = |Workload { namespace, job_id, group, task, allocation_id: _ }: &Workload| {
             [namespace, job_id, group, task].map(Clone::clone)

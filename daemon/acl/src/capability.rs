@@ -1,4 +1,4 @@
-//! The capabilities of each kind of rule, and what each value of `policy` stands for.
+//! The capabilities of each kind of rule, and the capabilities that each `policy` value expands to.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -6,10 +6,10 @@ use std::str::FromStr;
 use nomadd_model::words;
 
 words! {
-    /// How much of a resource a rule grants. Each level includes those before it.
+    /// The access level that a rule grants. Each level includes those before it.
     pub enum Level { #[default] List = "list", Read = "read", Write = "write" }
 
-    /// What a `namespace` rule can grant.
+    /// A capability of a `namespace` rule.
     pub enum Capability {
         #[default] ListJobs = "list-jobs",
         ParseJob = "parse-job",
@@ -57,16 +57,16 @@ words! {
         DeleteServiceRegistration = "delete-service-registration",
     }
 
-    /// What a `path` rule of variables can grant.
+    /// A capability of a `path` rule in a `variables` block.
     pub enum VariableCapability { #[default] List = "list", Read = "read", Write = "write", Destroy = "destroy" }
 
-    /// What a `node_pool` rule can grant.
+    /// A capability of a `node_pool` rule.
     pub enum PoolCapability { #[default] Read = "read", Write = "write", Delete = "delete" }
 
-    /// What a `host_volume` rule can grant.
+    /// A capability of a `host_volume` rule.
     pub enum VolumeCapability { #[default] MountReadOnly = "mount-readonly", MountReadWrite = "mount-readwrite" }
 
-    /// What the `operator` rule can grant.
+    /// A capability of the `operator` rule.
     pub enum OperatorCapability {
         #[default] SnapshotSave = "snapshot-save",
         LicenseRead = "license-read",
@@ -75,7 +75,7 @@ words! {
         KeyringDelete = "keyring-delete",
     }
 
-    /// What the `sentinel` rule can grant. No route asks for it, but policies written for Nomad must parse.
+    /// A capability of the `sentinel` rule. No route requires one, but policies written for Nomad must parse.
     pub enum SentinelCapability { #[default] Read = "sentinel-read", Submit = "sentinel-submit", Delete = "sentinel-delete" }
 }
 
@@ -85,7 +85,7 @@ pub(crate) trait Kind: Copy + Ord + Display + FromStr + 'static {
     const NAMED: &'static [Self];
     /// The values that `policy` may have, besides `deny`.
     const POLICIES: &'static [&'static str];
-    /// What one of [`Self::POLICIES`] stands for.
+    /// Expands one of [`Self::POLICIES`] to its capabilities.
     fn of_policy(policy: &str) -> Vec<Self>;
     /// The other capabilities that this one includes.
     fn includes(self) -> &'static [Self] {

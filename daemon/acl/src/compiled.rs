@@ -1,7 +1,7 @@
-//! The merged rules of all policies of a token, and the questions that they answer.
+//! The merged rules of all policies of a token, and the permission checks on them.
 //!
-//! Rules with the same label add up, and `deny` among them wins. Then one label applies: the exact name, else the matching glob
-//! with the most literal characters. Rules of different labels never add up.
+//! Rules with the same label are merged, and `deny` among them wins. Then one label applies: the exact name, or else
+//! the matching glob with the most literal characters. Rules with different labels are never merged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,13 +58,13 @@ fn closest<'a, C>(rules: &'a ByLabel<C>, name: &str) -> Option<&'a Granted<C>> {
     })
 }
 
-/// What a caller may do. The default allows nothing.
+/// The permissions of a caller. The default allows nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Acl {
     management: bool,
     workload: Option<Workload>,
     namespaces: ByLabel<Capability>,
-    /// By the globs of namespace and path.
+    /// Keyed by namespace glob, then by path glob.
     variables: BTreeMap<String, ByLabel<VariableCapability>>,
     node_pools: ByLabel<PoolCapability>,
     host_volumes: ByLabel<VolumeCapability>,
@@ -82,7 +82,7 @@ impl Acl {
         Self { management: true, ..Self::default() }
     }
 
-    /// Merges the policies of a grant. A refused grant allows nothing; its expiry is the caller's to check.
+    /// Merges the policies of a grant. A refused grant allows nothing. The caller must check the grant's expiry.
     pub fn compile(grant: &Grant) -> Self {
         if grant.refusal.is_some() {
             return Self::default();
@@ -134,12 +134,12 @@ impl Acl {
         self.management || closest(&self.namespaces, namespace).is_some_and(|granted| granted.has(capability))
     }
 
-    /// Whether some rule grants the capability, so that a list over all namespaces may hold something.
+    /// Whether any rule grants the capability, so that a list over all namespaces may be non-empty.
     pub fn allows_in_some_namespace(&self, capability: Capability) -> bool {
         self.management || self.namespaces.values().any(|granted| granted.has(capability))
     }
 
-    /// Whether the caller may know of a namespace: it has a capability there, or a rule for its variables.
+    /// Whether the caller may see a namespace: it has a capability there, or a rule for its variables.
     pub fn allows_seeing_namespace(&self, namespace: &str) -> bool {
         match closest(&self.namespaces, namespace) {
             Some(granted) if granted.deny => false,
@@ -171,7 +171,7 @@ impl Acl {
         rules.max_by_key(|(literals, _)| *literals).is_some_and(|(_, granted)| granted.has(capability))
     }
 
-    /// Whether a list of the namespace's variables may hold something; `*` stands for any namespace.
+    /// Whether the caller may list any variable of the namespace; `*` means any namespace.
     pub fn allows_some_variable(&self, namespace: &str) -> bool {
         self.management
             || self.workload.as_ref().is_some_and(|workload| namespace == "*" || workload.namespace == namespace)
@@ -188,7 +188,7 @@ impl Acl {
         rules.flat_map(|(_, paths)| paths.values())
     }
 
-    /// Exactly `nomad/jobs`, and that with the workload's job, group and task.
+    /// Whether the path is `nomad/jobs`, alone or followed by the workload's job, group and task.
     fn is_own_variable(&self, namespace: &str, path: &str) -> bool {
         let Some(workload) = self.workload.as_ref().filter(|workload| workload.namespace == namespace) else {
             return false;
@@ -208,8 +208,8 @@ impl Acl {
         self.management || closest(&self.kv, key).is_some_and(|granted| granted.has(level))
     }
 
-    /// Whether the caller may write every key that starts with a prefix, present or not: one glob grants them all, and no
-    /// closer rule could take one away.
+    /// Whether the caller may write every key with a prefix, existing or not: one glob grants them all, and no more
+    /// specific rule excludes one.
     pub fn allows_kv_tree_write(&self, prefix: &str) -> bool {
         let covering = self.kv.iter().filter(|(pattern, _)| pattern.ends_with('*') && glob(pattern, prefix));
         let Some((pattern, granted)) = covering.max_by_key(|(pattern, _)| literals(pattern)) else {

@@ -1,4 +1,4 @@
-//! Parses the rules of one policy, in HCL or JSON. Unknown keys and values are refused with their line and column.
+//! Parses the rules of one policy, in HCL or JSON. Unknown keys and values are rejected with their line and column.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::capability::{
     VolumeCapability,
 };
 
-/// The most bytes that the rules of one policy may have.
+/// The maximum size of a policy's rules, in bytes.
 pub const MAX_POLICY_BYTES: usize = data::MAX_FILE;
 const BLOCKS: &str = "namespace, node_pool, host_volume, kv, agent, node, operator, plugin, quota, sentinel";
 
@@ -17,13 +17,13 @@ type Block = BTreeMap<String, Entry>;
 /// A block with its label and its position.
 type Labelled<'a> = (Option<&'a str>, &'a Place, &'a Block);
 
-/// Rules that do not parse.
+/// An error in a policy's rules.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Failed to parse ACL Policy: {}{message}", position(*.line, *.column))]
 pub struct PolicyError {
-    /// From 1; 0 where it is not known.
+    /// The line, starting at 1; 0 if unknown.
     pub line: usize,
-    /// From 1.
+    /// The column, starting at 1.
     pub column: usize,
     /// What is wrong, and what is expected.
     pub message: String,
@@ -40,11 +40,11 @@ fn error(place: &Place, message: String) -> PolicyError {
 /// One block of a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rule<C> {
-    /// The glob of the names that it is for; empty for a block without a label.
+    /// The glob that selects names; empty for a block without a label.
     pub label: String,
     /// The value of `policy`, if there is one.
     pub policy: String,
-    /// Those that are named, then those of `policy`.
+    /// The listed capabilities, followed by those that `policy` expands to.
     pub capabilities: Vec<C>,
     pub deny: bool,
 }
@@ -72,7 +72,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Parses rules. A text without any rule is refused, as in Nomad.
+    /// Parses rules. As in Nomad, the empty string is an empty policy, and any other text without a rule is rejected.
     pub fn parse(text: &str) -> Result<Self, PolicyError> {
         if text.is_empty() {
             return Ok(Self::default());

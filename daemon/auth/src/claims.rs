@@ -1,4 +1,4 @@
-//! The claims of a login under the names that binding rules use, and `${…}` references to such values.
+//! Maps a login's claims to the names that binding rules use, and interpolates `${…}` references to them.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,12 @@ use serde_json::Value;
 
 use crate::{Claims, Error};
 
-/// What selectors see: `value.NAME` and `list.NAME`. A claim that the token lacks is empty.
+/// The data that selectors match on: `value.NAME` and `list.NAME`. A claim that the token lacks is empty.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Mapped {
-    /// By `ClaimMappings`.
+    /// The claims selected by `ClaimMappings`.
     pub value: BTreeMap<String, String>,
-    /// By `ListClaimMappings`.
+    /// The claims selected by `ListClaimMappings`.
     pub list: BTreeMap<String, Vec<String>>,
 }
 

@@ -75,7 +75,7 @@ pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Er
     parsed.ok_or_else(|| Error::Config("a CA of the auth method is not a certificate in PEM format".to_owned()))
 }
 
-/// The URL is left out: the caller is not signed in, and it may hold credentials.
+/// Omits the URL, because it may contain credentials and the caller is not authenticated.
 fn failed(error: reqwest::Error) -> Error {
     Error::Provider(format!("the provider cannot be reached: {}", nomadd_text::error_chain(&error.without_url())))
 }

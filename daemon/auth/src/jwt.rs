@@ -11,7 +11,7 @@ use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 use crate::signing::MAX_TOKEN_BYTES;
 use crate::{Claims, Error, http};
 
-/// In seconds. The first two apply to a token without `exp` or `nbf`.
+/// Leeways in seconds. The first two apply to a token without `exp` or `nbf`.
 const DEFAULT_EXPIRATION_LEEWAY: f64 = 150.0;
 const DEFAULT_NOT_BEFORE_LEEWAY: f64 = 150.0;
 const DEFAULT_CLOCK_SKEW: f64 = 60.0;
@@ -23,11 +23,11 @@ struct Discovery {
 
 #[derive(Deserialize)]
 struct KeySet {
-    /// Read one by one, so that a key of an unknown type does not hide the others.
+    /// Parsed one by one, so that a key of an unknown type does not hide the others.
     keys: Vec<Value>,
 }
 
-/// The claims of a token, after its signature, algorithm, times, issuer and audience were checked.
+/// Verifies a token's signature, algorithm, times, issuer and audience, and returns its claims.
 pub async fn verify(config: &AclAuthMethodConfig, token: &str, now: Time) -> Result<Claims, Error> {
     let token = token.trim();
     if token.len() > MAX_TOKEN_BYTES {
@@ -134,7 +134,7 @@ async fn keys(config: &AclAuthMethodConfig, header: &Header) -> Result<Vec<Decod
         .collect())
 }
 
-/// A leeway of zero is the default, and a negative one is none, as in Nomad.
+/// As in Nomad, a leeway of zero selects the default and a negative one disables it.
 fn check_times(config: &AclAuthMethodConfig, claims: &Claims, now: Time) -> Result<(), Error> {
     let leeway = |set: TextDuration, default: f64| if set.0.0 == 0 { default } else { set.0.as_secs_f64().max(0.0) };
     let time = |name: &str| match claims.get(name) {

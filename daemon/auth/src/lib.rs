@@ -1,5 +1,5 @@
-//! Credentials that cross the cluster's border: the workload identities that servers sign, and the JWTs and OIDC logins of
-//! other systems that servers verify. It keeps no state; the caller gives keys, configuration and the time.
+//! Signs workload identities, and verifies the JWTs and OIDC logins of other systems. The crate keeps no state: the
+//! caller passes keys, configuration and the time.
 
 pub mod claims;
 mod http;
@@ -12,21 +12,21 @@ use nomadd_model::AclAuthMethodConfig;
 /// The claims of a verified token.
 pub type Claims = serde_json::Map<String, serde_json::Value>;
 
-/// Why a login fails. No message holds a token, a code or a client secret.
+/// A login error. No message contains a token, a code or a client secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The auth method cannot work as it is configured.
     #[error("{0}")]
     Config(String),
-    /// The provider is not reached, or its answer cannot be used.
+    /// The provider is unreachable, or its response is unusable.
     #[error("{0}")]
     Provider(String),
-    /// The credentials are not accepted.
+    /// The credentials are invalid.
     #[error("{0}")]
     Rejected(String),
 }
 
-/// Checks the keys, certificates, algorithms and URLs of an auth method, without asking its provider.
+/// Validates the keys, certificates, algorithms and URLs of an auth method, without contacting its provider.
 pub fn check_config(config: &AclAuthMethodConfig) -> Result<(), Error> {
     jwt::algorithms(config)?;
     for pem in &config.jwt_validation_pub_keys {

@@ -19,7 +19,7 @@ pub use session::{Binding, Session};
 
 use crate::{Claims, Error, http, jwt};
 
-/// A client with the endpoints that discovery gives: authorization, and perhaps token and user info.
+/// A client with the endpoints from discovery: authorization, and optionally token and user info.
 type Client =
     CoreClient<EndpointSet, EndpointNotSet, EndpointNotSet, EndpointNotSet, EndpointMaybeSet, EndpointMaybeSet>;
 
@@ -32,7 +32,7 @@ struct OtherClaims {
 
 impl AdditionalClaims for OtherClaims {}
 
-/// The provider's page at which the user signs in.
+/// Returns the URL of the provider's sign-in page.
 pub async fn auth_url(config: &AclAuthMethodConfig, session: Session) -> Result<String, Error> {
     let (_, client) = discover(config, &session).await?;
     let Session { state, nonce, pkce_verifier, .. } = session;

@@ -18,7 +18,7 @@ const KEY_BITS: usize = 2048;
 /// The longest token that is verified, in bytes.
 pub const MAX_TOKEN_BYTES: usize = 32 << 10;
 
-/// A key cannot be made or used.
+/// A key cannot be generated or used.
 #[derive(Debug, thiserror::Error)]
 #[error("the key that signs identities cannot be {0}")]
 pub struct KeyError(&'static str);
@@ -31,7 +31,7 @@ pub struct KeyPair {
     pub public: Vec<u8>,
 }
 
-/// Makes a key. It takes a fraction of a second up to several, so it must not run on the reactor.
+/// Generates a key. This takes up to several seconds, so it must not run on the reactor.
 pub fn generate() -> Result<KeyPair, KeyError> {
     let key = rsa::PrivateKey::new(&mut getrandom::SysRng, KEY_BITS).map_err(|_| KeyError("generated"))?;
     let private = key.to_pkcs1_der().map_err(|_| KeyError("encoded"))?.as_bytes().to_vec();
@@ -50,8 +50,8 @@ pub fn sign(private: &[u8], key_id: &str, claims: &impl Serialize) -> Result<Str
     Ok(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
 }
 
-/// The claims of a token that [`sign`] made with this key. The header must be the one that `sign` writes, so a token does not
-/// choose its algorithm. Times are the caller's to check.
+/// Returns the claims of a token that [`sign`] created with this key. The header must equal the one that `sign` writes,
+/// so a token cannot choose its algorithm. The caller must check the times.
 pub fn verify<T: DeserializeOwned>(public: &[u8], key_id: &str, token: &str) -> Option<T> {
     let (message, signature) = token.rsplit_once('.').filter(|_| token.len() <= MAX_TOKEN_BYTES)?;
     let (_, claims) = message.split_once('.').filter(|(given, _)| *given == header(key_id))?;

@@ -29,8 +29,9 @@ impl Expression {
             let parser = CronParser::builder().seconds(Seconds::Required).year(Year::Required).fixed_time_rule(rule);
             parser.build().parse(&pattern).map_err(|error| invalid(reason_of(error)))
         };
-        // An expression that names its hours means times on the wall clock, and each of those launches once. One that matches
-        // every hour is an interval, which goes on through a repeated hour and has nothing to make up for a missing one.
+        // An expression that names its hours means wall clock times, and each of those launches once. An expression
+        // that matches every hour is an interval: it continues through a repeated hour and does not make up for a
+        // skipped one.
         let wall_clock = parse(FixedTimeRule::All)?;
         let is_interval = (0..24).all(|hour| wall_clock.pattern.hour_match(hour).unwrap_or(false));
         Ok(Self(if is_interval { parse(FixedTimeRule::SingleValue)? } else { wall_clock }))
@@ -70,7 +71,7 @@ fn normalize(text: &str) -> Result<String, &'static str> {
     Ok(normalized.collect::<Vec<_>>().join(" "))
 }
 
-/// Writes open ranges out. Bounding the years also bounds the search for a date that does not exist.
+/// Expands open ranges. Bounding the years also bounds the search for a date that does not exist.
 fn normalize_item(item: &str, position: usize) -> String {
     let last = LAST_VALUES[position];
     match item.split_once('/') {

@@ -12,13 +12,13 @@ pub use jiff::Timestamp;
 
 use expression::Expression;
 
-/// The most expressions that one job may have.
+/// The maximum number of expressions in one job.
 pub const MAX_EXPRESSIONS: usize = 64;
 
 /// The longest expression, in bytes.
 pub const MAX_EXPRESSION_BYTES: usize = 1024;
 
-/// Why a `periodic` block is invalid. Where Nomad refuses the same block, the message begins with its words.
+/// An error in a `periodic` block. If Nomad rejects the same block, the message starts with Nomad's text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The block has no expression.

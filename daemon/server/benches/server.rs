@@ -1,8 +1,8 @@
-//! Placements per second of a whole server, durable: jobs are registered, evaluated, planned, and committed to a log on the
-//! disk, on fake nodes that only stand in the state.
+//! Measures the placements per second of a whole server. Jobs are registered, evaluated, planned and committed to a log
+//! on disk; the nodes exist only in the state.
 //!
-//! `cargo bench -p nomadd-server --bench server -- [JOBS COUNT NODES]`; without numbers the two loads of the table in the
-//! README are run: 20 × 1,000 and 500 × 1,000 on 5,000 nodes. Prints one line of JSON per load.
+//! Run `cargo bench -p nomadd-server --bench server -- [JOBS COUNT NODES]`. Without arguments it runs 20 × 1,000 and
+//! 500 × 1,000 on 5,000 nodes. It prints one line of JSON per load.
 
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on ends")]
 
@@ -15,7 +15,7 @@ use nomadd_runtime::Runtime;
 use nomadd_server::{Caller, Config, Server};
 use nomadd_state::{Command, NodeRegister, Table, WatchKey};
 
-/// How many nodes one entry of the log registers.
+/// The number of nodes registered in one log entry.
 const NODES_PER_ENTRY: usize = 250;
 
 fn main() {
@@ -101,7 +101,7 @@ fn job(number: usize, count: usize) -> spec::Job {
     .unwrap()
 }
 
-/// Nodes with room for everything and a little more.
+/// Registers nodes with slightly more capacity than the load needs.
 async fn register_nodes(raft: &Raft, nodes: usize, wanted: usize) {
     let room = (wanted / nodes + 1).max(100) as i64 * 2;
     let commands: Vec<_> = (0..nodes)

@@ -1,7 +1,7 @@
-//! The ACL objects and their writes. Callers are authorised by `http`; [`Server::resolve_token`] says who they are.
+//! ACL objects and their writes. The HTTP layer authorises callers, and [`Server::resolve_token`] identifies them.
 //!
-//! The leader checks each write against the state under one lock, so `apply` only stores. Policies, roles, auth methods, binding
-//! rules and global tokens are written in the authoritative region, and the other regions copy them.
+//! The leader validates each write against the state under one lock, so `apply` only stores. Policies, roles, auth
+//! methods, binding rules and global tokens are written in the authoritative region and replicated to the others.
 
 mod auth_methods;
 mod binding_rules;
@@ -42,22 +42,22 @@ pub const MISDIRECTED: u16 = 421;
 
 const MAX_NAME_BYTES: usize = 128;
 const MAX_DESCRIPTION_BYTES: usize = 256;
-/// The most policies of a role, and the most policies or roles of a token.
+/// The maximum number of policies of a role, and of policies or roles of a token.
 const MAX_LINKS: usize = 1024;
 
-/// What a server keeps in memory for access control.
+/// A server's in-memory ACL state.
 #[derive(Debug, Default)]
 pub(crate) struct AclState {
     writes: Mutex<()>,
     pub(crate) rules: AclCache,
 }
 
-/// Refuses with Nomad's answer while ACLs are off.
+/// Returns Nomad's error if ACLs are disabled.
 pub fn require_enabled(server: &Server) -> EndpointResult<()> {
     if server.config().acl.enabled { Ok(()) } else { Err(EndpointError::bad_request("ACL support disabled")) }
 }
 
-/// The authoritative region, if it is another than this one.
+/// The authoritative region, unless it is this server's own.
 pub(crate) fn upstream(server: &Server) -> Option<&str> {
     let config = server.config();
     Some(config.acl.authoritative_region.as_str()).filter(|region| !region.is_empty() && config.region != *region)
@@ -68,7 +68,7 @@ fn require_authority(server: &Server) -> EndpointResult<()> {
     upstream(server).map_or(Ok(()), |region| Err(EndpointError::new(MISDIRECTED, region)))
 }
 
-/// Holds off other ACL writes, and gives a state that has all earlier ones.
+/// Locks out other ACL writes, and returns a state that contains all earlier ones.
 async fn begin_write(server: &Server) -> EndpointResult<(MutexGuard<'_, ()>, Arc<State>)> {
     require_enabled(server)?;
     let guard = server.acl().writes.lock().await;
@@ -84,7 +84,7 @@ async fn delete(server: &Server, objects: AclDelete) -> EndpointResult<u64> {
     Ok(server.commit(Command::AclDelete(objects)).await?.index)
 }
 
-/// From the system's random source: the runtime's seeds can be predicted, and these IDs include secrets.
+/// Uses the system's random source, because these IDs include secrets and the runtime's seeds are predictable.
 fn random_id() -> EndpointResult<ObjectId> {
     let mut bytes = [0; 16];
     SystemRandom::new().fill(&mut bytes).map_err(|_| EndpointError::refused("the system's random source failed"))?;
@@ -128,7 +128,7 @@ impl Problems {
         }
     }
 
-    /// Nomad's answer, which numbers the object because its RPC takes several.
+    /// Builds Nomad's error, which numbers the object because Nomad's RPC takes several.
     fn finish(self, kind: &str) -> EndpointResult<()> {
         self.finish_with(&format!("{kind} 0 invalid"))
     }

@@ -1,4 +1,4 @@
-//! Allocations: stop one, so that it is placed elsewhere. What only the node can do (restart, signal, exec) is the client's.
+//! The allocation stop endpoint, and forced stops. Restart, signal and exec are handled by the client.
 
 use std::sync::Arc;
 
@@ -13,9 +13,9 @@ use crate::server::Server;
 /// Whether a task's shutdown delay is kept when its allocation is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShutdownDelay {
-    /// As the job says.
+    /// The job's shutdown delay applies.
     Keep,
-    /// At once.
+    /// The shutdown delay is skipped.
     Skip,
 }
 
@@ -48,7 +48,7 @@ pub async fn stop_with(
 ) -> EndpointResult<(u64, AllocStopResponse)> {
     let state = server.state();
     let allocation = state.allocation(id).ok_or_else(|| EndpointError::not_found("allocation not found"))?;
-    // What is left of a purged job is ending, and may be told to hurry.
+    // An allocation of a purged job may still be stopping, and its shutdown delay can be skipped.
     let own = state.job_of(allocation);
     let job = state.job(&allocation.namespace, &allocation.job_id).or(own);
     let job = job.ok_or_else(|| EndpointError::not_found("job not found"))?;

@@ -1,9 +1,8 @@
-//! The plan applier: plans of all workers go into the log in batches, several on their way at a time.
+//! The plan applier: commits the plans of all workers in batches, with several batches in flight.
 //!
-//! `apply` checks every plan once more against the state at its place in the log and keeps what holds, so nothing is promised
-//! twice, whoever leads. Before a plan is written, what is already known not to hold is dropped here, so that it does not
-//! cost a place in the log. Preempted jobs get their evaluations in the same entry. What is too much for one entry is written in
-//! several (`split`).
+//! `apply` rechecks every plan against the state at its log position and keeps only what is still valid, so no node is
+//! overcommitted across a leader change. A plan that is already known to be stale is dropped here, to save a log entry.
+//! Preempted jobs get their evaluations in the same entry. A plan that is too large for one entry is split (`split`).
 
 use std::collections::BTreeSet;
 
@@ -16,7 +15,7 @@ use nomadd_state::{Command, JobKey, PlanResults, Response, State};
 use crate::batch::Batched;
 use crate::evaluation;
 
-/// A plan and the evaluations that it refers to (later looks at failed allocations).
+/// A plan and the follow-up evaluations that it refers to.
 pub(crate) struct Submission {
     pub(crate) plan: Plan,
     pub(crate) evaluations: Vec<Evaluation>,
@@ -40,7 +39,7 @@ impl Batched for Plans {
         1 + placements + item.plan.stops.len() + item.plan.in_place.len()
     }
 
-    /// A plan for a version of the job that is no longer the newest would be dropped by apply as a whole.
+    /// `apply` would drop the whole of a plan for an outdated job version.
     fn reject_early(&mut self, item: &Submission) -> Option<PlanResult> {
         let (plan, state) = (&item.plan, self.raft.state());
         let job = state.job(&plan.namespace, &plan.job_id)?;
@@ -77,25 +76,26 @@ impl Batched for Plans {
     fn outputs(&mut self, index: u64, response: Response, count: usize) -> Vec<PlanResult> {
         match response {
             Response::Plans(results) => results,
-            // Only a command of plans is written here; anything else means that nothing of them was taken.
+            // Only plan commands are written here, so any other response means that no plan was applied.
             _ => vec![PlanResult { refresh_index: index, ..PlanResult::default() }; count],
         }
     }
 }
 
-/// What each placement of a batch adds to an entry of the log, in KiB. Those of one group hold about as much.
+/// The size that each placement of a batch adds to a log entry, in KiB. Placements of one group have about the same
+/// size.
 fn weight(batch: &PlacementBatch) -> usize {
     let own = batch.placements.first().and_then(|first| first.resources.as_deref());
     1 + own.and_then(|own| encode(own).ok()).map_or(0, |encoded| encoded.len() >> 10)
 }
 
-/// Takes out of a plan what is too much for one entry of the log: placements, and what makes room for them. They are the plan of the
-/// next entries.
+/// Removes the part of a plan that exceeds one log entry, and returns it as the plan for the following entries.
+/// Placements stay with the stops and preemptions that free their capacity.
 pub(crate) fn split(plan: &mut Plan) -> Option<Plan> {
     let (mut room, mut left) = (Plans::MAX_WEIGHT, Vec::new());
     for batch in &mut plan.placements {
         let each = weight(batch);
-        // However large the first one is, without it nothing goes on.
+        // Always keep at least one placement, however large, or the plan would make no progress.
         let fitting = (room / each).max(usize::from(room == Plans::MAX_WEIGHT)).min(batch.placements.len());
         room = room.saturating_sub(fitting * each);
         if fitting < batch.placements.len() {
@@ -115,7 +115,8 @@ pub(crate) fn split(plan: &mut Plan) -> Option<Plan> {
     let of_left = left.iter().flat_map(|batch| &batch.placements);
     let (ids, replaced): (BTreeSet<AllocationId>, BTreeSet<AllocationId>) =
         of_left.map(|one| (one.id, one.previous)).unzip();
-    // What is to be replaced serves until it is; what is lost is so with a successor and without.
+    // An allocation keeps serving until its replacement is placed. A lost one is marked lost with or without a
+    // successor.
     let goes_along = |stop: &mut AllocationStop| stop.client_status.is_none() && replaced.contains(&stop.id);
     Some(Plan {
         eval_id: plan.eval_id,
@@ -154,7 +155,7 @@ mod tests {
             stops.push(AllocationStop { id: previous, ..AllocationStop::default() });
             preemptions.push(AllocationPreemption { id: victim, by: new });
         }
-        // The node of the last one is gone.
+        // The last allocation's node is down.
         stops[COUNT - 1].client_status = Some(ClientStatus::Lost);
         let second = PlacementBatch { placements: placements.split_off(5), ..PlacementBatch::default() };
         let first = PlacementBatch { placements, ..PlacementBatch::default() };

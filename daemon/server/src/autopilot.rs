@@ -1,23 +1,23 @@
-//! Autopilot's decisions: whom the leader takes in, whom it lets vote, whom it removes.
+//! Autopilot's decisions: which servers the leader adds, promotes to voter and removes.
 //!
-//! Pure: what gossip says, the raft configuration, how well each server follows and the time go in, actions come out.
-//! `cluster` is the loop around it.
+//! This module is pure. Its inputs are the gossip membership, the Raft configuration, replication health and the time.
+//! `cluster` runs the loop around it.
 
 use std::collections::BTreeMap;
 
 use nomadd_model::{AutopilotConfiguration, Duration, Time};
 use nomadd_raft::{Server, ServerId};
 
-/// How servers take care of each other.
+/// The Autopilot configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// Whether dead servers are removed.
     pub cleanup_dead_servers: bool,
-    /// How long a server may be without contact and healthy.
+    /// The longest time without contact for which a server counts as healthy.
     pub last_contact_threshold: Duration,
-    /// How many entries a healthy server may be behind.
+    /// The largest replication lag, in entries, at which a server counts as healthy.
     pub max_trailing_logs: u64,
-    /// How many voters are kept, whatever happens.
+    /// The number of voters below which no dead server is removed.
     pub min_quorum: u64,
     /// How long a new server must be healthy before it votes.
     pub server_stabilization_time: Duration,
@@ -70,66 +70,66 @@ impl Default for Settings {
     }
 }
 
-/// How gossip sees a server.
+/// The status of a server in gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// It is there.
+    /// The server responds.
     Alive,
-    /// It stopped answering.
+    /// The server stopped responding.
     Failed,
-    /// It left in order, or was made to.
+    /// The server left gracefully, or was forced to leave.
     Left,
 }
 
-/// A server, from all that is known of it.
+/// The combined gossip and Raft view of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Known {
-    /// Name and address as gossip tells them, or else as the raft configuration does.
+    /// Its name and address from gossip, or else from the Raft configuration.
     pub server: Server,
-    /// How gossip sees it; `None` where gossip does not know it.
+    /// Its gossip status; `None` if gossip does not know it.
     pub presence: Option<Presence>,
-    /// Its place in the raft configuration, when it has one.
+    /// Its entry in the Raft configuration, if it has one.
     pub seat: Option<Seat>,
 }
 
-/// A place in the raft configuration.
+/// A server's entry in the Raft configuration, with its replication health.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seat {
-    /// Name and address there.
+    /// Its name and address in the Raft configuration.
     pub server: Server,
     /// Whether it votes.
     pub voter: bool,
-    /// Whether it is the leader that decides.
+    /// Whether it is the leader, which makes these decisions.
     pub leader: bool,
-    /// When it was last heard; `None` never.
+    /// The time since the last contact; `None` if there was none.
     pub last_contact: Option<std::time::Duration>,
     /// How many entries it is behind.
     pub lag: u64,
 }
 
-/// What the leader does.
+/// A change to the Raft configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Takes a server in; it does not vote yet.
+    /// Adds a server as a non-voter.
     Add(ServerId, Server),
-    /// Notes a new address.
+    /// Updates a server's address.
     Move(ServerId, Server),
-    /// Lets a server vote.
+    /// Promotes a server to voter.
     Promote(ServerId),
     /// Removes a server.
     Remove(ServerId, &'static str),
 }
 
-/// What the leader remembers from one look to the next.
+/// The state that the leader keeps between two passes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
-    /// Since when each server is healthy.
+    /// The time since which each server has been healthy.
     pub healthy: BTreeMap<ServerId, Time>,
-    /// Since when gossip does not show each server as alive.
+    /// The time since which gossip has not shown each server as alive.
     pub missing: BTreeMap<ServerId, Time>,
 }
 
-/// Whether a server keeps up.
+/// Whether a server is alive and keeps up with the leader.
 pub fn healthy(known: &Known, settings: &Settings) -> bool {
     let Some(seat) = &known.seat else { return false };
     if matches!(known.presence, Some(Presence::Failed | Presence::Left)) {
@@ -142,13 +142,13 @@ pub fn healthy(known: &Known, settings: &Settings) -> bool {
     heard && seat.lag <= settings.max_trailing_logs
 }
 
-/// Heartbeats are rarer than the threshold may be: contact this recent always counts.
+/// The configured threshold may be shorter than the heartbeat interval, so contact this recent always counts.
 const MIN_CONTACT_THRESHOLD: std::time::Duration = std::time::Duration::from_millis(200);
-/// A server that gossip does not know is dead after so long: when all hosts start again, some take a minute longer.
+/// A server that gossip does not know is dead after this time. When all hosts restart, some take a minute longer.
 const UNKNOWN_SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Looks at all servers and says what to do next. One change of the voters at a time. All times are of one clock, which nobody
-/// should set: a host that has just started may be given another time of day.
+/// Decides the next actions, with at most one change of voters. All times must come from the monotonic clock, because
+/// the wall clock of a host that has just booted may be stepped.
 pub fn decide(known: &BTreeMap<ServerId, Known>, settings: &Settings, memory: &mut Memory, now: Time) -> Vec<Action> {
     track_since(&mut memory.healthy, known, now, |known| healthy(known, settings));
     track_since(&mut memory.missing, known, now, |known| known.presence != Some(Presence::Alive));
@@ -157,7 +157,8 @@ pub fn decide(known: &BTreeMap<ServerId, Known>, settings: &Settings, memory: &m
         match (&server.seat, server.presence) {
             (None, Some(Presence::Alive)) => actions.push(Action::Add(*id, server.server.clone())),
             (Some(seat), Some(Presence::Alive)) if seat.server != server.server => {
-                // Whoever is taken in looks for the leader at the address of its seat, so that one is put right first.
+                // A new server contacts the leader at its address in the Raft configuration, so that address is
+                // corrected first.
                 let place = if seat.leader { 0 } else { actions.len() };
                 actions.insert(place, Action::Move(*id, server.server.clone()));
             }
@@ -165,14 +166,14 @@ pub fn decide(known: &BTreeMap<ServerId, Known>, settings: &Settings, memory: &m
         }
     }
     match voters(known, settings, memory, now) {
-        // One that leaves waits for its removal, but not for long: newcomers that do not answer must not hold it up.
+        // A leaving server waits only briefly for its removal, so unresponsive new servers must not delay it.
         Some(removal @ Action::Remove(..)) => actions.insert(0, removal),
         promotion => actions.extend(promotion),
     }
     actions
 }
 
-/// Keeps since when something is so, for the servers of which it is so.
+/// Tracks since when a condition has held for each server.
 fn track_since(
     since: &mut BTreeMap<ServerId, Time>,
     known: &BTreeMap<ServerId, Known>,
@@ -188,7 +189,7 @@ fn track_since(
 fn voters(known: &BTreeMap<ServerId, Known>, settings: &Settings, memory: &Memory, now: Time) -> Option<Action> {
     let seated = || known.iter().filter_map(|(id, known)| known.seat.as_ref().map(|seat| (*id, known, seat)));
     let voting = seated().filter(|(_, _, seat)| seat.voter).count();
-    // Who left is removed at once: it said so.
+    // A server that announced its leave is removed at once.
     for (id, server, seat) in seated().filter(|(_, _, seat)| !seat.leader) {
         let left = server.presence == Some(Presence::Left);
         if left && (!seat.voter || voting > 1) {
@@ -209,19 +210,19 @@ fn voters(known: &BTreeMap<ServerId, Known>, settings: &Settings, memory: &Memor
     }
     let long = settings.server_stabilization_time;
     let dead = |id: ServerId, server: &Known, seat: &Seat| {
-        // Not at once: it may only be restarting.
+        // Wait before removing a failed server, because it may only be restarting.
         let timeout = match server.presence {
             Some(Presence::Alive | Presence::Left) => return false,
             Some(Presence::Failed) => long,
             None => long.max(UNKNOWN_SERVER_TIMEOUT),
         };
         let long_gone = memory.missing.get(&id).is_some_and(|since| now.since(*since) >= timeout);
-        // And not one that still takes entries from the leader: after a broken link gossip may be the last to notice that it
-        // is back.
+        // Keep a server that still replicates from the leader: after a partition, gossip may be the last to notice that
+        // it is back.
         long_gone && seat.last_contact.is_none_or(|silent| silent >= long.to_std())
     };
     let gone = seated().filter(|(_, server, seat)| seat.voter && !healthy(server, settings)).count();
-    // The rest must be a majority of those there are now, and as many as the operator wants kept.
+    // The remaining voters must be a quorum of the current ones, and at least `min_quorum`.
     let enough = |left: usize| left as u64 >= settings.min_quorum && left >= 2 && (voting - gone) * 2 > voting;
     seated()
         .find(|(id, server, seat)| dead(*id, server, seat) && !seat.leader && (!seat.voter || enough(voting - 1)))
@@ -248,7 +249,7 @@ mod tests {
     fn look(known: &BTreeMap<ServerId, Known>, memory: &mut Memory, seconds: i64) -> Vec<Action> {
         decide(known, &Settings::default(), memory, at(seconds))
     }
-    /// Changes how gossip sees a server, and when the leader last heard it.
+    /// Sets a server's gossip status and its last contact.
     fn see(
         known: &mut BTreeMap<ServerId, Known>,
         number: u8,

@@ -1,8 +1,9 @@
-//! Group commit: what arrives while a write is on its way goes into the next one, without any delay of its own. Where much
-//! arrives, some kinds wait a moment for more (`LINGER`).
+//! Group commit: items that arrive while a write is in flight go into the next write, with no added delay. Under load,
+//! some kinds wait briefly for more (`LINGER`).
 //!
-//! Used for plans, evaluations and what clients report. Each is answered when it is durable. A few writes may be on their
-//! way at a time; their order is kept, unless a majority is late with its answers. Bounded: who sends waits while the queue is full.
+//! It is used for plans, evaluations and client updates. Each sender gets its result when the write is durable. Writes
+//! in flight keep their order, unless the quorum responds late. The queue is bounded, and senders wait while it is
+//! full.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -15,31 +16,32 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::error::{EndpointError, EndpointResult};
 
-/// Things of one kind that are written together.
+/// A kind of item that is written in batches.
 pub(crate) trait Batched: Send + 'static {
-    /// One of them.
+    /// One item.
     type Item: Send + 'static;
-    /// What its sender gets.
+    /// The result for the sender of one item.
     type Output: Send + 'static;
-    /// What `answers` needs besides the response.
+    /// The data that `outputs` needs besides the response.
     type Metadata: Send + 'static;
-    /// Answers an item that need not be written.
+    /// Returns the result for an item that need not be written.
     fn reject_early(&mut self, item: &Self::Item) -> Option<Self::Output> {
         let _ = item;
         None
     }
-    /// How many writes may be on their way.
+    /// The maximum number of writes in flight.
     const MAX_IN_FLIGHT: usize;
     /// A batch is closed when the weights of its items reach this.
     const MAX_WEIGHT: usize;
-    /// How long the next batch waits for more after one of at least a sixteenth of `MAX_WEIGHT`: as much will come again, and costs every
-    /// server less together. Not after a full one: then more is there already.
+    /// How long the next batch waits for more items after a batch of at least a sixteenth of `MAX_WEIGHT`. A similar
+    /// load is likely to follow, and one large entry is cheaper for every server. There is no wait after a full batch,
+    /// because more items are already queued.
     const LINGER: Duration = Duration::ZERO;
     /// How much an item adds to a batch.
     fn weigh(item: &Self::Item) -> usize;
     /// The command that writes a batch.
     fn command(&mut self, items: Vec<Self::Item>) -> (Command, Self::Metadata);
-    /// One answer per item, in order.
+    /// One result per item, in order.
     fn outputs(&mut self, index: u64, response: Response, metadata: Self::Metadata) -> Vec<Self::Output>;
 }
 
@@ -55,7 +57,7 @@ impl<B: Batched> Clone for Batch<B> {
 }
 
 impl<B: Batched> Batch<B> {
-    /// A queue for `most` items, and the loop that writes them.
+    /// Returns a queue for `capacity` items, and the loop that writes them.
     pub(crate) fn new(batched: B, raft: Raft, capacity: usize) -> (Self, impl Future<Output = ()> + Send) {
         let (sender, receiver) = mpsc::channel(capacity);
         (Self(sender), run(batched, raft, receiver))
@@ -66,7 +68,7 @@ impl<B: Batched> Batch<B> {
         self.send(item).await?.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// Hands an item over; the receiver gets the answer.
+    /// Queues an item. The receiver gets the result.
     pub(crate) async fn send(&self, item: B::Item) -> EndpointResult<oneshot::Receiver<EndpointResult<B::Output>>> {
         let (sender, receiver) = oneshot::channel();
         self.0.send((item, sender)).await.map_err(|_| stopping())?;
@@ -114,7 +116,7 @@ async fn run<B: Batched>(mut batched: B, raft: Raft, mut receiver: mpsc::Receive
             }
         };
         let Some((item, waiting)) = first else {
-            // All places are taken, or nobody sends any more: wait for the oldest.
+            // The in-flight limit is reached or all senders are gone, so wait for the oldest write.
             let Some(oldest) = in_flight.front_mut() else { return };
             let outcome = (&mut oldest.write).await;
             complete_oldest(&mut batched, &mut in_flight, outcome);
@@ -124,7 +126,7 @@ async fn run<B: Batched>(mut batched: B, raft: Raft, mut receiver: mpsc::Receive
         let mut next = Some((item, waiting));
         while let Some((item, waiting)) = next {
             match batched.reject_early(&item) {
-                // A sender that went away does not need its answer.
+                // The sender may have been cancelled.
                 Some(answer) => drop(waiting.send(Ok(answer))),
                 None => {
                     weight += B::weigh(&item);
@@ -141,7 +143,7 @@ async fn run<B: Batched>(mut batched: B, raft: Raft, mut receiver: mpsc::Receive
         let (command, metadata) = batched.command(items);
         let raft = raft.clone();
         let mut write: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(async move { raft.propose(command).await });
-        // The first poll hands it to the log: that keeps the order of the writes.
+        // The first poll submits the command to the log, which preserves the order of the writes.
         match poll_once(&mut write).await {
             None => in_flight.push_back(PendingWrite { write, waiting: waiters, metadata }),
             Some(outcome) => respond(&mut batched, outcome, waiters, metadata),
@@ -179,7 +181,7 @@ fn respond<B: Batched>(
             response => {
                 let answers = batched.outputs(index, response, metadata);
                 for (answer, waiting) in answers.into_iter().zip(waiting) {
-                    // A sender that went away does not need its answer.
+                    // The sender may have been cancelled.
                     let _ = waiting.send(Ok(answer));
                 }
                 return;

@@ -1,7 +1,7 @@
-//! Blocked evaluations: those that found no place and wait until something changes that could help.
+//! Blocked evaluations: those that could not place all allocations and wait for a relevant node change.
 //!
-//! A pure state machine: evaluations and changes of nodes go in, actions come out. Remembers recent changes so that an
-//! evaluation that was worked on while they happened does not wait for them in vain. `queue` is the shell around it.
+//! This is a pure state machine, driven by `queue`. It remembers recent node changes, so that an evaluation which was
+//! being processed during a change does not miss it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,40 +11,40 @@ use nomadd_state::JobKey;
 
 use crate::broker::key_of;
 
-/// How long a change is remembered.
+/// How long a node change is remembered.
 const CHANGE_RETENTION: Duration = Duration::from_secs(15 * 60);
-/// How long an evaluation waits whose plans were refused too often, the first time; twice as long each time after. Who took
-/// the room is done after a moment, mostly; and who always loses shall not keep the servers busy.
+/// The initial backoff of an evaluation whose plans were rejected too often; it doubles each time. The competing job is
+/// usually done soon, and a job that always loses must not keep the servers busy.
 const MIN_CONFLICT_BACKOFF: Duration = Duration::from_secs(1);
-/// The longest such wait.
+/// The maximum of that backoff.
 const MAX_CONFLICT_BACKOFF: Duration = Duration::from_secs(60);
-/// How often old changes are forgotten.
+/// How often old changes are pruned.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What the shell has to do.
+/// An action for `queue` to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Give it to the broker again.
+    /// Enqueue the evaluation in the broker again.
     Enqueue(Arc<Evaluation>),
-    /// Another one blocks for the same job: write it as cancelled.
+    /// Cancel the evaluation, because another one is blocked for the same job.
     Cancel(Arc<Evaluation>),
 }
 
-/// How much waits.
+/// Counts of blocked evaluations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// All that wait.
+    /// All blocked evaluations.
     pub blocked: usize,
-    /// Of them, those that any node could help.
+    /// Those that escaped the computed node class, so that any node change unblocks them.
     pub escaped: usize,
 }
 
-/// A job whose plans others' plans got in the way of.
+/// The backoff of a job whose plans conflicted with other plans.
 #[derive(Clone, Copy, Debug)]
 struct Conflict {
-    /// How long it waits this time.
+    /// The current delay.
     wait: Duration,
-    /// Until when.
+    /// The time of the next retry.
     due: Time,
 }
 
@@ -61,7 +61,7 @@ pub struct Blocked {
 }
 
 impl Blocked {
-    /// Takes a blocked evaluation in; it goes on at once if it missed a change that could help.
+    /// Tracks a blocked evaluation, or re-enqueues it at once if it missed a relevant change.
     pub fn block(&mut self, evaluation: Arc<Evaluation>, now: Time) -> Vec<Action> {
         if self.captured.contains_key(&evaluation.id) {
             self.remove(evaluation.id);
@@ -70,7 +70,7 @@ impl Blocked {
             return vec![Action::Enqueue(evaluation)];
         }
         let mut actions = Vec::new();
-        // An evaluation of a system job is about one node; others are about the job as a whole.
+        // An evaluation of a system job concerns one node; others concern the whole job.
         let key = (key_of(&evaluation), evaluation.node_id);
         if let Some(existing) = self.by_job.get(&key).and_then(|id| self.captured.get(id)).cloned() {
             if seen_index(&existing) > seen_index(&evaluation) {
@@ -92,7 +92,7 @@ impl Blocked {
         actions
     }
 
-    /// A node of this class came, became ready or has room again, by the change at `index`.
+    /// Unblocks evaluations after a node of this class joined, became ready or gained capacity at `index`.
     pub fn unblock(&mut self, node: NodeId, class: &Text, index: u64, now: Time) -> Vec<Action> {
         self.prune(now);
         remember(&mut self.classes, class.clone(), index, now);
@@ -111,7 +111,7 @@ impl Blocked {
         self.release(&unblocked)
     }
 
-    /// Evaluations whose plans were refused too often are tried again when they have waited.
+    /// Retries the evaluations whose plans were rejected too often, once their backoff has elapsed.
     pub fn unblock_conflicts(&mut self, now: Time) -> Vec<Action> {
         self.prune(now);
         if self.conflicts.is_empty() {
@@ -125,7 +125,7 @@ impl Blocked {
         self.release(&failed)
     }
 
-    /// The job is satisfied, stopped or gone: nothing of it waits any more. Returns what waited.
+    /// Stops tracking a job that is fully placed, stopped or purged. Returns its blocked evaluations.
     pub fn untrack(&mut self, key: &JobKey) -> Vec<Arc<Evaluation>> {
         self.conflicts.remove(key);
         let from = (key.clone(), NodeId::NONE);
@@ -140,12 +140,12 @@ impl Blocked {
         }
     }
 
-    /// Whether it waits here.
+    /// Whether an evaluation is tracked here.
     pub fn contains(&self, id: EvaluationId) -> bool {
         self.captured.contains_key(&id)
     }
 
-    /// How much waits.
+    /// Returns the counts of blocked evaluations.
     pub fn stats(&self) -> Stats {
         Stats { blocked: self.captured.len(), escaped: self.escaped.len() }
     }
@@ -177,7 +177,7 @@ impl Blocked {
     }
 
     fn prune(&mut self, now: Time) {
-        // Many nodes change all the time: looked through only now and then.
+        // Nodes change constantly in a large cluster, so prune only periodically.
         if now.since(self.last_pruned) < PRUNE_INTERVAL {
             return;
         }
@@ -189,13 +189,13 @@ impl Blocked {
     }
 }
 
-/// The newest change counts, in whatever order they are told.
+/// Records a change. The highest index wins, in whatever order changes arrive.
 fn remember<K: Ord>(changes: &mut BTreeMap<K, (u64, Time)>, key: K, index: u64, now: Time) {
     let change = changes.entry(key).or_insert((index, now));
     *change = (change.0.max(index), now);
 }
 
-/// How recent the state is that an evaluation has seen.
+/// The index of the newest state that an evaluation has seen.
 fn seen_index(evaluation: &Evaluation) -> u64 {
     evaluation.create_index.max(evaluation.snapshot_index)
 }
@@ -251,7 +251,7 @@ mod tests {
         assert_eq!(blocked.block(Arc::clone(&early), Time(1)), [Action::Enqueue(early)]);
         assert_eq!(blocked.block(with_class(evaluation(2, "a", 10), "v1:x", true), Time(1)), []);
         assert_eq!(blocked.block(with_class(evaluation(3, "b", 9), "v1:x", false), Time(1)), []);
-        // An older change that is told later takes nothing back.
+        // An older change that arrives later does not lower the index.
         blocked.unblock(NodeId([8; 16]), &"v1:x".into(), 4, Time(2));
         let early = with_class(evaluation(4, "c", 9), "v1:x", true);
         assert_eq!(blocked.block(Arc::clone(&early), Time(1)), [Action::Enqueue(early)]);

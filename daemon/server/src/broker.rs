@@ -1,8 +1,10 @@
-//! The evaluation broker: which evaluation is worked on next.
+//! The evaluation broker: decides which evaluation is processed next.
 //!
-//! A pure state machine: evaluations, acknowledgements and the time go in, actions come out. Priority order, by turns among what is
-//! new and what looks for room again, one evaluation per job in flight, delayed evaluations, redelivery with delays up to a limit,
-//! cancelling what is superseded. Does no I/O and keeps nothing over a change of leader; `queue` is the shell around it.
+//! Evaluations are delivered in priority order, alternating between new and unblocked ones, with one in flight per job.
+//! The broker also handles delayed evaluations, redelivery with backoff up to a limit, and cancellation of superseded
+//! evaluations.
+//!
+//! This is a pure state machine, driven by `queue`. It keeps nothing across a leader change.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,16 +13,16 @@ use std::sync::Arc;
 use nomadd_model::{Duration, Evaluation, EvaluationId, EvaluationStatus, Text, Time};
 use nomadd_state::JobKey;
 
-/// How long and how often an evaluation is delivered.
+/// The timeouts and limits of delivery.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// A worker that is silent for so long has lost the evaluation.
+    /// A delivery that is not acknowledged within this time is redelivered.
     pub nack_timeout: Duration,
-    /// After so many deliveries the evaluation has failed.
+    /// An evaluation fails after this many deliveries.
     pub delivery_limit: u32,
-    /// The wait after the first failed delivery.
+    /// The delay after the first failed delivery.
     pub first_delay: Duration,
-    /// The wait after each later one, times the number of failed deliveries but one.
+    /// The delay after later failures, multiplied by the number of failed deliveries minus one.
     pub later_delay: Duration,
 }
 
@@ -35,64 +37,65 @@ impl Default for Limits {
     }
 }
 
-/// Now, on both clocks.
+/// The current time on both clocks.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// The time of day, which tells how long an evaluation that comes in has waited already. It may be set, forward and back.
+    /// The wall clock, which shows how long an incoming evaluation has already waited. It may be stepped in either
+    /// direction.
     pub wall: Time,
-    /// A clock that nobody sets, for all that waits a certain while.
+    /// The monotonic clock, used for all timers.
     pub steady: Time,
 }
 
-/// Proof of one delivery: an acknowledgement of an earlier delivery does not count.
+/// Identifies one delivery, so that an acknowledgement of an earlier delivery is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token(pub(crate) u64);
 
 /// An evaluation handed to a worker.
 #[derive(Clone, Debug)]
 pub struct Delivery {
-    /// What to work on.
+    /// The evaluation to process.
     pub evaluation: Arc<Evaluation>,
-    /// What to acknowledge with.
+    /// The token with which to acknowledge it.
     pub token: Token,
 }
 
-/// What the shell has to do.
+/// An action for `queue` to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// An evaluation became ready: wake a worker.
     Wake,
     /// These were superseded by a newer evaluation of their job: write them as cancelled.
     Cancel(Vec<EvaluationId>),
-    /// It was delivered too often: write it as failed and follow up later.
+    /// The evaluation reached the delivery limit: mark it failed and create a follow-up.
     GiveUp(Arc<Evaluation>),
 }
 
-/// The acknowledgement is of a delivery that is over.
+/// The token belongs to a delivery that has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the evaluation's delivery token is stale or has expired")]
 pub struct StaleDelivery;
 
-/// How much waits where.
+/// Counts of evaluations by stage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Ready for a worker.
     pub ready: usize,
-    /// With a worker.
+    /// Being processed by a worker.
     pub in_flight: usize,
     /// Waiting for another evaluation of their job.
     pub pending: usize,
-    /// Waiting for their time.
+    /// Waiting for their `wait_until` time or a redelivery.
     pub delayed: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Until this time of the steady clock.
+    /// Delayed until this time on the monotonic clock.
     Delayed(Time),
     Pending,
     Ready,
-    /// With its delivery and the time at which that runs out (`None`: not at the moment).
+    /// Delivered with this token and nack deadline; `None` while the timer is paused.
     InFlight(Token, Option<Time>),
 }
 
@@ -101,7 +104,7 @@ struct Tracked {
     evaluation: Arc<Evaluation>,
     deliveries: u32,
     stage: Stage,
-    /// It came in again while a worker had it.
+    /// The evaluation as it was enqueued again while in flight.
     again: Option<Arc<Evaluation>>,
 }
 
@@ -109,7 +112,7 @@ struct Tracked {
 struct Slot {
     /// The evaluation that is ready, in flight or waiting for its redelivery.
     current: Option<EvaluationId>,
-    /// By priority, then by how new they are.
+    /// Ordered by priority, then by index.
     pending: BTreeSet<(i64, u64, EvaluationId)>,
 }
 
@@ -145,13 +148,13 @@ impl Broker {
         }
     }
 
-    /// Forgets everything but which tokens it gave: a worker of before must not hold one that is given again, also when this server
-    /// has lost a majority for a while and leads on in the same term.
+    /// Clears everything but the token counter. An earlier worker's token must never be issued again, even if this
+    /// server briefly lost quorum and continues to lead in the same term.
     pub fn reset(&mut self) {
         *self = Self { last_token: self.last_token, ..Self::new(self.limits) };
     }
 
-    /// Takes an evaluation in. One that a worker has at the moment comes back once that is acknowledged.
+    /// Enqueues an evaluation. One that is in flight is enqueued again after its acknowledgement.
     pub fn enqueue(&mut self, evaluation: Arc<Evaluation>, now: Now) -> Vec<Action> {
         let id = evaluation.id;
         if let Some(known) = self.known.get_mut(&id) {
@@ -171,8 +174,8 @@ impl Broker {
         self.admit(id)
     }
 
-    /// The next evaluation for a worker. Every other turn is that of those who look for room again: without it they would wait for as
-    /// long as there is always something new, which would also take the room that they wait for.
+    /// Delivers the next evaluation. Every second delivery prefers unblocked evaluations. Otherwise a steady stream of
+    /// new ones would starve them, and would also take the capacity that they wait for.
     pub fn dequeue(&mut self, now: Now) -> Option<Delivery> {
         self.dequeue_of(&[], now)
     }
@@ -198,7 +201,8 @@ impl Broker {
         Some(Delivery { evaluation: Arc::clone(&known.evaluation), token })
     }
 
-    /// The worker is done with it. The newest of what waits for this job goes on; the rest is superseded, unless it was made for later.
+    /// Acknowledges a delivery. The job's newest pending evaluation becomes ready, and the others are superseded,
+    /// except for delayed ones.
     pub fn acknowledge(&mut self, id: EvaluationId, token: Token, now: Now) -> Result<Vec<Action>, StaleDelivery> {
         self.end_flight(id, token)?;
         let Some(known) = self.known.remove(&id) else { return Ok(Vec::new()) };
@@ -209,13 +213,13 @@ impl Broker {
         Ok(actions)
     }
 
-    /// The worker could not finish it: it comes again later, or has failed for good.
+    /// Rejects a delivery. The evaluation is redelivered later, or fails at the delivery limit.
     pub fn nack(&mut self, id: EvaluationId, token: Token, now: Now) -> Result<Vec<Action>, StaleDelivery> {
         self.end_flight(id, token)?;
         Ok(self.redeliver(id, now))
     }
 
-    /// Stops the clock of a delivery while the worker waits for something that is not its own (a plan being written).
+    /// Pauses the nack timer while the worker waits for a commit.
     pub fn pause(&mut self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
         let known = self.known.get_mut(&id).ok_or(StaleDelivery)?;
         match known.stage {
@@ -230,7 +234,7 @@ impl Broker {
         }
     }
 
-    /// Starts the clock of a delivery again, from the beginning.
+    /// Restarts the nack timer from the beginning.
     pub fn resume(&mut self, id: EvaluationId, token: Token, now: Now) -> Result<(), StaleDelivery> {
         self.pause(id, token)?;
         let deadline = now.steady.plus(self.limits.nack_timeout);
@@ -241,7 +245,7 @@ impl Broker {
         Ok(())
     }
 
-    /// Time passes: delayed evaluations become ready, silent workers lose theirs.
+    /// Advances time: delayed evaluations become ready, and expired deliveries are nacked.
     pub fn tick(&mut self, now: Now) -> Vec<Action> {
         let mut actions = Vec::new();
         while let Some(id) = pop_due(&mut self.timeouts, now.steady) {
@@ -258,13 +262,13 @@ impl Broker {
         actions
     }
 
-    /// When `tick` has something to do next, on the steady clock.
+    /// The next time at which `tick` has work, on the monotonic clock.
     pub fn next_due(&self) -> Option<Time> {
         let first = |set: &BTreeSet<(Time, EvaluationId)>| set.first().map(|(time, _)| *time);
         [first(&self.delayed), first(&self.timeouts)].into_iter().flatten().min()
     }
 
-    /// Forgets evaluations that no longer exist or were ended by somebody else.
+    /// Forgets evaluations that were deleted or completed elsewhere.
     pub fn forget(&mut self, ids: &[EvaluationId]) -> Vec<Action> {
         let mut actions = Vec::new();
         for &id in ids {
@@ -296,12 +300,12 @@ impl Broker {
         actions
     }
 
-    /// Whether it is with a worker now.
+    /// Whether a worker is processing the evaluation.
     pub fn is_in_flight(&self, id: EvaluationId) -> bool {
         matches!(self.known.get(&id), Some(Tracked { stage: Stage::InFlight(..), .. }))
     }
 
-    /// How much waits where.
+    /// Returns the counts of evaluations by stage.
     pub fn stats(&self) -> Stats {
         Stats { ready: self.ready.len(), in_flight: self.in_flight, pending: self.pending, delayed: self.delayed.len() }
     }
@@ -317,8 +321,8 @@ impl Broker {
         counts
     }
 
-    /// Puts an evaluation that waits for nothing into the queue, or behind the one of its job that is there already, unless that only
-    /// looks for room again.
+    /// Makes an evaluation ready, or pending behind its job's current one. A new evaluation displaces a current one
+    /// that was only unblocked.
     fn admit(&mut self, id: EvaluationId) -> Vec<Action> {
         let Some(known) = self.known.get(&id) else { return Vec::new() };
         let is_news = !is_unblocked(&known.evaluation);
@@ -329,7 +333,7 @@ impl Broker {
             && before.stage == Stage::Ready
             && is_unblocked(&before.evaluation)
         {
-            // News of a job, such as its end, must not wait until it is its turn to look for room again.
+            // A change to a job, such as a stop, must not wait for the turn of the job's unblocked evaluation.
             self.ready.remove(&ready_key(&before.evaluation));
             before.stage = Stage::Pending;
             slot.pending.insert(pending_key(&before.evaluation));
@@ -389,7 +393,7 @@ impl Broker {
         Vec::new()
     }
 
-    /// The job's place is free again if `id` held it.
+    /// Frees the job's slot if `id` holds it.
     fn release(&mut self, id: EvaluationId, key: &JobKey) -> Vec<Action> {
         let Some(slot) = self.jobs.get_mut(key) else { return Vec::new() };
         if slot.current != Some(id) {
@@ -400,7 +404,8 @@ impl Broker {
         }
         slot.current = None;
         let next = slot.pending.pop_last();
-        // A more important one may be older than what it supersedes: its worker has to see what that was made for.
+        // An evaluation of higher priority may be older than those that it supersedes, and its worker must see the
+        // state that triggered them.
         let newest = slot.pending.iter().map(|(_, index, _)| *index).max();
         if let (Some((_, index, next)), Some(newest)) = (next, newest)
             && newest > index
@@ -409,7 +414,8 @@ impl Broker {
             let evaluation = Arc::make_mut(&mut known.evaluation);
             evaluation.snapshot_index = evaluation.snapshot_index.max(newest);
         }
-        // What was made for later has its turn: where a clock was set back, a newer evaluation leaves to it what it was made for.
+        // A delayed evaluation is never superseded: after the clock was stepped back, a newer evaluation would leave
+        // the delayed work to it.
         let is_for_later =
             |id: &EvaluationId| self.known.get(id).is_some_and(|known| known.evaluation.wait_until.0 != 0);
         let superseded: Vec<_> = slot.pending.iter().map(|(_, _, id)| *id).filter(|id| !is_for_later(id)).collect();
@@ -432,8 +438,8 @@ impl Broker {
     }
 }
 
-/// For how long an evaluation still waits. One for later was made to wait a certain while: a clock that was set back since, or that
-/// is behind the one it was made by, makes that no longer.
+/// The remaining delay of an evaluation. It never exceeds the delay that the evaluation was created with, even if this
+/// clock was stepped back or is behind the creator's.
 fn remaining_delay(evaluation: &Evaluation, now: Time) -> Duration {
     match evaluation.wait_until {
         Time(0) => evaluation.wait,
@@ -441,7 +447,7 @@ fn remaining_delay(evaluation: &Evaluation, now: Time) -> Duration {
     }
 }
 
-/// Takes the first out when its time has come.
+/// Removes and returns the first entry if it is due.
 fn pop_due(waiting: &mut BTreeSet<(Time, EvaluationId)>, now: Time) -> Option<EvaluationId> {
     let (due, _) = waiting.first()?;
     if *due > now {
@@ -450,12 +456,12 @@ fn pop_due(waiting: &mut BTreeSet<(Time, EvaluationId)>, now: Time) -> Option<Ev
     waiting.pop_first().map(|(_, id)| id)
 }
 
-/// The job that an evaluation is about.
+/// The key of an evaluation's job.
 pub fn key_of(evaluation: &Evaluation) -> JobKey {
     JobKey::new(&evaluation.namespace, &evaluation.job_id)
 }
-/// Whether it has found no room before. All that wait for room are woken up whenever there is some, mostly in vain: were there
-/// thousands of them before what is new, that would never have its turn while a cluster is busy.
+/// Whether an evaluation was blocked before. All blocked evaluations are woken whenever capacity frees up, mostly in
+/// vain. If thousands of them were queued ahead of new evaluations, a busy cluster would never process those.
 fn is_unblocked(evaluation: &Evaluation) -> bool {
     evaluation.status == EvaluationStatus::Blocked
 }

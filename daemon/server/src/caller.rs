@@ -1,19 +1,19 @@
-//! Who calls an endpoint. The route table of `http` has authorised the call by then.
+//! The caller of an endpoint. The HTTP route table has already authorised the call.
 
 use crate::server::Server;
 
-/// The caller of an endpoint, as the request's header says.
+/// The caller of an endpoint, identified by the request's token.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Caller {
     token: Option<Box<str>>,
 }
 
 impl Caller {
-    /// Somebody without a token.
+    /// A caller without a token.
     pub fn anonymous() -> Self {
         Self::default()
     }
-    /// Somebody with a token.
+    /// A caller with a token.
     pub fn with_token(token: &str) -> Self {
         Self { token: (!token.is_empty()).then(|| token.into()) }
     }

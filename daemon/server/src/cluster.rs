@@ -1,8 +1,8 @@
-//! The servers as one cluster: gossip says who is there, raft says who counts, and this brings the second up to the first.
+//! Server membership: bootstraps the cluster, and reconciles the Raft configuration with gossip.
 //!
-//! Before there is a log, the servers that expect each other make one, once. Afterwards the leader takes newcomers in, lets
-//! them vote, and removes who left or died (`autopilot` decides). Gossip is a hint: nothing is done before the server
-//! itself was asked who it is.
+//! A new cluster bootstraps once, when `bootstrap_expect` servers have joined. After that the leader adds, promotes and
+//! removes servers as `autopilot` decides. Gossip is only a hint: a server's identity is confirmed by RPC before it is
+//! added.
 
 mod diagnosis;
 
@@ -22,12 +22,12 @@ use crate::autopilot::{Action, Known, Memory, Presence, Seat, Settings, decide};
 use crate::peers::{Company, within};
 use crate::server::Server;
 
-/// How often the servers are looked at without anything having changed.
+/// How often membership is reconciled when gossip reports no change.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a server may take to introduce itself, or a change of the members to be written.
+/// The timeout of a `ServerHello` call or a membership change.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The cluster as this server sees it; a clone is the same one.
+/// This server's view of the cluster. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Cluster(Arc<Inner>);
 
@@ -41,10 +41,10 @@ struct Inner {
     join_failure: Mutex<Option<String>>,
 }
 
-/// A server as gossip tells it.
+/// A server as described by its gossip tags.
 #[derive(Clone, Debug)]
 pub struct GossipServer {
-    /// The id of its raft folder.
+    /// Its Raft ID.
     pub id: ServerId,
     /// `NAME.REGION`.
     pub name: Text,
@@ -52,13 +52,13 @@ pub struct GossipServer {
     pub region: Text,
     /// `HOST:PORT` of its RPC port.
     pub rpc: String,
-    /// How many servers it expects.
+    /// Its `bootstrap_expect`.
     pub expect: u32,
-    /// How it is.
+    /// Its gossip status.
     pub status: Status,
 }
 
-/// What a member of the pool says of itself, when it is a server.
+/// Parses the tags of a gossip member; `None` if it is not a server.
 pub fn parse_server(member: &Member) -> Option<GossipServer> {
     let tag = |name: &str| member.tags.get(name).map(Text::as_ref);
     if tag("role") != Some("nomad") {
@@ -78,7 +78,7 @@ pub fn parse_server(member: &Member) -> Option<GossipServer> {
 }
 
 impl Cluster {
-    /// Begins to keep the cluster as gossip says.
+    /// Starts the membership loop.
     pub fn start(server: Server, gossip: Gossip) -> Self {
         let runtime = server.runtime().clone();
         let cluster = Self(Arc::new(Inner {
@@ -120,7 +120,7 @@ impl Cluster {
         })
     }
 
-    /// The pool.
+    /// The gossip pool of the servers.
     pub fn gossip(&self) -> &Gossip {
         &self.0.gossip
     }
@@ -130,7 +130,7 @@ impl Cluster {
         self.0.gossip.members().iter().filter_map(parse_server).collect()
     }
 
-    /// The servers of a region that are there.
+    /// The alive servers of a region.
     pub fn alive_in(&self, region: &str) -> Vec<GossipServer> {
         let mut servers = self.servers();
         servers.retain(|peer| peer.status == Status::Alive && peer.region == region);
@@ -146,7 +146,7 @@ impl Cluster {
         regions
     }
 
-    /// What is known of each server of this region.
+    /// The combined gossip and Raft view of each server in this region.
     pub fn known(&self) -> BTreeMap<ServerId, Known> {
         let server = &self.0.server;
         let health = server.raft().health();
@@ -170,13 +170,13 @@ impl Cluster {
             };
             let of_gossip = nomadd_raft::Server { name: peer.name.to_string(), address: peer.rpc };
             let entry = known.entry(peer.id).or_insert(Known { server: of_gossip.clone(), presence: None, seat: None });
-            // A server that came back under another name leaves its old one behind as failed or left.
+            // A renamed server leaves its old name in gossip as failed or left.
             if entry.presence != Some(Presence::Alive) {
                 entry.server = of_gossip;
                 entry.presence = Some(presence);
             }
         }
-        // Who and where it is itself this server knows best: gossip may show a copy of it.
+        // Use this server's own name and address, because gossip may show a clone with the same ID.
         if let Some(own) = known.get_mut(&server.raft().id()) {
             let config = server.config();
             let name = format!("{}.{}", config.name, config.region);
@@ -193,7 +193,7 @@ impl Cluster {
             if server.raft().configuration().members.is_empty() {
                 self.bootstrap().await;
             } else if !server.is_leading() {
-                // What it saw when it led before is out of date when it leads again.
+                // The history of an earlier leadership would be stale in the next one.
                 *self.memory() = Memory::default();
                 if !server.raft().knows_leader() {
                     self.find_moved_servers().await;
@@ -201,7 +201,7 @@ impl Cluster {
             } else if server.leads() {
                 failed = self.reconcile(&failed).await;
             }
-            // Whether something changed or time passed, the servers are looked at.
+            // Reconcile after a gossip change or the interval, whichever comes first.
             let _either = tokio::time::timeout(RECONCILE_INTERVAL, changes.changed()).await;
             if changes.has_changed().is_err() {
                 return;
@@ -210,13 +210,13 @@ impl Cluster {
         }
     }
 
-    /// Looks for the members where gossip sees them. Only a leader notes that some have moved, and there is none after most of them
-    /// have, as when all hosts got other addresses, before they reach each other.
+    /// Dials Raft members at the addresses that gossip shows. Only a leader can commit new addresses, and if most
+    /// servers have moved at once, they cannot elect one until they reach each other.
     async fn find_moved_servers(&self) {
         let raft = self.0.server.raft();
         for (id, Known { server, presence, seat }) in self.known() {
             let is_there = seat.is_some() && presence == Some(Presence::Alive) && id != raft.id();
-            // One that is unknown has become a member this very moment, as when the cluster forms.
+            // `Unknown` means that the server became a member just now, as during bootstrap.
             if is_there
                 && let Err(error) = raft.reach_at(id, server).await
                 && !matches!(error, MembershipError::Unknown { .. })
@@ -226,14 +226,14 @@ impl Cluster {
         }
     }
 
-    /// Says something to the operator, once.
+    /// Logs an error, unless it repeats the last message.
     fn log_error_once(&self, message: String) {
         if self.is_new_message(&message) {
             tracing::error!("{message}");
         }
     }
 
-    /// Whether this was not said just before.
+    /// Records a message, and returns whether it differs from the last one.
     fn is_new_message(&self, message: &str) -> bool {
         let mut last = self.0.last_message.lock().unwrap_or_else(PoisonError::into_inner);
         let is_new_message = *last != message;
@@ -251,10 +251,10 @@ impl Cluster {
         within(RPC_TIMEOUT, call(&*connection, Method::ServerHello, &request)).await
     }
 
-    /// Makes the log of a new cluster, when all servers that are expected are there and none of them has one.
+    /// Bootstraps a new cluster once all expected servers have joined and none of them has a Raft log.
     ///
-    /// Only the server with the lowest id does it, and only with the promise of every other not to do it with somebody else:
-    /// two servers that see different members never both succeed.
+    /// Only the server with the lowest ID bootstraps, and only after every other has promised not to bootstrap with a
+    /// different server. Two servers that see different members can therefore never both succeed.
     async fn bootstrap(&self) {
         let server = &self.0.server;
         let (own, expect) = (server.raft().id(), server.config().expect);
@@ -264,13 +264,13 @@ impl Cluster {
         }
         let mut alive = self.alive_in(&server.config().region);
         alive.sort_by_key(|peer| peer.id);
-        // Who needs nobody else goes by no other number, and must not begin a second cluster beside one that is there, nor over a log
-        // that was lost.
+        // With `bootstrap_expect = 1` the other servers' values do not matter. Such a server must not start a second
+        // cluster next to an existing one, or in place of a lost log.
         if expect == 1 && (server.raft().refused().is_some() || self.cluster_may_exist().await) {
             return;
         }
         if let Some(peer) = alive.iter().find(|peer| expect > 1 && peer.expect != 0 && peer.expect != expect) {
-            // Where there is a cluster, how many it began with does not matter any more.
+            // Once a cluster exists, `bootstrap_expect` no longer matters.
             if self.cluster_may_exist().await {
                 return;
             }
@@ -355,7 +355,8 @@ impl Cluster {
         }
     }
 
-    /// Whether another server of this region is in a cluster, or does not say. One that has failed may be back in a moment.
+    /// Whether another server of this region is in a cluster, or is unreachable. A failed server counts, because it may
+    /// return soon.
     async fn cluster_may_exist(&self) -> bool {
         let server = &self.0.server;
         for peer in self.servers() {
@@ -384,8 +385,8 @@ impl Cluster {
         self.0.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Brings the raft configuration up to what gossip says. Returns what failed and why; of that, what failed in the same way
-    /// the last time is not said again.
+    /// Reconciles the Raft configuration with gossip, and returns the failures. A failure that is already in `before`
+    /// is not logged again.
     async fn reconcile(&self, before: &BTreeSet<String>) -> BTreeSet<String> {
         let server = &self.0.server;
         let (settings, now) = (server.autopilot(), server.steady());
@@ -418,14 +419,15 @@ impl Cluster {
         failed
     }
 
-    /// Another server that has the id of this one. Who leads alone asks nobody for votes, so only gossip shows them to each other.
+    /// Finds another server with this server's ID. A single-server leader requests no votes, so only gossip reveals the
+    /// clone.
     async fn find_duplicate(&self) -> Option<GossipServer> {
         let server = &self.0.server;
         let (own, config) = (server.raft().id(), server.config());
         let name = format!("{}.{}", config.name, config.region);
         let is_copy = |peer: &GossipServer| peer.id == own && *peer.name != *name;
         let copy = self.alive_in(&config.region).into_iter().find(is_copy)?;
-        // One that was renamed is shown by its old name, too, for a while.
+        // Gossip also shows a renamed server under its old name for a while.
         let answer = self.hello(&copy.rpc, false).await.ok()?;
         (answer.id == own.0 && answer.name == copy.name).then_some(copy)
     }
@@ -445,7 +447,7 @@ impl Cluster {
                 Ok(())
             }
             Action::Move(id, address) => {
-                // This server need not ask itself who it is.
+                // This server need not confirm its own identity.
                 if id != raft.id() {
                     let answer = self.hello(&address.address, false).await.map_err(|error| error.to_string())?;
                     if answer.id != id.0 {
@@ -469,7 +471,7 @@ impl Cluster {
         }
     }
 
-    /// Why a server is not taken in.
+    /// The reason why a server cannot be added, if there is one.
     fn rejection_reason(&self, id: ServerId, answer: &ServerHelloResponse) -> Option<String> {
         let server = &self.0.server;
         let name = &answer.name;
@@ -496,11 +498,11 @@ impl Cluster {
         None
     }
 
-    /// Where autopilot stands.
+    /// The Autopilot configuration in force.
     pub fn settings(&self) -> Settings {
         self.0.server.autopilot()
     }
-    /// Since when each server is healthy, as a time of day.
+    /// The wall clock time since which each server has been healthy.
     pub fn healthy_since(&self) -> BTreeMap<ServerId, Time> {
         let (now, steady) = (self.0.server.now(), self.0.server.steady());
         self.memory().healthy.iter().map(|(id, since)| (*id, now.plus(since.since(steady)))).collect()

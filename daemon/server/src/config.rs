@@ -1,4 +1,4 @@
-//! What a server has to be told: names, limits, spans, and how to check a driver's configuration.
+//! The configuration of a server: names, limits, timeouts and the driver configuration check.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::autopilot::Settings;
 
-/// Checks the configuration of a task for a driver; the error is one sentence.
+/// Validates a task's `config` block for a driver. The error is a message for the user.
 pub type DriverCheck = Arc<dyn Fn(&str, &Value) -> Result<(), String> + Send + Sync>;
 
 /// The configuration of a server.
@@ -22,31 +22,31 @@ pub struct Config {
     pub datacenter: Text,
     /// The name of this server, without the region.
     pub name: Text,
-    /// The id of this server, a UUID's text.
+    /// The ID of this server, a UUID.
     pub id: Text,
-    /// The address that others reach this server's RPC at, such as `10.0.0.1:4647`.
+    /// The advertised RPC address, such as `10.0.0.1:4647`.
     pub rpc_address: Text,
-    /// The version that this server tells others.
+    /// The version that this server advertises.
     pub version: Text,
-    /// How many servers form a new cluster; 0 waits for others to take this one in.
+    /// `bootstrap_expect`: how many servers form a new cluster. With 0, this server waits for a leader to add it.
     pub expect: u32,
-    /// How servers take care of each other, in a new cluster.
+    /// The Autopilot configuration of a new cluster.
     pub autopilot: Settings,
-    /// Opens connections with other servers; without it there are none.
+    /// Opens connections to other servers; `None` for a server that has no peers.
     pub dial: Option<Arc<dyn Dial>>,
-    /// The folder for what only this server keeps (its keystore); made when absent.
+    /// The directory for this server's unreplicated files, such as its keystore. It is created if missing.
     pub directory: PathBuf,
-    /// How many evaluations are worked on at a time; 0: none here.
+    /// The initial number of scheduler workers; 0 disables scheduling on this server.
     pub schedulers: usize,
     /// The scheduler types that this server's workers run; empty for all.
     pub enabled_schedulers: Vec<String>,
     /// The limits of fuzzy search.
     pub search: SearchConfig,
-    /// How nodes are watched.
+    /// Node heartbeat settings.
     pub heartbeats: HeartbeatConfig,
-    /// When what is over is removed.
+    /// Garbage collection settings.
     pub collection: GcConfig,
-    /// How evaluations are delivered.
+    /// Evaluation broker settings.
     pub broker: crate::broker::Limits,
     /// The highest priority of a job.
     pub job_max_priority: i64,
@@ -64,7 +64,7 @@ pub struct Config {
     pub driver_check: DriverCheck,
     /// Access control.
     pub acl: AclConfig,
-    /// What workload identities say.
+    /// Workload identity settings.
     pub identity: IdentityConfig,
 }
 
@@ -92,13 +92,13 @@ impl Default for SearchConfig {
 pub struct AclConfig {
     /// Whether requests need a token.
     pub enabled: bool,
-    /// Where policies, roles, auth methods and global tokens are written; empty for this region.
+    /// The region in which policies, roles, auth methods and global tokens are written; empty for this region.
     pub authoritative_region: Text,
-    /// A management token of the authoritative region, with which the other regions copy from it.
+    /// A management token of the authoritative region, which other regions use for replication.
     pub replication_token: Redacted<String>,
-    /// The shortest life of a token that expires.
+    /// The minimum TTL of an expiring token.
     pub min_token_ttl: Duration,
-    /// The longest life of a token that expires.
+    /// The maximum TTL of an expiring token.
     pub max_token_ttl: Duration,
     /// How long an expired token is kept.
     pub token_gc_age: Duration,
@@ -120,7 +120,7 @@ impl Default for AclConfig {
     }
 }
 
-/// What workload identities say.
+/// Workload identity settings.
 #[derive(Clone, Debug, Default)]
 pub struct IdentityConfig {
     /// The `iss` claim and the base of OIDC discovery; empty for neither.
@@ -151,16 +151,16 @@ impl Default for VaultIdentity {
     }
 }
 
-/// How nodes are watched.
+/// Node heartbeat settings.
 #[derive(Clone, Copy, Debug)]
 pub struct HeartbeatConfig {
-    /// How long a node may be late.
+    /// How long a heartbeat may be overdue.
     pub grace: Duration,
     /// The shortest time between two heartbeats of a node.
     pub min_ttl: Duration,
     /// How many heartbeats all nodes together may send per second.
     pub max_per_second: f64,
-    /// How long a new leader waits for each node.
+    /// How long a new leader waits for each node's first heartbeat.
     pub failover_ttl: Duration,
 }
 
@@ -175,22 +175,22 @@ impl Default for HeartbeatConfig {
     }
 }
 
-/// When what is over is removed.
+/// Garbage collection intervals and thresholds.
 #[derive(Clone, Copy, Debug)]
 pub struct GcConfig {
-    /// How often evaluations, deployments and nodes are looked through.
+    /// How often evaluations, deployments and nodes are collected.
     pub interval: Duration,
-    /// How often jobs are looked through.
+    /// How often jobs are collected.
     pub job_interval: Duration,
-    /// The age at which an evaluation goes.
+    /// The age at which a terminal evaluation is collected.
     pub evaluation_age: Duration,
-    /// The age at which an evaluation of a batch job goes.
+    /// The age at which a terminal evaluation of a batch job is collected.
     pub batch_evaluation_age: Duration,
-    /// The age at which a dead job goes.
+    /// The age at which a dead job is collected.
     pub job_age: Duration,
-    /// The age at which a finished deployment goes.
+    /// The age at which a terminal deployment is collected.
     pub deployment_age: Duration,
-    /// The age at which a node that is down goes.
+    /// The age at which a down node is collected.
     pub node_age: Duration,
 }
 
@@ -217,7 +217,7 @@ pub fn default_scheduler_configuration() -> SchedulerConfiguration {
 }
 
 impl Config {
-    /// Nomad's defaults for a server that keeps its own things in `folder`.
+    /// Nomad's defaults for a server that stores its own files in `directory`.
     pub fn new(directory: PathBuf) -> Self {
         Self {
             region: "global".into(),

@@ -1,4 +1,4 @@
-//! Deployments: promote, pause, resume, fail, unblock, and the health of their allocations set by hand.
+//! Deployment endpoints: promote, pause, resume, fail, unblock, and set allocation health.
 
 pub(crate) mod auto_revert;
 
@@ -18,16 +18,16 @@ use crate::error::{EndpointError, EndpointResult};
 use crate::leader::evaluation_of_deployment;
 use crate::server::Server;
 
-/// What is wanted of a running deployment.
+/// Whether to pause or resume a deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// It stands still.
+    /// Pause the deployment.
     Pause,
-    /// It goes on.
+    /// Resume the deployment.
     Resume,
 }
 
-/// Lets a deployment stand still or go on.
+/// Pauses or resumes a deployment.
 pub async fn set_progress(
     server: &Server,
     _caller: &Caller,
@@ -85,7 +85,8 @@ pub async fn promote(
     Ok((index, response(index, eval_id)))
 }
 
-/// Completes a deployment that waits for other regions. Only multiregion deployments block, so any other one is refused.
+/// Completes a deployment that waits for other regions. Only multiregion deployments block, so any other one is
+/// rejected.
 pub async fn unblock(
     server: &Server,
     _caller: &Caller,
@@ -103,7 +104,7 @@ pub async fn unblock(
     set_status(server, id, DeploymentStatus::Successful, text::SUCCESSFUL, None, Rollback::NotWanted).await
 }
 
-/// Sets the health of allocations by hand. One unhealthy allocation fails the deployment.
+/// Sets the health of allocations manually. One unhealthy allocation fails the deployment.
 pub async fn set_health(
     server: &Server,
     _caller: &Caller,

@@ -1,20 +1,18 @@
-//! The error of every endpoint: an HTTP status and Nomad's text.
-//!
-//! Made by the endpoints, written as it is by `http`.
+//! The error type of every endpoint: an HTTP status and Nomad's message. The HTTP layer returns it unchanged.
 
 use nomadd_state::Refused;
 
-/// Why an endpoint did not do what it was asked for.
+/// An endpoint error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct EndpointError {
     /// The HTTP status.
     pub status: u16,
-    /// The text for the caller.
+    /// The message for the caller.
     pub message: String,
 }
 
-/// What an endpoint answers.
+/// The result of an endpoint.
 pub type EndpointResult<T> = Result<T, EndpointError>;
 
 impl EndpointError {
@@ -22,15 +20,15 @@ impl EndpointError {
     pub fn new(status: u16, message: impl Into<String>) -> Self {
         Self { status, message: message.into() }
     }
-    /// 400: the request makes no sense.
+    /// 400: the request is invalid.
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::new(400, message)
     }
-    /// 404: there is no such thing.
+    /// 404: the object does not exist.
     pub fn not_found(message: impl Into<String>) -> Self {
         Self::new(404, message)
     }
-    /// 500: Nomad's status for everything that a server refuses.
+    /// 500: Nomad's status for any request that a server rejects.
     pub fn refused(message: impl Into<String>) -> Self {
         Self::new(500, message)
     }

@@ -1,4 +1,4 @@
-//! How servers make evaluations: of a job, of everything that a node concerns, of something that was found wanting.
+//! Constructors for evaluations: for a job, for the jobs affected by a node, and for follow-ups.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,8 @@ pub fn of_job(job: &Job, trigger: Trigger, id: EvaluationId) -> Evaluation {
     }
 }
 
-/// A new evaluation of whatever has allocations under a name: a job, or what is left of one that is gone. The scheduler cleans up after that.
+/// A new evaluation for a job key. The job may have been purged, in which case the scheduler stops its remaining
+/// allocations.
 pub fn of_key(state: &State, key: &JobKey, trigger: Trigger, id: EvaluationId) -> Evaluation {
     match state.job(&key.namespace, &key.id) {
         Some(job) => of_job(job, trigger, id),
@@ -38,12 +39,13 @@ pub fn of_key(state: &State, key: &JobKey, trigger: Trigger, id: EvaluationId) -
     }
 }
 
-/// A fresh id.
+/// A new evaluation ID.
 pub fn id(seeds: &Seeds) -> EvaluationId {
     EvaluationId::from_random(seeds.id())
 }
 
-/// Everything that a change of a node concerns: the jobs with allocations there, and system jobs of its datacenter and pool.
+/// Evaluations for all jobs affected by a node change: those with allocations on it, and the system jobs of its
+/// datacenter and pool.
 pub fn of_node(state: &State, node: &Node, seeds: &Seeds) -> Vec<Evaluation> {
     let mut evaluations = Vec::new();
     let mut seen = BTreeSet::new();
@@ -73,7 +75,7 @@ fn runs_on_new_nodes(job: &Job) -> bool {
     job.kind.is_system() && !job.stop && !is_parent(job) && (job.parent_id.is_empty() || !job_is_over(job))
 }
 
-/// What has something on nodes that are down, and is not about to be looked at.
+/// Evaluations for jobs that have allocations on down nodes and no open evaluation.
 pub fn for_down_nodes(state: &State, seeds: &Seeds) -> Vec<Evaluation> {
     let down = state.nodes().filter(|node| node.status == NodeStatus::Down);
     let on_them = down.flat_map(|node| state.allocations_by_node(node.id));
@@ -86,7 +88,7 @@ pub fn for_down_nodes(state: &State, seeds: &Seeds) -> Vec<Evaluation> {
     keys.iter().map(|key| of_key(state, key, Trigger::NodeUpdate, id(seeds))).collect()
 }
 
-/// What takes the place of an evaluation that was delivered too often: the same question, some minutes later.
+/// The delayed replacement of an evaluation that reached the delivery limit.
 pub fn follow_up(failed: &Evaluation, id: EvaluationId, wait: Duration, now: Time) -> Evaluation {
     Evaluation {
         id,
@@ -103,7 +105,7 @@ pub fn follow_up(failed: &Evaluation, id: EvaluationId, wait: Duration, now: Tim
     }
 }
 
-/// Whether a change of status makes a node interesting again, or takes it away.
+/// Whether a node status change affects scheduling.
 pub fn status_matters(old: NodeStatus, new: NodeStatus) -> bool {
     old != new && !(old == NodeStatus::Down && new == NodeStatus::Initializing)
 }

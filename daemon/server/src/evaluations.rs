@@ -1,4 +1,4 @@
-//! Evaluations: delete them, while the broker is paused.
+//! The endpoint that deletes evaluations while the broker is paused.
 
 use nomadd_model::{EvalDeleteResponse, EvaluationId};
 use nomadd_state::{Command, EvaluationDelete};
@@ -7,10 +7,10 @@ use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
-/// How many one entry of the log removes at most.
+/// The maximum number of evaluations deleted in one log entry.
 const CHUNK: usize = 2048;
 
-/// Deletes evaluations. Only those whose allocations are over, and only while nobody works on evaluations.
+/// Deletes evaluations. Their allocations must be terminal, and the broker must be paused.
 pub async fn delete(
     server: &Server,
     _caller: &Caller,

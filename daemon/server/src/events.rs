@@ -1,7 +1,7 @@
-//! The event stream: what was applied lately, kept for who comes later and handed to who listens.
+//! The event stream: a buffer of recently applied events, and the subscriptions to it.
 //!
-//! One bounded buffer serves all: a subscriber is a place in it and holds no event of its own. Who falls behind its end is told
-//! so and dropped. An event's JSON is made once for all who listen, by the first who needs it. Called by `http::resource::events`.
+//! One bounded buffer serves all subscribers, each of which holds only a position. A subscriber that falls behind the
+//! buffer gets an error and is dropped. An event's JSON is serialised once, by the first subscriber that needs it.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -15,26 +15,28 @@ use tokio::sync::{broadcast, watch};
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
-/// What the events that are kept may weigh, in bytes: for subscribers that lag, and those who resume.
+/// The maximum estimated size of the buffered events, which serve lagging and resuming subscribers.
 const MAX_BUFFER_BYTES: usize = 4 << 20;
-/// So many batches are kept whatever they weigh: who keeps up must not lose a large one because the next came with it.
+/// This many batches are retained whatever their size, so that a subscriber that keeps up does not lose a large batch
+/// to the next one.
 const MIN_BATCHES: usize = 4;
-/// Of so many batches, the newest, the JSON is kept: who listens is about there. It takes several times the room of its event.
+/// JSON is cached only for this many of the newest batches, where most subscribers read. It takes several times the
+/// memory of its event.
 const JSON_CACHE_BATCHES: usize = 16;
 
-/// What happened at one index.
+/// The events of one Raft index.
 #[derive(Debug)]
 struct Batch {
     index: u64,
     events: Arc<[Event]>,
-    /// The JSON of each event, once somebody wanted it.
+    /// The JSON of each event, serialised on demand.
     written: OnceLock<Box<[OnceLock<Box<str>>]>>,
-    /// What its events weigh.
+    /// The estimated size of the events.
     weight: usize,
 }
 
-/// What an event weighs: about how many bytes it holds when the state has gone on without it. A buffer full of jobs that were
-/// purged long ago, or of all that ever happened to the tasks of a service, would be larger than all the rest of a small server.
+/// Estimates the bytes that an event keeps alive once the state no longer shares them. Without this bound, a buffer
+/// full of purged jobs or long task histories would outweigh the rest of a small server.
 fn weight(event: &Event) -> usize {
     match &event.payload {
         Some(Payload::Job(job)) => {
@@ -57,13 +59,13 @@ fn weight(event: &Event) -> usize {
 #[derive(Debug, Default)]
 struct Buffer {
     batches: VecDeque<Arc<Batch>>,
-    /// The number of the first batch that is kept; batches are numbered as they come.
+    /// The sequence number of the first buffered batch.
     first: u64,
-    /// What the kept events weigh.
+    /// The estimated size of the buffered events.
     weight: usize,
 }
 
-/// The events of this server. A clone is the same one.
+/// The event buffer of this server. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Events {
     buffer: Arc<Mutex<Buffer>>,
@@ -77,38 +79,38 @@ impl Default for Events {
     }
 }
 
-/// Which topics and keys somebody wants: `None` is every one.
+/// One topic and key of a filter; `None` matches all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct TopicFilter {
     topic: Option<String>,
     key: Option<String>,
 }
 
-/// Which events somebody wants.
+/// The events that a subscriber requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter {
     wanted: Vec<TopicFilter>,
     namespace: Option<String>,
 }
 
-/// Why a subscription ended.
+/// The reason why a subscription ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubscriptionError {
-    /// The events that come next are no longer kept.
+    /// The subscriber's next events are no longer buffered.
     #[error(
         "subscription closed by server, client should resubscribe: it read too slowly, and the events after index \
          {after} are no longer buffered"
     )]
     TooSlow {
-        /// The index of the last batch that was looked at for this subscriber.
+        /// The index of the last batch that this subscriber read.
         after: u64,
     },
-    /// This server stops.
+    /// This server is shutting down.
     #[error("subscription closed by server, client should resubscribe: the server is shutting down")]
     Stopped,
 }
 
-/// One who listens.
+/// A subscriber's position in the buffer, with its filter.
 #[derive(Debug)]
 pub struct Subscription {
     events: Events,
@@ -119,7 +121,8 @@ pub struct Subscription {
 }
 
 impl Filter {
-    /// From texts `TOPIC` and `TOPIC:KEY` (`*` is every one; none at all is everything) and a namespace (`*` is every one).
+    /// Builds a filter from `TOPIC` and `TOPIC:KEY` strings and a namespace. `*` matches all, and so does an empty
+    /// list.
     pub fn new<'a>(topics: impl IntoIterator<Item = &'a str>, namespace: &str) -> Self {
         let any = |text: &str| Some(text.to_owned()).filter(|text| text != "*");
         let mut wanted: Vec<TopicFilter> = topics
@@ -163,7 +166,7 @@ fn has_key(event: &Event, key: &str) -> bool {
     event.key() == key || event.filter_keys().is_some_and(|keys| keys.iter().any(|other| other == key))
 }
 
-/// An event as Nomad writes it, names in order.
+/// An event in Nomad's JSON form, with its keys sorted.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct ApiEvent<'a> {
@@ -224,20 +227,20 @@ impl Batch {
         Self { index, events, written: OnceLock::new(), weight }
     }
 
-    /// The same without its JSON.
+    /// A copy of the batch without the cached JSON.
     fn without_json(&self) -> Self {
         Self { index: self.index, events: Arc::clone(&self.events), written: OnceLock::new(), weight: self.weight }
     }
 
-    /// The JSON of an event, made by the first who asks.
+    /// The JSON of an event, serialised at the first call.
     fn json(&self, at: usize) -> &str {
         let written = self.written.get_or_init(|| self.events.iter().map(|_| OnceLock::new()).collect());
         let (Some(slot), Some(event)) = (written.get(at), self.events.get(at)) else { return "null" };
-        // Nouns are maps with texts as keys: writing them does not fail.
+        // API types have only string keys, so serialising them cannot fail.
         slot.get_or_init(|| write(self.index, event).unwrap_or_else(|_| "null".to_owned()).into_boxed_str())
     }
 
-    /// The line for a subscriber, without its end; `None` when nothing here is wanted.
+    /// The line for a subscriber, without a newline; `None` if no event matches.
     fn line(&self, filter: &Filter, is_visible: impl Fn(&Event) -> bool) -> Option<String> {
         let mut line = String::new();
         for (at, _) in self.events.iter().enumerate().filter(|(_, event)| filter.matches(event) && is_visible(event)) {
@@ -266,10 +269,10 @@ impl Events {
         }
     }
 
-    /// Adds what happened at an index.
+    /// Appends the events of one index.
     pub(crate) fn push(&self, index: u64, events: Arc<[Event]>) {
         let batch = Batch::new(index, events);
-        // What leaves the buffer is let go of outside the lock.
+        // Evicted batches are dropped outside the lock.
         let mut gone = Vec::new();
         let next = {
             let mut buffer = self.buffer();
@@ -292,11 +295,11 @@ impl Events {
         self.next.send_replace(next);
     }
 
-    /// Forgets everything: events were missed, or the whole state was replaced. Who listens is told to come again.
+    /// Clears the buffer after events were missed or the state was replaced. Subscribers must resubscribe.
     pub(crate) fn forget(&self) {
         let next = {
             let mut buffer = self.buffer();
-            // One number is left out: nobody's place is before a gap unseen.
+            // Skip one sequence number, so that every subscriber notices the gap.
             buffer.first += buffer.batches.len() as u64 + 1;
             buffer.batches.clear();
             buffer.weight = 0;
@@ -305,8 +308,7 @@ impl Events {
         self.next.send_replace(next);
     }
 
-    /// Listens from an index on: what is kept of it first, then what comes. An index older than what is kept begins with the
-    /// oldest that is kept, as in Nomad; 0, too.
+    /// Subscribes from an index. As in Nomad, 0 or an index older than the buffer starts at the oldest buffered event.
     pub fn subscribe(&self, filter: Filter, from: u64) -> Subscription {
         let changed = self.next.subscribe();
         let buffer = self.buffer();
@@ -316,9 +318,9 @@ impl Events {
 }
 
 impl Subscription {
-    /// The next line with events that are wanted: `{"Events":[…],"Index":N}`, without a line end.
+    /// Waits for the next line of matching events: `{"Events":[…],"Index":N}`, without a newline.
     ///
-    /// Waits as long as there is none. May be dropped and called again: nothing is lost.
+    /// This method is cancel-safe.
     pub async fn next(&mut self) -> Result<String, SubscriptionError> {
         self.next_where(&|_| true).await
     }
@@ -334,7 +336,7 @@ impl Subscription {
                 if let Some(line) = batch.line(&self.filter, is_visible) {
                     return Ok(line);
                 }
-                // A filter that little passes must not hold a thread.
+                // Yield, so that a filter which matches few events does not block a thread.
                 tokio::task::consume_budget().await;
             }
             if self.changed.wait_for(|next| *next != seen).await.is_err() {
@@ -349,7 +351,7 @@ impl Subscription {
             return Err(SubscriptionError::TooSlow { after: self.index });
         };
         let at = usize::try_from(at).unwrap_or(usize::MAX);
-        // Who is far behind is alone there, and leaves no JSON behind.
+        // A subscriber that is far behind shares its position with no other, so its JSON is not cached.
         let is_alone = at.saturating_add(JSON_CACHE_BATCHES) < buffer.batches.len();
         let found = buffer.batches.get(at);
         let found = found.map(|batch| if is_alone { Arc::new(batch.without_json()) } else { Arc::clone(batch) });
@@ -361,7 +363,7 @@ impl Subscription {
     }
 }
 
-/// Fills the buffer from the log, for ever.
+/// Fills the buffer from the log until Raft shuts down.
 pub(crate) async fn follow(server: Server) {
     let mut happened = server.raft().events();
     loop {

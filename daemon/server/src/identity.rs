@@ -14,8 +14,8 @@ use crate::server::Server;
 
 pub(crate) use claims::Claims;
 
-/// The public keys. Vault refuses a JWKS without a usable key, so the first call waits for the RSA key; without a leader it
-/// answers what there is.
+/// Returns the public keys. Vault rejects a JWKS without a usable key, so the first call waits for the RSA key. Without
+/// a leader it returns the keys that exist.
 pub async fn jwks(server: &Server) -> EndpointResult<Value> {
     if let Err(error) = signing_key::wait(server).await {
         tracing::debug!(%error, "the JWKS is served without a key for workload identities");
@@ -57,7 +57,8 @@ pub(crate) async fn sign(server: &Server, request: NodeIdentityRequest) -> Endpo
     Ok(NodeIdentityResponse { jwt: Redacted(signed.map_err(|error| EndpointError::refused(error.to_string()))?) })
 }
 
-/// The claims of an identity that a key of this cluster signed. Its times and its allocation are the caller's to check.
+/// Returns the claims of an identity signed by a key of this cluster. The caller must check its times and its
+/// allocation.
 pub(crate) fn verify(state: &State, token: &str) -> Option<Claims> {
     signing_key::all(state).find_map(|key| signing::verify(&key.rsa_public_key.0, &signing_key::id(key), token))
 }

@@ -1,6 +1,7 @@
-//! Jobs: register, validate, stop, evaluate, mark and name versions. Plans, reverts, scaling and children have their own files.
+//! Job endpoints: register, validate, stop, evaluate, and mark or tag versions. Plan, revert, scale, dispatch and
+//! periodic launches have their own files.
 //!
-//! Every call returns the index for the response beside its answer. Lists and reads are made by `http` from the state.
+//! Each write returns its Raft index with the response. The HTTP layer serves lists and reads from the state.
 
 mod admit;
 mod attribute_warnings;
@@ -37,7 +38,7 @@ pub use plan::plan;
 pub use revert::revert;
 pub use scale::{scale, scale_status};
 
-/// Registers a job: a new one, a new version, or nothing new; either way it is evaluated.
+/// Registers a new job or a new version. An unchanged job is evaluated too.
 pub async fn register(
     server: &Server,
     caller: &Caller,
@@ -49,7 +50,7 @@ pub async fn register(
         job: written,
         job_modify_index,
         namespace,
-        // Sentinel policies are Nomad Enterprise's; there is none to override.
+        // Sentinel policies exist only in Nomad Enterprise, so there is nothing to override.
         policy_override: _,
         preserve_counts,
         preserve_resources,
@@ -80,7 +81,7 @@ pub async fn register(
     commit_registration(server, register, eval_id, nomadd_admission::warning_text(&warnings)).await
 }
 
-/// Writes a registration and answers it.
+/// Commits a registration and builds the response.
 async fn commit_registration(
     server: &Server,
     register: JobRegister,
@@ -112,18 +113,18 @@ pub fn validate(server: &Server, _caller: &Caller, request: JobValidateRequest) 
     })
 }
 
-/// How a job is stopped.
+/// The parameters of a request to stop a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StopOptions {
-    /// It is removed at once, too.
+    /// The job is also removed from the state.
     pub purge: bool,
     /// Clients skip the shutdown delay.
     pub no_shutdown_delay: bool,
-    /// The priority of the evaluation; 0: the job's.
+    /// The priority of the evaluation; 0 selects the job's priority.
     pub eval_priority: i64,
 }
 
-/// Stops a job. One that is not there is no error, and its answer is empty.
+/// Stops a job. An unknown job is not an error, and its response is empty.
 pub async fn deregister(
     server: &Server,
     _caller: &Caller,
@@ -159,7 +160,7 @@ pub async fn deregister(
     Ok((index, JobDeregisterResponse { eval_create_index, eval_id, job_modify_index: index }))
 }
 
-/// Evaluates a job again, if asked with its failed allocations placed at once.
+/// Evaluates a job again. With `force_reschedule`, its failed allocations are rescheduled at once.
 pub async fn evaluate(
     server: &Server,
     _caller: &Caller,
@@ -207,7 +208,7 @@ pub async fn set_stable(server: &Server, _caller: &Caller, request: JobStability
     Ok(server.commit(Command::JobStability(command)).await?.index)
 }
 
-/// Names a version: the one that is given, or the newest.
+/// Tags the given version, or the newest.
 pub async fn tag_version(
     server: &Server,
     _caller: &Caller,
@@ -238,7 +239,7 @@ pub async fn tag_version(
     Ok((index, tag))
 }
 
-/// Takes the name of a version away.
+/// Removes a version tag.
 pub async fn untag_version(
     server: &Server,
     _caller: &Caller,
@@ -262,8 +263,8 @@ pub async fn untag_version(
     Ok(server.commit(Command::JobVersionTag(command)).await?.index)
 }
 
-/// Why a job is not placed or not running, in plain words: `Group`, `Summary`, `Reasons`, `Suggestions` of each thing that is
-/// not as it shall be.
+/// Explains why a job is not placed or not running. Each problem has a `Group`, a `Summary`, `Reasons` and
+/// `Suggestions`.
 pub fn why(state: &State, job: &Job) -> Vec<serde_json::Value> {
     let explanations = nomadd_scheduler::why(state, job).into_iter();
     explanations
@@ -279,7 +280,7 @@ pub(crate) fn find<'a>(state: &'a State, namespace: &str, id: &str) -> EndpointR
     state.job(namespace, id).ok_or_else(|| EndpointError::not_found("job not found"))
 }
 
-/// While the scheduler configuration rejects registrations, a management token still gets through, as in Nomad.
+/// Enforces `reject_job_registration`. As in Nomad, a management token is exempt.
 pub(crate) fn may_register(server: &Server, caller: &Caller, state: &State) -> EndpointResult<()> {
     if state.scheduler_configuration().reject_job_registration && !caller.has_management_token(server) {
         return Err(EndpointError::new(
@@ -301,7 +302,7 @@ fn job_modify_index(response: &Response, index: u64) -> u64 {
     }
 }
 
-/// The evaluation of a registration or a stop; a parent has none.
+/// The evaluation for a registration or a stop. A periodic or parameterized job has none.
 fn evaluation_of(server: &Server, job: &Job, trigger: Trigger, priority: i64) -> Option<nomadd_model::Evaluation> {
     if nomadd_state::is_parent(job) {
         return None;
@@ -313,7 +314,7 @@ fn evaluation_of(server: &Server, job: &Job, trigger: Trigger, priority: i64) ->
     Some(made)
 }
 
-/// Keeps what the caller does not want to change: counts that a scaler has set, resources that somebody has tuned.
+/// Copies the existing job's group counts and task resources, as far as the caller asked to preserve them.
 fn preserve(job: &mut Job, existing: &Job, counts: bool, resources: bool) {
     for group in &mut job.task_groups {
         let Some(old) = existing.group(&group.name) else { continue };
@@ -328,7 +329,7 @@ fn preserve(job: &mut Job, existing: &Job, counts: bool, resources: bool) {
     }
 }
 
-/// Gives an id to each scaling policy that has none: scalers ask for a policy by its id.
+/// Assigns an ID to each scaling policy that has none, because autoscalers look policies up by ID.
 fn assign_policy_ids(server: &Server, job: &mut Job) {
     for group in &mut job.task_groups {
         let of_tasks = group.tasks.iter_mut().flat_map(|task| &mut task.scaling_policies);

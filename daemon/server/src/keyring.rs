@@ -1,7 +1,8 @@
-//! The root keyring: keys that sign and encrypt for the cluster, from its first leader on.
+//! The root keyring: the cluster's signing and encryption keys. The first leader generates the first key.
 //!
-//! A root key is an Ed25519 key pair and an AES-256 key, and may have an RSA key for workload identities. Their private parts enter the log only encrypted by the key in this
-//! server's keystore file; in the clear they are only in this process' memory. Public parts are for everyone (`jwks`).
+//! A root key is an Ed25519 key pair and an AES-256 key, and may have an RSA key for workload identities. Private parts
+//! enter the log only encrypted with a server's keystore key, and exist in plaintext only in memory. `jwks` publishes
+//! the public parts.
 
 mod cipher;
 mod keystore;
@@ -30,7 +31,7 @@ pub use keystore::{Keystore, KeystoreError};
 pub use manage::{Rotation, delete, export, import, rotate};
 pub(crate) use restore::{HeldKeys, carry_over};
 
-/// What new keys are.
+/// The algorithm in the metadata of new keys, as Nomad names it.
 const ALGORITHM: &str = "aes256-gcm";
 
 /// The state of the one key that new data is encrypted with.
@@ -71,9 +72,9 @@ impl std::fmt::Debug for PrivateKey {
 /// A root key and what this server can do with it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RootKeyReport {
-    /// What everyone may know.
+    /// The key's public metadata.
     pub meta: RootKeyMeta,
-    /// Why the key is lost to this server, when it cannot open it.
+    /// The reason why this server cannot decrypt the key, if it cannot.
     pub lost: Option<&'static str>,
 }
 
@@ -98,14 +99,14 @@ pub fn jwks(server: &Server) -> Value {
     json!({ "keys": keys })
 }
 
-/// Every root key, and what this server has lost of them (after a restore on another server, say).
+/// Lists all root keys, and marks those that this server cannot decrypt, for example after a restore on another server.
 pub fn list(server: &Server) -> Vec<RootKeyReport> {
     let state = server.state();
     let report = |key: &RootKey| RootKeyReport { meta: key.meta.clone(), lost: open(server.keystore(), key).err() };
     state.root_keys().map(|key| report(key)).collect()
 }
 
-/// Opens a root key; the error says why it is lost to this server.
+/// Decrypts a root key. The error says why this server cannot.
 fn open(keystore: &Keystore, key: &RootKey) -> Result<PrivateKey, &'static str> {
     let wrapping = key.wrappings.iter().find(|wrapping| wrapping.server_id() == keystore.server_id());
     let Some(wrapping) = wrapping else {
@@ -120,7 +121,7 @@ fn open(keystore: &Keystore, key: &RootKey) -> Result<PrivateKey, &'static str> 
         .ok_or("it was encrypted with a different keystore; restore this server's old keystore file")
 }
 
-/// Makes the first root key, or a new active one when this server cannot open the active one.
+/// Generates the first root key, or a new active key if this server cannot decrypt the current one.
 pub(crate) async fn ensure(server: &Server) -> EndpointResult<()> {
     let _lock = server.peers().keyring.lock().await;
     let state = server.state();
@@ -154,7 +155,7 @@ fn generate(server: &Server) -> EndpointResult<RootKey> {
     let pair = Ed25519KeyPair::from_pkcs8(signing.as_ref()).map_err(|_| failed("reading a signing key"))?;
     let mut encryption = vec![0; 32];
     random.fill(&mut encryption).map_err(|_| failed("generating an encryption key"))?;
-    // What everyone may know comes from the runtime's seeds, as all ids do: a simulation repeats it.
+    // The ID is public, so it comes from the runtime's seeds like all IDs, which keeps simulations deterministic.
     let id = KeyId::from_random(server.runtime().seeds.id());
     let parts = PrivateParts { signing: Bytes(signing.as_ref().to_vec()), encryption: Bytes(encryption) };
     let now = server.now().unix_nanos();
@@ -199,7 +200,7 @@ pub fn secrets_for_test(server: &Server) -> Vec<Vec<u8>> {
     let opened = state.root_keys().filter_map(|key| open(server.keystore(), key).ok());
     opened
         .flat_map(|PrivateKey { parts: PrivateParts { signing, encryption } }| {
-            // The seed of an Ed25519 key stands in its PKCS #8 form from byte 16 on.
+            // The seed of an Ed25519 key starts at byte 16 of its PKCS #8 form.
             let seed = signing.0.get(16..48).unwrap_or_default().to_vec();
             [seed, encryption.0]
         })

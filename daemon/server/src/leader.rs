@@ -1,6 +1,6 @@
-//! What only the leader does, one file each: small reconcilers that read the state, decide, act.
+//! The leader's loops, one per file. Each is a small reconciler that reads the state, decides and acts.
 //!
-//! `lead` starts them when this server becomes the leader and stops them when it no longer is.
+//! `lifecycle` starts them when this server gains leadership and stops them when it loses it.
 
 mod deployments;
 mod drain;
@@ -22,10 +22,10 @@ pub(crate) use enqueue::unblock_all;
 pub(crate) use gc::{AgePolicy, collect};
 pub(crate) use lifecycle::{follow_leadership, rebuild_after_restore};
 
-/// The longest time without a look at the clock while something is due at a time of day: that may be set, forward and back.
+/// The longest sleep while a wall clock deadline is pending, because that clock may be stepped in either direction.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 
-/// When to look again, on the steady clock, for what is due at a time of day.
+/// The monotonic time at which to wake for a wall clock deadline.
 fn wake_time(server: &Server, due: Time) -> Time {
     server.steady().plus(due.since(server.now()).min(MAX_SLEEP))
 }

@@ -1,9 +1,9 @@
-//! What a server does: the endpoints, and on the leader the broker, the plan applier, the watch over nodes and deployments, and
-//! garbage collection.
+//! The server: the endpoints and, on the leader, the evaluation broker, the plan applier, node and deployment watchers,
+//! and garbage collection.
 //!
-//! Each endpoint is a module of functions that take the `Server`, the `Caller` and a request noun. Decisions are pure
-//! (`broker`, `blocked`, `liveness`, `duty::*`'s decisions, `search`); what is around them performs them.
-//! Called by `http` for people and by nodes through `nodes::NodeService`.
+//! Each endpoint module has functions that take the `Server`, the `Caller` and a request. Decisions are pure (`broker`,
+//! `blocked`, `liveness`, `search`, the `decide` functions in `leader`), and the surrounding loops do the I/O. The HTTP
+//! layer calls the endpoints for users, and nodes call `nodes::NodeService`.
 
 mod applier;
 pub mod autopilot;

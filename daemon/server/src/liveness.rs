@@ -1,7 +1,7 @@
-//! Who is still there: when each node's next heartbeat is due, and what its silence means.
+//! Node liveness: heartbeat deadlines, and the status that a silent node gets.
 //!
-//! A pure state machine: heartbeats, what servers say of silent nodes, and the time go in; nodes that are gone come out.
-//! `duty::heartbeats` is the loop around it.
+//! This is a pure state machine. Its inputs are heartbeats, reports of silent nodes and the time, and its output is the
+//! nodes to mark down. `leader::heartbeats` runs the loop around it.
 
 mod outage;
 mod suspects;
@@ -20,28 +20,28 @@ use crate::reschedule;
 pub use outage::Outage;
 pub use suspects::{Contact, ProbeResult, Report, Suspects};
 
-/// The event of a node that was missed.
+/// The message of the node event for a missed heartbeat.
 pub const HEARTBEAT_MISSED: &str = "Node heartbeat missed";
 
-/// Downs within this time belong together: the node flaps.
+/// A node that goes down repeatedly within this window is flapping.
 const FLAP_WINDOW: Duration = Duration::from_secs(600);
-/// How long a node is held back after its second down in a row; twice as long after each further one.
+/// How long a flapping node stays down after its second failure. The time doubles with each further one.
 const MIN_FLAP_HOLD: Duration = Duration::from_secs(10);
-/// The longest that a node is held back.
+/// The longest that a flapping node stays down.
 const MAX_FLAP_HOLD: Duration = Duration::from_secs(300);
 
-/// The timers of the nodes, and those that somebody misses.
+/// The heartbeat deadlines of all nodes, and the suspect nodes.
 #[derive(Debug, Default)]
 pub struct Liveness {
     due: BTreeMap<NodeId, Time>,
     order: BTreeSet<(Time, NodeId)>,
-    /// Since when nodes that were down are heard of again.
+    /// The time at which each down node was first heard from again.
     back: BTreeMap<NodeId, Time>,
     suspects: Suspects,
 }
 
 impl Liveness {
-    /// A new leader gives every node that is not down, and that it has not heard of itself, the failover time.
+    /// Gives the failover TTL to every node that is not down and has no deadline yet. A new leader calls this.
     pub fn restore(&mut self, state: &State, config: &HeartbeatConfig, now: Time) {
         for node in state.nodes().filter(|node| node.status != NodeStatus::Down) {
             if !self.due.contains_key(&node.id) {
@@ -50,12 +50,12 @@ impl Liveness {
         }
     }
 
-    /// This server no longer leads: others are told of heartbeats now.
+    /// Clears all state when this server loses leadership.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// A node was heard of. Returns how long until it should be heard of again; `jitter` is between 0 and 1.
+    /// Records a heartbeat and returns the node's next TTL. `jitter` is between 0 and 1.
     pub fn heard(&mut self, id: NodeId, config: &HeartbeatConfig, jitter: f64, now: Time) -> Duration {
         let ttl = self.ttl(config, jitter);
         self.set(id, now.plus(ttl).plus(config.grace));
@@ -63,12 +63,12 @@ impl Liveness {
         ttl
     }
 
-    /// The nodes that somebody misses.
+    /// The suspect nodes.
     pub fn suspects(&mut self) -> &mut Suspects {
         &mut self.suspects
     }
 
-    /// Moves every time: this process stood still and could hear nobody.
+    /// Postpones every deadline after this process was stalled and could not receive heartbeats.
     pub fn shift(&mut self, by: Duration) {
         for (id, due) in std::mem::take(&mut self.due) {
             self.due.insert(id, due.plus(by));
@@ -78,12 +78,12 @@ impl Liveness {
         self.suspects.shift(by);
     }
 
-    /// Looks at a node again after `span`, whatever is heard of it until then.
+    /// Sets a node's deadline to `span` from now.
     pub fn extend_deadline(&mut self, id: NodeId, span: Duration, now: Time) {
         self.set(id, now.plus(span));
     }
 
-    /// A node is gone for good, or known to be down: nobody waits for it.
+    /// Stops tracking a node that was removed or is down.
     pub fn forget(&mut self, id: NodeId) {
         if let Some(due) = self.due.remove(&id) {
             self.order.remove(&(due, id));
@@ -92,12 +92,12 @@ impl Liveness {
         self.suspects.heard(id);
     }
 
-    /// For how long a node that was down has been heard of again: from the first time that this is asked.
+    /// The time since a down node was first heard from again, counted from the first call.
     pub fn back_for(&mut self, id: NodeId, now: Time) -> Duration {
         now.since(*self.back.entry(id).or_insert(now))
     }
 
-    /// The nodes whose heartbeats are missing for too long; each is told once.
+    /// Removes and returns the nodes whose heartbeat deadline has passed.
     pub fn take_expired(&mut self, now: Time) -> Vec<NodeId> {
         let mut silent = Vec::new();
         while let Some(&(due, id)) = self.order.first() {
@@ -112,22 +112,22 @@ impl Liveness {
         silent
     }
 
-    /// When the next node is too late.
+    /// The earliest heartbeat deadline.
     pub fn next_due(&self) -> Option<Time> {
         self.order.first().map(|(due, _)| *due)
     }
 
-    /// Whether a node's next heartbeat is waited for.
+    /// Whether a node has a heartbeat deadline.
     pub fn awaits(&self, id: NodeId) -> bool {
         self.due.contains_key(&id)
     }
 
-    /// How many nodes are waited for.
+    /// The number of nodes with a heartbeat deadline.
     pub fn active(&self) -> usize {
         self.due.len()
     }
 
-    /// The more nodes, the rarer their heartbeats; spread, so that they do not come at once.
+    /// The TTL grows with the number of nodes, and jitter keeps heartbeats from arriving together.
     fn ttl(&self, config: &HeartbeatConfig, jitter: f64) -> Duration {
         let nodes = self.due.len() as f64;
         let spread = if config.max_per_second > 0.0 { nodes / config.max_per_second } else { 0.0 };
@@ -143,7 +143,7 @@ impl Liveness {
     }
 }
 
-/// For how much longer a node that is down stays so although it is heard of again: one that flaps is held back, each time longer.
+/// How much longer a flapping node stays down although it sends heartbeats again.
 pub fn flap_hold(node: &Node, now: Time) -> Option<Duration> {
     let downs: Vec<Time> =
         node.events.iter().filter(|event| event.message == HEARTBEAT_MISSED).map(|event| event.timestamp).collect();
@@ -152,38 +152,39 @@ pub fn flap_hold(node: &Node, now: Time) -> Option<Duration> {
     let doublings = u32::try_from(in_a_row.checked_sub(2)?).unwrap_or(u32::MAX).min(16);
     let hold = Duration(MIN_FLAP_HOLD.0.saturating_mul(1 << doublings)).min(MAX_FLAP_HOLD);
     let left = last.plus(hold).since(now);
-    // More than the longest is left only where the clock was set back since: it does not tell for how long the node has been down.
+    // More than the maximum remains only if the clock was stepped back, and then the time since the failure is unknown.
     (left.0 > 0 && left <= MAX_FLAP_HOLD).then_some(left)
 }
 
-/// How long a node whose agent may be restarting is waited for: the grace, and after a stop that was announced the time
-/// between two heartbeats as well.
+/// How long to wait for a node whose agent may be restarting: the heartbeat grace, plus the minimum TTL after an
+/// announced shutdown.
 pub fn grace_period(node: &Node, config: &HeartbeatConfig, now: Time) -> Duration {
     let announced = node.events.iter().rev().find(|event| event.message == AGENT_STOPS);
     announced.and_then(|event| left_to_return(event, config, now)).map_or(config.grace, |left| left.max(config.grace))
 }
 
-/// Whether a node's agent announced its stop so short a while ago that even its silence is no sign.
+/// Whether a node's agent announced its shutdown so recently that its silence is expected.
 pub fn is_announced(node: &Node, config: &HeartbeatConfig, now: Time) -> bool {
     let last = node.events.last().filter(|event| event.message == AGENT_STOPS);
     last.is_some_and(|event| left_to_return(event, config, now).is_some())
 }
 
-/// For how much longer an agent that announced its stop may be away.
+/// How much longer an agent that announced its shutdown may stay silent.
 fn left_to_return(announced: &NodeEvent, config: &HeartbeatConfig, now: Time) -> Option<Duration> {
     let whole = Duration(config.min_ttl.0.saturating_add(config.grace.0));
     let left = announced.timestamp.plus(whole).since(now);
-    // The clocks of two leaders differ a little. Far more is left only where the clock was set back since: it does not tell when
-    // the agent went.
+    // The clocks of two leaders differ slightly. A much larger remainder means that the clock was stepped back, and
+    // then the time of the shutdown is unknown.
     (left.0 > 0 && left.0 <= whole.0.saturating_mul(2)).then(|| left.min(whole))
 }
 
-/// What holds for an allocation out of contact, as the job says that it was made from: its client goes by that.
+/// The disconnect rules of the job version that an allocation runs, which its client also follows.
 pub fn disconnect_rules(state: &State, allocation: &Allocation) -> DisconnectRules {
     reschedule::group_of(state, allocation).map(TaskGroup::disconnect_rules).unwrap_or_default()
 }
 
-/// What a node is that was not heard of: `disconnected` while one of its allocations may outlast that, else `down`.
+/// The status for a silent node: `disconnected` while one of its allocations is within its `lost_after`, otherwise
+/// `down`.
 pub fn status_of_silent(state: &State, id: NodeId, now: Time) -> NodeStatus {
     let waits = state.allocations_by_node(id).any(|allocation| {
         if allocation.desired_status != DesiredStatus::Run || allocation.client_status.is_terminal() {
@@ -290,7 +291,7 @@ mod tests {
         assert_eq!(grace_period(&node, &config, at(105)), Duration::from_secs(15));
         assert_eq!(grace_period(&node, &config, at(500)), config.grace);
         assert_eq!(grace_period(&Node::default(), &config, at(500)), config.grace);
-        // The next leader's clock is behind, and one that was set back by much.
+        // The next leader's clock is slightly behind, or was stepped back a long way.
         assert!(is_announced(&node, &config, at(97)) && !is_announced(&node, &config, at(40)));
         assert_eq!(grace_period(&node, &config, at(97)), Duration::from_secs(20));
         assert_eq!(grace_period(&node, &config, at(40)), config.grace);

@@ -1,4 +1,4 @@
-//! The servers as gossip shows them, and what operators do with them: join, force-leave, the keyring of gossip.
+//! Endpoints for the servers' gossip pool: members, join, force-leave and the gossip keyring.
 
 pub mod hosts;
 pub(crate) mod witnesses;
@@ -16,24 +16,24 @@ use crate::server::Server;
 /// A change of the gossip keyring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyringChange {
-    /// Every server can open with the key.
+    /// Every server accepts messages encrypted with the key.
     Install,
-    /// Every server seals with the key.
+    /// Every server encrypts with the key.
     Use,
-    /// No server has the key any more.
+    /// Every server removes the key.
     Remove,
 }
 
-/// What the servers answered about the keyring.
+/// The combined responses of the servers to a keyring request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keys {
-    /// What went wrong, by server.
+    /// Error messages by server.
     pub messages: BTreeMap<String, String>,
-    /// How many servers have each key, base64.
+    /// The number of servers that have each key, by the key in base64.
     pub keys: BTreeMap<String, usize>,
-    /// How many servers seal with each key.
+    /// The number of servers that encrypt with each key.
     pub primary: BTreeMap<String, usize>,
-    /// How many servers there are.
+    /// The number of servers.
     pub nodes: usize,
 }
 
@@ -42,7 +42,7 @@ fn gossip(server: &Server) -> EndpointResult<&Gossip> {
     server.cluster().map(super::cluster::Cluster::gossip).ok_or_else(none)
 }
 
-/// Every server that gossip knows; none where this agent has no gossip.
+/// Lists the servers in gossip; `None` if this agent has no gossip.
 pub fn list(server: &Server) -> Option<Vec<AgentMember>> {
     let mut members: Vec<AgentMember> = gossip(server).ok()?.members().iter().map(to_api).collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -66,7 +66,8 @@ fn to_api(member: &Member) -> AgentMember {
     }
 }
 
-/// Joins servers, `HOST` or `HOST:PORT` of their gossip each. How many answered, and what went wrong with the others.
+/// Joins the servers at these gossip addresses, each `HOST` or `HOST:PORT`. Returns how many responded, and the errors
+/// of the others.
 pub async fn join(server: &Server, _caller: &Caller, addresses: &[String]) -> EndpointResult<(usize, Vec<String>)> {
     let report = gossip(server)?.join(addresses).await;
     let errors: Vec<String> = report.errors.into_iter().map(|(_, error)| error.to_string()).collect();
@@ -76,7 +77,8 @@ pub async fn join(server: &Server, _caller: &Caller, addresses: &[String]) -> En
     Ok((report.joined, errors))
 }
 
-/// Makes a failed server leave, and with `prune` vanish. A name that nobody has is no error, as in Nomad.
+/// Forces a server to leave, and with `prune` removes it from the member list. As in Nomad, an unknown name is not an
+/// error.
 pub async fn force_leave(server: &Server, _caller: &Caller, name: &str, prune: bool) -> EndpointResult<()> {
     let gossip = gossip(server)?;
     let region = &server.config().region;
@@ -87,7 +89,7 @@ pub async fn force_leave(server: &Server, _caller: &Caller, name: &str, prune: b
     gossip.force_leave(&member.name, prune).await.map_err(|error| EndpointError::bad_request(error.to_string()))
 }
 
-/// The keys of gossip, on every server.
+/// Lists the gossip keys of all servers.
 pub async fn keys(server: &Server, _caller: &Caller) -> EndpointResult<Keys> {
     of_report(gossip(server)?.keyring_list().await)
 }

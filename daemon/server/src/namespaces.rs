@@ -1,4 +1,5 @@
-//! Namespaces: written and deleted, with Nomad's rules and texts. Lists and reads are made by `http` from the state.
+//! Namespace writes and deletions, with Nomad's rules and messages. The HTTP layer serves lists and reads from the
+//! state.
 
 use nomadd_model::{Namespace, Text};
 use nomadd_state::{Command, NamespaceDelete, NamespaceUpsert, State};
@@ -62,18 +63,18 @@ fn has_jobs(state: &State, namespace: &str) -> bool {
 }
 
 fn has_allocations(state: &State, namespace: &str) -> bool {
-    // Allocations of purged jobs, too: the table of all is looked through, as deleting is rare.
+    // This includes allocations of purged jobs. A full scan is acceptable, because deletions are rare.
     state.allocations().any(|allocation| allocation.namespace == namespace && !allocation.client_status.is_terminal())
 }
 
-/// Whether a name is what namespaces are called: letters, digits and dashes, at most 128.
+/// Whether a namespace name is valid: at most 128 letters, digits and dashes.
 fn is_name(name: &str) -> bool {
     (1..=128).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
 fn problems(namespace: &Namespace) -> Vec<String> {
     let Namespace {
-        // What a namespace allows is checked when a job comes in; names of drivers and modes are not known here.
+        // Capabilities are enforced at job admission; driver and network mode names are not known here.
         capabilities: _,
         consul_configuration,
         create_index: _,

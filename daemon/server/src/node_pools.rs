@@ -1,4 +1,5 @@
-//! Node pools: written and deleted, with Nomad's rules and texts. Lists and reads are made by `http` from the state.
+//! Node pool writes and deletions, with Nomad's rules and messages. The HTTP layer serves lists and reads from the
+//! state.
 
 use nomadd_model::{Duration, JobStatus, NodePool, Text};
 use nomadd_state::{Command, NodePoolDelete, NodePoolUpsert, State};
@@ -8,7 +9,7 @@ use crate::error::{EndpointError, EndpointResult};
 use crate::namespaces::MAX_DESCRIPTION;
 use crate::server::Server;
 
-/// How long the identities of a pool's nodes count, unless the pool says otherwise.
+/// The default TTL of the identities of a pool's nodes.
 const IDENTITY_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// Writes node pools; returns the index.
@@ -66,13 +67,13 @@ pub async fn delete(server: &Server, _caller: &Caller, names: Vec<Text>) -> Endp
     Ok(server.commit(Command::NodePoolDelete(NodePoolDelete { names })).await?.index)
 }
 
-/// Whether a name is what node pools are called: letters, digits, dashes and underscores, at most 128.
+/// Whether a node pool name is valid: at most 128 letters, digits, dashes and underscores.
 pub(crate) fn is_name(name: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     (1..=128).contains(&name.len()) && name.bytes().all(fits)
 }
 
-/// Whether a node may say that it is in this pool. What is wrong, in words.
+/// Checks that a node may register in this pool.
 pub(crate) fn check_node(name: &str) -> Result<(), String> {
     if name == "all" {
         return Err("node is not allowed to register in node pool \"all\"".to_owned());

@@ -1,8 +1,10 @@
-//! Nodes: what nodes themselves say (register, heartbeat, reports) and what operators want of them.
+//! Nodes: the RPCs that clients make, and the operator's node endpoints.
 //!
-//! `service` is the RPC surface that nodes call, `updates` writes what they report and `notes` what happened on them, `subscription` pushes them their
-//! allocations, told by `inbox` which; `silence` and `inquiry` find out that one is gone; `copies` keeps two agents from being one node; `drain` is what
-//! operators ask for before they take a node away.
+//! - `service` dispatches the clients' RPCs; `registration` handles registrations and heartbeats.
+//! - `updates` and `event_batch` commit allocation updates and node events.
+//! - `subscription` pushes a node its allocations, and `inbox` tracks which of them changed.
+//! - `keepalive` and `probe` detect failed nodes; `duplicate_id` rejects cloned ones.
+//! - `drain` starts and cancels drains.
 
 pub(crate) mod drain;
 mod duplicate_id;
@@ -66,7 +68,7 @@ pub async fn set_eligibility(
     Ok((index, NodeEligibilityUpdateResponse { eval_create_index, eval_ids: ids, node_modify_index: index }))
 }
 
-/// Evaluates every job that a node concerns again.
+/// Evaluates every job that a node affects.
 pub async fn evaluate(server: &Server, _caller: &Caller, id: NodeId) -> EndpointResult<(u64, NodePurgeResponse)> {
     let state = server.state();
     let node = find(&state, id)?;
@@ -99,7 +101,7 @@ pub fn cluster_info(server: &Server) -> Map<String, Value> {
     fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// Removes a node; what ran there is placed elsewhere.
+/// Removes a node. Its allocations are rescheduled.
 pub async fn purge(server: &Server, _caller: &Caller, id: NodeId) -> EndpointResult<(u64, NodePurgeResponse)> {
     let state = server.state();
     let node = state.node(id).ok_or_else(|| EndpointError::refused("node not found"))?;
@@ -111,9 +113,9 @@ pub async fn purge(server: &Server, _caller: &Caller, id: NodeId) -> EndpointRes
     Ok((index, NodePurgeResponse { eval_create_index, eval_ids, node_modify_index: index }))
 }
 
-/// Writes a change of a node, with evaluations of what it concerns when that has to be looked at (`concerned`). Jobs that came to
-/// the node while that was written are evaluated after it: nobody else would look at what was placed on a node that is gone.
-/// Answers the index and the evaluations that came with the change.
+/// Commits a node change, with evaluations of the jobs that `concerned` affects. Jobs that were placed on the node
+/// during the commit are evaluated afterwards, because nothing else would notice allocations on a node that is gone.
+/// Returns the index, and the evaluations that were committed with the change.
 pub(crate) async fn write(
     server: &Server,
     concerned: Option<&Node>,

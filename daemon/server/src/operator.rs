@@ -1,4 +1,4 @@
-//! The operator's calls: scheduler configuration, raft configuration, snapshots.
+//! Operator endpoints: scheduler configuration, Raft configuration, Autopilot and snapshots.
 
 use std::io::{Read, Write};
 
@@ -15,7 +15,7 @@ use crate::leader;
 use crate::queue::Paused;
 use crate::server::Server;
 
-/// Does something in a task of its own: what is written is taken notice of here, too, when whoever asked for it has gone away.
+/// Runs a future in its own task, so that the steps after a commit still run if the caller disconnects.
 pub(crate) async fn run_to_completion<T: Send + 'static>(
     server: &Server,
     work: impl Future<Output = EndpointResult<T>> + Send + 'static,
@@ -24,7 +24,7 @@ pub(crate) async fn run_to_completion<T: Send + 'static>(
     done.ok().flatten().unwrap_or_else(|| Err(ProposeError::Stopped.into()))
 }
 
-/// Sets the scheduler configuration; with `check_index` only if it still has that modify index. Whether it was set.
+/// Sets the scheduler configuration, with `check_index` as a check-and-set index. Returns whether it was set.
 pub async fn set_scheduler_configuration(
     server: &Server,
     _caller: &Caller,
@@ -49,7 +49,7 @@ async fn set_and_pause(server: Server, set: SchedulerConfigurationSet) -> Endpoi
     match committed.response.refused() {
         None => {
             server.queue().set_paused(paused);
-            // What waits for room may push others out now.
+            // Blocked evaluations may now be able to preempt.
             leader::unblock_all(&server, &server.state());
             Ok((committed.index, true))
         }
@@ -58,12 +58,12 @@ async fn set_and_pause(server: Server, set: SchedulerConfigurationSet) -> Endpoi
     }
 }
 
-/// Keeps a note with the command of the next release (tests of upgrades). The index at which it counts.
+/// Commits a note with the next release's command, for upgrade tests. Returns its index.
 pub async fn rehearse(server: &Server, _caller: &Caller, note: String) -> EndpointResult<u64> {
     Ok(server.commit(Command::Rehearsal(Rehearsal { note: note.into() })).await?.index)
 }
 
-/// The servers of the cluster, as raft knows them.
+/// The Raft configuration.
 pub fn raft_configuration(server: &Server, _caller: &Caller) -> EndpointResult<RaftConfiguration> {
     let configuration = server.raft().configuration();
     let servers = configuration.members.into_iter().map(|member| RaftServer {
@@ -77,7 +77,7 @@ pub fn raft_configuration(server: &Server, _caller: &Caller) -> EndpointResult<R
     Ok(RaftConfiguration { index: configuration.index, servers: servers.collect() })
 }
 
-/// A server, as operators name it.
+/// A reference to a Raft peer in an operator's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Named<'a> {
     /// By its id.
@@ -99,7 +99,7 @@ fn find(server: &Server, named: Named<'_>) -> EndpointResult<nomadd_raft::Member
     found.ok_or_else(|| EndpointError::refused(format!("{what} {value:?} was not found in the Raft configuration")))
 }
 
-/// Removes a server that will not come back.
+/// Removes a server from the Raft configuration.
 pub async fn remove_peer(server: &Server, _caller: &Caller, named: Named<'_>) -> EndpointResult<()> {
     let member = find(server, named)?;
     let voters = server.raft().configuration().members.iter().filter(|member| member.voter).count();
@@ -125,7 +125,7 @@ pub async fn transfer_leadership(server: &Server, _caller: &Caller, named: Named
     server.raft().transfer(Some(member.id)).await.map_err(|error| EndpointError::refused(error.to_string()))
 }
 
-/// Sets autopilot's configuration; with `check_index` only if it still has that modify index. Whether it was set.
+/// Sets the Autopilot configuration, with `check_index` as a check-and-set index. Returns whether it was set.
 pub async fn set_autopilot(
     server: &Server,
     _caller: &Caller,
@@ -141,30 +141,30 @@ pub async fn set_autopilot(
     }
 }
 
-/// How a server is, for autopilot's report.
+/// A server's entry in the Autopilot health report.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ServerHealth {
     /// Its id.
     pub id: String,
     /// Its name and address.
     pub server: nomadd_raft::Server,
-    /// Gossip's word.
+    /// Its gossip status.
     pub status: &'static str,
-    /// Whether it leads.
+    /// Whether it is the leader.
     pub leader: bool,
-    /// Whether it votes.
+    /// Whether it is a voter.
     pub voter: bool,
-    /// Whether it keeps up.
+    /// Whether it is healthy.
     pub healthy: bool,
-    /// How long ago it was heard.
+    /// The time since the last contact.
     pub last_contact: Option<std::time::Duration>,
-    /// The last entry it has.
+    /// The index of its last log entry.
     pub last_index: u64,
-    /// Since when it is as it is.
+    /// The time since which its health has not changed.
     pub stable_since: nomadd_model::Time,
 }
 
-/// How each server is, as the leader sees it.
+/// The health of each server, as the leader sees it.
 pub fn health(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ServerHealth>> {
     let index = server.state().index();
     let Some(cluster) = server.cluster() else {
@@ -216,16 +216,17 @@ pub async fn save_snapshot(
     server.raft().snapshot_save(out).await.map_err(|error| of_snapshot(&error))
 }
 
-/// What a restore does when the snapshot has data whose root keys this cluster lacks.
+/// The handling of a snapshot that has data whose root keys this cluster lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MissingKeys {
-    /// It is refused, and nothing changes.
+    /// The restore is rejected, and nothing changes.
     Refuse,
-    /// It goes on; the data is unreadable until the keys are imported.
+    /// The restore proceeds, and the data is unreadable until the keys are imported.
     Force,
 }
 
-/// Puts the state of a snapshot in the place of this cluster's. All of it is checked first, also that its data can be decrypted.
+/// Replaces the cluster's state with a snapshot. The whole snapshot is verified first, including that its data can be
+/// decrypted.
 pub async fn restore_snapshot(
     server: &Server,
     caller: &Caller,
@@ -256,7 +257,7 @@ async fn restore(server: Server, from: impl Read + Send + 'static, missing: Miss
     Ok(index)
 }
 
-/// The whole chain of what went wrong, in one sentence.
+/// Converts a snapshot error, with its chain of causes.
 fn of_snapshot(error: &SnapshotError) -> EndpointError {
     let status = match error {
         SnapshotError::Foreign

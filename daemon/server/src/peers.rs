@@ -1,7 +1,7 @@
-//! The other servers: connections with them, who leads, and up to where a consistent read has to wait.
+//! The other servers: connections to them, the current leader, and the read index for consistent reads.
 //!
-//! Knows them from the raft configuration (who they are) and nothing of gossip. Asks and waits; what is answered to others is
-//! `surface`.
+//! Peers come from the Raft configuration, not from gossip. This is the calling side; `rpc_service` handles incoming
+//! calls.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,16 +22,16 @@ use crate::cluster::Cluster;
 use crate::members::witnesses::Witnesses;
 use crate::server::Server;
 
-/// A server that was not heard for so long is not in contact.
+/// A server that has not responded for this long is out of contact.
 pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a server may take to answer a small question.
+/// The timeout of a small request to another server.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a server keeps to whom it forms a cluster with.
+/// How long a bootstrap promise is binding.
 const BOOTSTRAP_PROMISE_TTL: Span = Span::from_secs(30);
-/// How long a read waits until this server has applied what it must show.
+/// How long a consistent read waits for this server to apply the read index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Another server.
+/// Another server of the Raft configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// Its id.
@@ -40,18 +40,18 @@ pub struct Peer {
     pub name: String,
     /// `HOST:PORT` of its RPC port.
     pub address: String,
-    /// Whether it leads.
+    /// Whether it is the leader.
     pub leader: bool,
 }
 
-/// What a server keeps of the others.
+/// A server's state about its peers.
 #[derive(Debug)]
 pub(crate) struct Peers {
     dial: Option<Arc<dyn Dial>>,
     /// No other server is in the raft configuration, as far as the leader knows.
     alone: AtomicBool,
     reads: Mutex<Reads>,
-    /// With whom this server forms a new cluster, and until when it keeps to that (`Server::steady`).
+    /// The server that this one has promised to bootstrap with, and the promise's expiry on the monotonic clock.
     promised: Mutex<Option<(NodeId, Time)>>,
     cluster: OnceLock<Cluster>,
     witnesses: Witnesses,
@@ -59,7 +59,7 @@ pub(crate) struct Peers {
     pub(crate) keyring: tokio::sync::Mutex<()>,
 }
 
-/// Consistent reads that wait for an index: all that come while one question is under way share the next.
+/// Consistent reads that wait for a read index. All that arrive during one request share the next request.
 #[derive(Debug, Default)]
 struct Reads {
     in_flight: bool,
@@ -80,8 +80,8 @@ impl Peers {
     }
 }
 
-/// Whether what answers at an address is the host that gave it: at a loopback address this server finds its own, unless its
-/// whole cluster lives there.
+/// Whether probing an address says anything about the host that advertised it. A loopback address reaches this server's
+/// own host, which is right only if the whole cluster runs there.
 fn is_probe_meaningful(address: &str, own: &str) -> bool {
     let is_loopback = |text: &str| text.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
     !address.is_empty() && (!is_loopback(address) || is_loopback(own))
@@ -90,9 +90,9 @@ fn is_probe_meaningful(address: &str, own: &str) -> bool {
 /// Whether this server is the only one of its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Company {
-    /// There is no other.
+    /// There is no other server.
     Alone,
-    /// There are others, or will be in a moment.
+    /// There are other servers, or one is being added.
     Others,
 }
 
@@ -123,7 +123,7 @@ impl Server {
         self.peers().dial.as_ref().map(|dial| dial.dial(address)).ok_or(RpcError::Unreachable)
     }
 
-    /// Whether the host of `HOST:PORT` answers to a bare connection, refuses it, or is silent.
+    /// Opens a TCP connection to `HOST:PORT`, and reports whether the host accepts it, refuses it or is silent.
     pub(crate) async fn probe(&self, address: &str) -> Reach {
         match &self.peers().dial {
             Some(dial) if is_probe_meaningful(address, &self.config().rpc_address) => dial.probe(address).await,
@@ -141,11 +141,11 @@ impl Server {
     pub fn company(&self) -> Company {
         if self.peers().alone.load(Ordering::Acquire) { Company::Alone } else { Company::Others }
     }
-    /// Notes whether there are other servers. The leader says so before it takes the first one in.
+    /// Records whether there are other servers. The leader sets this before it adds the first one.
     pub(crate) fn set_cluster_mode(&self, company: Company) {
         self.peers().alone.store(company == Company::Alone, Ordering::Release);
     }
-    /// Looks at the raft configuration.
+    /// Updates the cluster mode from the Raft configuration.
     pub(crate) fn refresh_cluster_mode(&self) {
         self.set_cluster_mode(if self.others().is_empty() { Company::Alone } else { Company::Others });
     }
@@ -168,7 +168,7 @@ impl Server {
         }
     }
 
-    /// The index that a consistent read has to show.
+    /// The index that a consistent read must reflect.
     async fn read_index(&self) -> Result<u64, RpcError> {
         if self.leads() {
             return self.raft().read_barrier().await.map_err(|_| RpcError::NoLeader);
@@ -178,12 +178,12 @@ impl Server {
         Ok(within(RPC_TIMEOUT, asked).await?.index)
     }
 
-    /// Promises to form a new cluster with one server only; whether the promise is given.
+    /// Promises to bootstrap with this server and no other. Returns whether the promise is given.
     pub(crate) fn promise(&self, id: NodeId) -> bool {
         if !self.raft().configuration().members.is_empty() {
             return false;
         }
-        // Clocks are set while hosts start for the first time, which is when clusters are formed.
+        // Use the monotonic clock: wall clocks are often stepped at first boot, which is when clusters bootstrap.
         let now = self.steady();
         let mut promised = self.peers().promised.lock().unwrap_or_else(PoisonError::into_inner);
         match *promised {
@@ -195,7 +195,7 @@ impl Server {
         }
     }
 
-    /// The servers as gossip knows them; none where this agent has no gossip.
+    /// The gossip view of the cluster; `None` if this agent has no gossip.
     pub fn cluster(&self) -> Option<&Cluster> {
         self.peers().cluster.get()
     }
@@ -207,16 +207,16 @@ impl Server {
         &self.peers().witnesses
     }
     pub(crate) fn set_cluster(&self, cluster: Cluster) {
-        // An agent has one gossip.
+        // An agent has only one gossip pool, so this is set once.
         let _twice = self.peers().cluster.set(cluster);
     }
 
-    /// How servers take care of each other.
+    /// The Autopilot configuration in force.
     pub fn autopilot(&self) -> Settings {
         self.state().autopilot_configuration().map_or(self.config().autopilot, Settings::from)
     }
 
-    /// The server that holds the control stream of a node, when another one does.
+    /// Finds the other server that holds a node's control stream, if any.
     pub async fn who_holds(&self, node_id: NodeId) -> Option<Peer> {
         let (sender, mut answers) = tokio::sync::mpsc::channel(1);
         for other in self.others() {
@@ -226,7 +226,7 @@ impl Server {
                 let request = NodeHereRequest { node_id, ..NodeHereRequest::default() };
                 let asked = call::<_, NodeHereResponse>(&*connection, Method::NodeHere, &request);
                 if matches!(within(RPC_TIMEOUT, asked).await, Ok(answer) if answer.here) {
-                    // Only the first answer counts.
+                    // Only the first response counts.
                     let _late = sender.try_send(other);
                 }
             });
@@ -236,7 +236,7 @@ impl Server {
     }
 }
 
-/// Asks as long as somebody waits; who came while a question was under way is answered by the next.
+/// Requests read indexes while reads are waiting. A read that arrives during a request is served by the next one.
 async fn serve_read_index_waiters(server: Server) {
     loop {
         let waiting = {
@@ -250,13 +250,13 @@ async fn serve_read_index_waiters(server: Server) {
         }
         let index = server.read_index().await.ok();
         for waiting in waiting {
-            // Who went away needs no answer.
+            // The read may have been cancelled.
             let _gone = waiting.send(index);
         }
     }
 }
 
-/// A call with a limit of its own.
+/// Runs an RPC with a timeout.
 pub(crate) async fn within<T>(
     limit: Duration,
     asked: impl Future<Output = Result<T, RpcError>>,

@@ -1,7 +1,7 @@
-//! The leader's queue of work: broker and blocked evaluations behind one lock, and who waits for them.
+//! The leader's evaluation queue: the broker and the blocked evaluations behind one lock.
 //!
-//! Performs the actions of the two state machines: wakes workers, carries evaluations from one to the other, and collects in
-//! the outbox what has to be written (`duty::outbox` writes it). Fed by `duty::feeder` with what was applied.
+//! It performs the actions of both state machines: it wakes workers, moves evaluations between the two, and collects
+//! status changes in an outbox that `leader::outbox` commits. `leader::enqueue` feeds it the applied changes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,28 +13,28 @@ use tokio::sync::Notify;
 use crate::blocked::{self, Blocked};
 use crate::broker::{self, Broker, Delivery, Limits, Now, StaleDelivery, Token, key_of};
 
-/// Something to be written, found while evaluations were moved about.
+/// An evaluation that ended without a worker, and whose status must be committed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OutboxEntry {
     /// A newer evaluation of the job was processed.
     Superseded(EvaluationId),
-    /// Another evaluation blocks for the same job.
+    /// Another evaluation is blocked for the same job.
     Duplicate(Arc<Evaluation>),
-    /// It was delivered too often.
+    /// It reached the delivery limit.
     GaveUp(Arc<Evaluation>),
 }
 
-/// More workers than all servers of a cluster have.
+/// The bound on tracked follower workers.
 const MAX_REMOTE_WORKERS: usize = 1024;
 
-/// How much waits where.
+/// Counts of evaluations by stage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// In the broker.
     pub broker: broker::Stats,
     /// Blocked.
     pub blocked: blocked::Stats,
-    /// To be written as ended.
+    /// In the outbox.
     pub cancelable: usize,
 }
 
@@ -45,13 +45,13 @@ struct Inner {
     broker: Broker,
     blocked: Blocked,
     outbox: Vec<OutboxEntry>,
-    /// What workers on other servers were given last.
+    /// The last delivery to each follower worker.
     given: BTreeMap<u64, (EvaluationId, Token)>,
-    /// When `run_timers` looks again, on the steady clock; never, when nothing is due.
+    /// When `run_timers` wakes next, on the monotonic clock; `None` if nothing is due.
     planned: Option<Time>,
 }
 
-/// The queue; handed out as a borrow by the server.
+/// The evaluation queue, owned by the server.
 #[derive(Debug)]
 pub struct Queue {
     clock: Clock,
@@ -85,8 +85,9 @@ impl Queue {
         }
     }
 
-    /// Begins anew with the open evaluations of the state (a new leader, or after a restore). Blocked ones go on at once when
-    /// one of these nodes, each with its class and the index of its change, has changed since they were worked on.
+    /// Resets the queue to the state's open evaluations, on a new leader or after a restore. `schedulable_nodes` gives
+    /// each node's class and the index of its last change; a blocked evaluation that predates a relevant change is
+    /// unblocked at once.
     pub fn restore<'a>(
         &self,
         open: impl Iterator<Item = &'a Arc<Evaluation>>,
@@ -101,10 +102,10 @@ impl Queue {
         inner.outbox.clear();
         inner.given.clear();
         for (node, class, index) in schedulable_nodes {
-            // Nothing waits yet: this is remembered for those that come now.
+            // Nothing is blocked yet. The change is recorded for the evaluations that are added below.
             inner.blocked.unblock(*node, class, *index, self.clock.steady());
         }
-        // In the order in which they came, as if there had been no restart.
+        // Keep the original order, as if the leader had not changed.
         let mut open: Vec<_> = open.collect();
         open.sort_unstable_by_key(|evaluation| (evaluation.create_index, evaluation.id));
         for evaluation in open {
@@ -112,7 +113,7 @@ impl Queue {
         }
     }
 
-    /// Forgets everything: this server no longer leads.
+    /// Clears the queue when this server loses leadership.
     pub fn clear(&self) {
         let mut inner = self.lock();
         inner.leading = false;
@@ -122,7 +123,7 @@ impl Queue {
         inner.given.clear();
     }
 
-    /// Lets evaluations wait, or be worked on again; what is with a worker stays there.
+    /// Pauses or resumes delivery. Evaluations in flight are not affected.
     pub fn set_paused(&self, paused: Paused) {
         let mut inner = self.lock();
         inner.paused = paused == Paused::Yes;
@@ -141,7 +142,7 @@ impl Queue {
         self.perform_broker(&mut inner, actions);
     }
 
-    /// Takes in what was written about an evaluation.
+    /// Routes a committed evaluation to the broker or the blocked set, according to its status.
     pub fn feed(&self, evaluation: Arc<Evaluation>) {
         let mut inner = self.lock();
         if inner.leading {
@@ -149,21 +150,21 @@ impl Queue {
         }
     }
 
-    /// A node came, became ready or has room again.
+    /// Unblocks evaluations after a node joined, became ready or gained capacity.
     pub fn unblock(&self, node: NodeId, class: &Text, index: u64) {
         let mut inner = self.lock();
         let actions = inner.blocked.unblock(node, class, index, self.clock.steady());
         self.perform_blocked(&mut inner, actions);
     }
 
-    /// Evaluations whose plans were refused too often are tried again when they have waited.
+    /// Retries the evaluations whose plans were rejected too often, once their backoff has elapsed.
     pub fn unblock_conflicts(&self) {
         let mut inner = self.lock();
         let actions = inner.blocked.unblock_conflicts(self.clock.steady());
         self.perform_blocked(&mut inner, actions);
     }
 
-    /// The next evaluation; waits for one.
+    /// Waits for the next evaluation.
     pub async fn take(&self) -> Delivery {
         self.take_of(&[]).await
     }
@@ -188,8 +189,8 @@ impl Queue {
         }
     }
 
-    /// The next evaluation for a worker on another server, by its number. It asks for one at a time: what it was given
-    /// before and has not settled was lost on the way, there or back, and comes again without waiting for its time to be over.
+    /// Waits for the next evaluation for a follower worker. A worker holds one delivery at a time, so an unacknowledged
+    /// earlier one was lost in transit. That one is nacked at once, without waiting for its timeout.
     pub async fn take_for(&self, worker: u64, kinds: &[Text]) -> Delivery {
         let before = self.lock().given.remove(&worker);
         if let Some((id, token)) = before
@@ -206,7 +207,7 @@ impl Queue {
         delivery
     }
 
-    /// The worker is done with it.
+    /// Acknowledges a delivery.
     pub fn acknowledge(&self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
         let mut inner = self.lock();
         let actions = inner.broker.acknowledge(id, token, self.now())?;
@@ -214,7 +215,7 @@ impl Queue {
         Ok(())
     }
 
-    /// The worker could not finish it.
+    /// Rejects a delivery that the worker could not finish.
     pub fn nack(&self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
         let mut inner = self.lock();
         let actions = inner.broker.nack(id, token, self.now())?;
@@ -223,23 +224,23 @@ impl Queue {
         Ok(())
     }
 
-    /// The worker waits for its plan: that time is not its own.
+    /// Pauses the nack timer while the worker waits for a commit.
     pub fn pause(&self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
         self.lock().broker.pause(id, token)
     }
 
-    /// Pauses a delivery until the guard is let go, also by a call that is given up in the middle.
+    /// Pauses the nack timer until the guard is dropped, which also covers a cancelled call.
     pub fn pausing(&self, id: EvaluationId, token: Token) -> Result<PauseGuard<'_>, StaleDelivery> {
         self.pause(id, token)?;
         Ok(PauseGuard { queue: self, id, token, over: false })
     }
 
-    /// The worker goes on.
+    /// Restarts the nack timer.
     pub fn resume(&self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
         self.lock().broker.resume(id, token, self.now())
     }
 
-    /// What has to be written; waits for something.
+    /// Waits for outbox entries and takes them.
     pub async fn ended(&self) -> Vec<OutboxEntry> {
         loop {
             let notified = self.outbox.notified();
@@ -253,7 +254,7 @@ impl Queue {
         }
     }
 
-    /// Lets time pass for delayed evaluations and silent workers, for ever.
+    /// Runs the timers of delayed evaluations and of deliveries. Never returns.
     pub async fn run_timers(&self) {
         loop {
             let due = self.due.notified();
@@ -268,7 +269,7 @@ impl Queue {
                 inner.planned.map(|next| next.since(now.steady).to_std())
             };
             match next {
-                // At least a millisecond: the clock of the system may run a little behind the timer.
+                // Sleep at least a millisecond, because the system clock may be slightly behind the timer.
                 Some(wait) => {
                     tokio::select! {
                         () = tokio::time::sleep(wait.max(std::time::Duration::from_millis(1))) => {}
@@ -280,12 +281,12 @@ impl Queue {
         }
     }
 
-    /// Whether it is with a worker at the moment.
+    /// Whether a worker is processing the evaluation.
     pub fn is_in_flight(&self, id: EvaluationId) -> bool {
         self.lock().broker.is_in_flight(id)
     }
 
-    /// How much waits where.
+    /// Returns the counts of evaluations by stage.
     pub fn stats(&self) -> Stats {
         let inner = self.lock();
         Stats { broker: inner.broker.stats(), blocked: inner.blocked.stats(), cancelable: inner.outbox.len() }
@@ -315,10 +316,10 @@ impl Queue {
             EvaluationStatus::Complete | EvaluationStatus::Failed | EvaluationStatus::Canceled => {
                 inner.blocked.forget(&[evaluation.id]);
                 if evaluation.status == EvaluationStatus::Complete && evaluation.failed_tg_allocs.is_empty() {
-                    // Everything is placed: what waited for room has nothing to wait for. Its record is written by apply.
+                    // Everything is placed, so the job's blocked evaluation is obsolete. `apply` updates its status.
                     inner.blocked.untrack(&key_of(&evaluation));
                 }
-                // A worker's own result comes by here, too, before it is acknowledged: that delivery stays.
+                // A worker's own result also arrives here before its acknowledgement, and that delivery must stay.
                 if !inner.broker.is_in_flight(evaluation.id) {
                     let actions = inner.broker.forget(&[evaluation.id]);
                     self.perform_broker(inner, actions);
@@ -353,7 +354,7 @@ impl Queue {
         }
     }
 
-    /// Wakes `run_timers` when something is due before it would look by itself; what is due later than planned it finds then.
+    /// Wakes `run_timers` if something is due before its planned wake-up.
     fn reschedule_timer(&self, inner: &Inner) {
         if let Some(next) = inner.broker.next_due()
             && inner.planned.is_none_or(|planned| next < planned)
@@ -376,7 +377,7 @@ impl Queue {
     }
 }
 
-/// A delivery whose time stands still.
+/// Keeps a delivery's nack timer paused until it is dropped.
 #[derive(Debug)]
 pub struct PauseGuard<'q> {
     queue: &'q Queue,
@@ -386,7 +387,7 @@ pub struct PauseGuard<'q> {
 }
 
 impl PauseGuard<'_> {
-    /// The worker goes on; refused when the delivery is in other hands by now.
+    /// Restarts the nack timer. Fails if the evaluation has been redelivered.
     pub fn end(mut self) -> Result<(), StaleDelivery> {
         self.over = true;
         self.queue.resume(self.id, self.token)
@@ -396,7 +397,7 @@ impl PauseGuard<'_> {
 impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
         if !self.over {
-            // A stale delivery is in somebody else's hands already.
+            // A stale delivery has already been redelivered.
             let _ = self.queue.resume(self.id, self.token);
         }
     }
@@ -405,9 +406,9 @@ impl Drop for PauseGuard<'_> {
 /// Whether the operator has paused the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Paused {
-    /// Evaluations wait.
+    /// No evaluations are delivered.
     Yes,
-    /// Evaluations are worked on.
+    /// Evaluations are delivered.
     No,
 }
 

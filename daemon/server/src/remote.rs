@@ -1,6 +1,4 @@
-//! What other servers ask of this one: raft's messages, and the leader's half of the workers that run on followers.
-//!
-//! Decodes, does, encodes. Called by `surface`.
+//! Handlers for RPCs from other servers: Raft messages, requests of follower workers, and root key replication.
 
 use std::time::Duration;
 
@@ -16,17 +14,17 @@ use crate::keyring;
 use crate::server::Server;
 use crate::worker::reblock_if_unchanged;
 
-/// The longest wait for an evaluation.
+/// The longest that a dequeue request waits for an evaluation.
 const MAX_DEQUEUE_WAIT: Duration = Duration::from_secs(5);
-/// A token on the wire holds the term above these bits: a token of another leadership does not count.
+/// A token on the wire carries the Raft term above these bits, so that a token from another leadership is rejected.
 const TERM_SHIFT: u32 = 40;
 
-/// A message of the consensus.
+/// Handles a Raft message.
 pub(crate) async fn raft(server: &Server, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
     server.raft().answer(method, request).await
 }
 
-/// What a worker on another server asks of the leader.
+/// Handles a follower worker's request on the leader.
 pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
     let leadership = server.raft().leadership().borrow().clone();
     if !leadership.leading {
@@ -77,7 +75,7 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
         Method::PlanSubmit => {
             let PlanSubmitRequest { id, token: wire, plan, evaluations } = decode(request)?;
             let token = token(wire)?;
-            // The worker's time stands still while its plan is written, and no longer than it waits for that.
+            // Pause the nack timer during the commit, but only for as long as the worker waits for it.
             let pausing = server.queue().pausing(id, token).map_err(stale)?;
             let written = server.plans().write(Submission { plan, evaluations }).await;
             pausing.end().map_err(stale)?;
@@ -85,7 +83,8 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
         }
         Method::EvaluationsWrite => {
             let EvaluationsWriteRequest { evaluations, id, token: wire } = decode(request)?;
-            // What a late worker has found is out of date. Until its outcome is written the delivery stays in its hands.
+            // The result of a stale delivery is outdated. A current delivery must not time out until its result is
+            // committed.
             let _pausing = match wire {
                 0 => None,
                 wire => Some(server.queue().pausing(id, token(wire)?).map_err(stale)?),
@@ -100,10 +99,10 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
     }
 }
 
-/// A server without root keys asks for them.
+/// Handles a request for root keys.
 pub(crate) async fn keyring(server: &Server, request: &[u8]) -> Result<Vec<u8>, RpcError> {
     let request: KeyringWrapRequest = decode(request)?;
-    // Any server hands keys out, since a new leader may lack one; only the leader stores wrappings.
+    // Any server returns keys, because a new leader may lack one. Only the leader stores wrappings.
     if !request.wrapped.is_empty() && !server.leads() {
         return Err(RpcError::NoLeader);
     }
@@ -115,7 +114,7 @@ fn stale(stale: StaleDelivery) -> RpcError {
     RpcError::Refused(stale.to_string())
 }
 
-/// An endpoint's error as other agents understand it.
+/// Converts an endpoint error to an RPC error.
 pub(crate) fn of_endpoint(error: EndpointError) -> RpcError {
     match error.status {
         429 => RpcError::Busy,

@@ -1,6 +1,6 @@
-//! Whether a failed allocation may be placed again: the server's view, to know if an evaluation is worth its while.
+//! The server's check of whether a failed allocation may be rescheduled.
 //!
-//! The scheduler decides; this only keeps away evaluations that could change nothing.
+//! The scheduler makes the decision. This check only avoids evaluations that could change nothing.
 
 use nomadd_model::{Allocation, ClientStatus, DesiredStatus, Duration, ReschedulePolicy, TaskGroup, Time};
 use nomadd_state::State;
@@ -10,7 +10,7 @@ pub fn group_of<'a>(state: &'a State, allocation: &Allocation) -> Option<&'a Tas
     state.job_of(allocation)?.group(&allocation.task_group)
 }
 
-/// Whether it failed and its policy lets it be placed again.
+/// Whether an allocation failed and its policy allows rescheduling.
 pub fn eligible(state: &State, allocation: &Allocation, failed: Time) -> bool {
     allocation.client_status == ClientStatus::Failed
         && allocation.desired_status == DesiredStatus::Run
@@ -29,7 +29,7 @@ fn policy_allows(policy: &ReschedulePolicy, allocation: &Allocation, failed: Tim
     tracker.events.iter().filter(|event| event.reschedule_time >= from).count() < attempts
 }
 
-/// When it failed: the latest end of its tasks, or its last change.
+/// The time at which an allocation failed: when its last task finished, or else its last modification.
 pub fn failed_at(allocation: &Allocation) -> Time {
     let ends = allocation.task_states.values().map(|state| state.finished_at);
     ends.max().filter(|end| end.0 != 0).unwrap_or(Time(allocation.modify_time))

@@ -1,7 +1,7 @@
-//! What a server answers to nodes and to other servers: the whole RPC surface.
+//! The server's RPC service, which dispatches all calls from nodes and other servers.
 //!
-//! Methods of nodes are answered by the leader and passed on to it by the others; a node's allocations are pushed by any
-//! server. Roles were checked by the listener. Called by the RPC listener, and within the process by the agent's own client.
+//! The leader handles node calls, and followers forward them; any server pushes allocations. The listener has already
+//! checked the caller's role. The agent's own client calls this service in process.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -26,7 +26,7 @@ use crate::{acl, identity, kv, remote, watch};
 /// Serves the agent's HTTP API over a byte stream.
 pub type ServeHttp = Box<dyn Fn(Tunnel) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
-/// The surface of a server; a clone is the same one.
+/// The RPC service of a server. Clones share the same state.
 #[derive(Clone)]
 pub struct Surface(Arc<Inner>);
 
@@ -37,14 +37,14 @@ struct Inner {
 }
 
 impl Surface {
-    /// The surface of a server.
+    /// Creates the service for a server.
     pub fn new(server: Server) -> Self {
         let nodes = NodeService::new(server.clone());
         Self(Arc::new(Inner { server, nodes, http: OnceLock::new() }))
     }
-    /// Says how the API is served on tunnels; until then they are refused.
+    /// Sets the handler that serves the HTTP API on tunnels. Until then, tunnels are rejected.
     pub fn serve_http(&self, serve: ServeHttp) {
-        // Only the agent's wiring says so, once.
+        // The agent sets this once at startup.
         let _twice = self.0.http.set(serve);
     }
 
@@ -114,7 +114,7 @@ impl Surface {
         }
     }
 
-    /// A node proves who it is. A server that has not yet applied its registration asks it to try again.
+    /// Checks a node's secret. A server that has not applied the node's registration yet asks it to retry.
     fn authenticate(&self, id: NodeId, secret: SecretId) -> Result<(), RpcError> {
         match self.0.server.state().node_secret(id) {
             Some(known) if known == secret => Ok(()),
@@ -160,7 +160,7 @@ impl Service for Surface {
             | Method::NodeEvents
             | Method::VolumeClaim
             | Method::VolumeRelease => self.of_node(peer, method, request).await,
-            // Apart, since what nodes say would carry the memory for it.
+            // Boxed, so that this large future does not add to the memory of every node call.
             _ => Box::pin(self.of_server(method, request)).await,
         }
     }
@@ -177,7 +177,7 @@ impl Service for Surface {
             Method::NodeAllocations => self.0.nodes.subscribe(peer, method, request, updates).await,
             Method::NodeWatch => {
                 let NodeWatchRequest { node_id, secret, key } = decode(request)?;
-                // A server that is behind would take the node's templates back to older data.
+                // A lagging server would roll the node's templates back to older data.
                 server.catch_up().await?;
                 self.authenticate(node_id, SecretId(secret.0))?;
                 let subscription =

@@ -1,4 +1,4 @@
-//! Search: ids that begin with a text, and names that contain one. Pure over the state.
+//! Prefix search for IDs and fuzzy search for names, as pure functions of the state.
 
 mod fuzzy;
 
@@ -9,10 +9,10 @@ use crate::error::{EndpointError, EndpointResult};
 
 pub use fuzzy::{fuzzy, fuzzy_where, fuzzy_with};
 
-/// How many matches a context answers.
+/// The maximum number of matches per context.
 const LIMIT: usize = 20;
 
-/// What can be searched, as Nomad names it, in the order of `all`.
+/// Nomad's search contexts, in the order of `all`.
 const CONTEXTS: [&str; 12] = [
     "allocs",
     "jobs",
@@ -28,12 +28,12 @@ const CONTEXTS: [&str; 12] = [
     "namespaces",
 ];
 
-/// Something that a search may find, as access control sees it.
+/// A search result, as the ACL check sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct Object<'a> {
     /// Nomad's name of its kind, such as `jobs` or `vars`.
     pub context: &'a str,
-    /// Empty for what belongs to no namespace.
+    /// The namespace; empty for an object that has none.
     pub namespace: &'a str,
     /// The path of a variable, or the name of a node pool or a namespace. Rules name no other objects, so it may be empty.
     pub id: &'a str,
@@ -57,7 +57,7 @@ impl Scope<'_> {
     }
 }
 
-/// Ids that begin with a text, of one kind or of all. `namespace` may be `*`.
+/// Finds IDs with a prefix, in one context or in all. `namespace` may be `*`.
 pub fn prefix(state: &State, namespace: &str, request: &SearchRequest) -> EndpointResult<SearchResponse> {
     prefix_where(state, namespace, request, &|_| true)
 }
@@ -171,7 +171,7 @@ fn take(found: impl Iterator<Item = String>) -> (Vec<String>, bool) {
     (found, truncated)
 }
 
-/// Whether a text can begin an id.
+/// Whether a string can be the prefix of a UUID.
 fn is_hexadecimal(prefix: &str) -> bool {
     prefix.len() <= 36 && prefix.bytes().all(|c| c.is_ascii_hexdigit() || c == b'-')
 }

@@ -1,7 +1,6 @@
-//! The handle of a server: what endpoints, duties and the HTTP room share.
+//! The server handle, shared by the endpoints, the leader's loops and the HTTP layer.
 //!
-//! Owns the wiring: the batches that write plans, evaluations and client updates, the queue of evaluations, the watch over
-//! nodes, the keystore. A clone is the same server.
+//! It owns the write batches, the evaluation queue, node liveness and the keystore.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -35,14 +34,14 @@ use crate::volumes::Coordinator;
 use crate::worker::pool::WorkerConfig;
 use crate::worker::{self, Evaluations};
 
-/// How many writes of each kind may wait.
+/// The number of writes of each kind that may be queued.
 const BATCH_QUEUE_CAPACITY: usize = 4096;
 
 /// How often, and how many times, a write checks whether the command set was raised.
 const COMMAND_SET_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
 const COMMAND_SET_CHECKS: usize = 1200;
 
-/// Why a server does not start.
+/// An error that prevents a server from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// Its keystore cannot be used.
@@ -50,7 +49,7 @@ pub enum StartError {
     Keystore(#[from] KeystoreError),
 }
 
-/// A server. A clone is the same one.
+/// A server. Clones share the same state.
 #[derive(Clone)]
 pub struct Server(Arc<ServerInner>);
 
@@ -67,7 +66,7 @@ struct ServerInner {
     dispatches: Batch<Dispatches>,
     liveness: Mutex<Liveness>,
     outage: Mutex<Outage>,
-    /// Wakes the watch over nodes.
+    /// Wakes the heartbeat loop.
     liveness_wake: Notify,
     keystore: Keystore,
     signing_key_demand: Demand,
@@ -79,16 +78,16 @@ struct ServerInner {
     lock_renewals: Renewals,
     volumes: Coordinator,
     leader_tasks: ArcSwap<Tasks>,
-    /// Held shared while a plan is made and written, alone by who had one refused.
+    /// Held shared while a plan is computed and committed, and exclusively by a worker whose plan was rejected.
     plan_retry_lock: RwLock<()>,
-    /// The servers that cannot apply all commands that this one can, as the leader last found them.
+    /// The servers that do not support this server's command set, as of the leader's last check.
     outdated_servers: ArcSwap<Vec<String>>,
     /// Counts how often the whole state was replaced.
     replaced: watch::Sender<u64>,
 }
 
 impl Server {
-    /// Starts a server over an open log. It begins to lead when the log says so.
+    /// Starts a server on an open Raft log. It starts the leader's loops when it is elected.
     pub fn start(config: Config, raft: Raft, runtime: Runtime) -> Result<Self, StartError> {
         let keystore = Keystore::open(&config.directory, config.id.clone())?;
         let plans = Plans { raft: raft.clone(), seeds: runtime.seeds.clone() };
@@ -152,27 +151,27 @@ impl Server {
         self.0.runtime.tasks.spawn_restarting(TaskKind::Background, name, move || run(server.clone()));
     }
 
-    /// The newest state. It never changes; take a new one to see what happened since.
+    /// An immutable snapshot of the newest state.
     pub fn state(&self) -> Arc<State> {
         self.0.raft.state()
     }
 
-    /// A watcher of keys: make it first, then look at the state, then wait.
+    /// Watches keys for changes. Create the watcher first, then read the state, then wait.
     pub fn watch(&self, keys: impl IntoIterator<Item = WatchKey>) -> Watcher {
         self.0.raft.watch(keys)
     }
 
-    /// The log.
+    /// The Raft node.
     pub fn raft(&self) -> &Raft {
         &self.0.raft
     }
 
-    /// What the server was told.
+    /// The server's configuration.
     pub fn config(&self) -> &Config {
         &self.0.config
     }
 
-    /// The nodes that are connected here.
+    /// The control streams of the nodes connected to this server.
     pub fn streams(&self) -> &Streams {
         &self.0.streams
     }
@@ -185,40 +184,40 @@ impl Server {
         &self.0.peers
     }
 
-    /// Clock, seeds, tasks, pool.
+    /// The runtime: clock, seeds, tasks and compute pool.
     pub fn runtime(&self) -> &Runtime {
         &self.0.runtime
     }
 
-    /// How much waits for the scheduler.
+    /// The lengths of the evaluation queue.
     pub fn queue_stats(&self) -> crate::queue::Stats {
         self.0.queue.stats()
     }
 
-    /// What was applied lately, for who wants to follow.
+    /// The buffer of the event stream.
     pub fn events(&self) -> &Events {
         &self.0.events
     }
 
-    /// Whether this server leads and takes writes: not while it lets another one lead.
+    /// Whether this server is the leader and accepts writes, which it does not during a leadership transfer.
     pub fn leads(&self) -> bool {
         self.0.raft.leads()
     }
-    /// Whether this server leads, also while it lets another one lead: that may come to nothing.
+    /// Whether this server is the leader, including during a leadership transfer, which may fail.
     pub(crate) fn is_leading(&self) -> bool {
         self.0.raft.leadership().borrow().leading
     }
-    /// Now.
+    /// The wall clock time.
     pub(crate) fn now(&self) -> Time {
         self.0.runtime.clock.now()
     }
 
-    /// Now, for what is waited for.
+    /// The monotonic time, for timers.
     pub(crate) fn steady(&self) -> Time {
         self.0.runtime.clock.steady()
     }
 
-    /// Writes a command; a refusal of `apply` is an error with Nomad's text.
+    /// Commits a command. A rejection by `apply` becomes an error with Nomad's message.
     pub(crate) async fn commit(&self, command: Command) -> EndpointResult<Committed> {
         let committed = self.propose(command).await?;
         match committed.response.refused() {
@@ -227,14 +226,15 @@ impl Server {
         }
     }
 
-    /// Writes a command, and leaves a refusal of `apply` in the response.
+    /// Commits a command, and leaves a rejection by `apply` in the response.
     pub(crate) async fn propose(&self, command: Command) -> EndpointResult<Committed> {
         self.await_command_set(command.since()).await;
         self.0.raft.propose(command).await.map_err(|error| self.explain_command_set_error(error))
     }
 
-    /// Waits while the leader is about to raise the command set: in a new cluster, and when `needed` is not in use yet although no
-    /// server is known to be behind. The caller goes on after the timeout, and its write is then refused with the reason.
+    /// Waits while the leader is about to raise the command set: in a new cluster, and when `needed` is not enabled yet
+    /// although no server is known to be outdated. After the timeout the caller continues, and its write is rejected
+    /// with the reason.
     pub(crate) async fn await_command_set(&self, needed: CommandSet) {
         let is_pending = || {
             let (state, own) = (self.state(), self.0.raft.commands());
@@ -262,7 +262,7 @@ impl Server {
             other => other.into(),
         }
     }
-    /// Notes which servers cannot apply all commands that this one can.
+    /// Records the servers that do not support this server's command set.
     pub(crate) fn set_outdated_servers(&self, outdated_servers: Vec<String>) {
         self.0.outdated_servers.store(Arc::new(outdated_servers));
     }
@@ -314,12 +314,12 @@ impl Server {
     pub(crate) fn outage(&self) -> MutexGuard<'_, Outage> {
         self.0.outage.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    /// Notes that there is a leader.
+    /// Records that the cluster has a leader.
     pub(crate) fn record_leader(&self) {
         let (index, now) = (self.state().index(), self.steady());
         self.outage().led(index, now);
     }
-    /// Up to which index of its last change a node that nobody hears may just come back later than the servers.
+    /// The modify index up to which a silent node may still be returning from an outage; see `liveness::Outage`.
     pub(crate) fn awaited(&self) -> u64 {
         self.outage().awaited(self.0.config.heartbeats.failover_ttl, self.steady())
     }
@@ -330,12 +330,12 @@ impl Server {
         let (state, now) = (self.state(), self.steady());
         self.liveness().restore(&state, &self.0.config.heartbeats, now);
     }
-    /// Notes that a node was heard of; returns the time to its next heartbeat.
+    /// Records a node's heartbeat and returns its next TTL.
     pub(crate) fn heard(&self, id: NodeId) -> nomadd_model::Duration {
         let jitter = (self.0.runtime.seeds.seed() >> 11) as f64 / (1_u64 << 53) as f64;
         self.liveness().heard(id, &self.0.config.heartbeats, jitter, self.steady())
     }
-    /// Tells the duties that the whole state was replaced.
+    /// Notifies the leader's loops that the state was replaced.
     pub(crate) fn notify_state_replaced(&self) {
         self.0.replaced.send_modify(|count| *count += 1);
     }
@@ -345,7 +345,7 @@ impl Server {
     pub(crate) fn replaced(&self) -> watch::Receiver<u64> {
         self.0.replaced.subscribe()
     }
-    /// The tasks of the present leadership.
+    /// The tasks of the current leadership.
     pub(crate) fn leader_tasks(&self) -> Arc<Tasks> {
         self.0.leader_tasks.load_full()
     }

@@ -1,4 +1,4 @@
-//! Who leads, who are the servers, which regions there are.
+//! Status endpoints: the leader, the peers and the regions.
 
 use crate::server::Server;
 

@@ -1,6 +1,7 @@
-//! The control streams of nodes, and the tunnels that are ordered over them: how servers reach nodes, which only dial out.
+//! The control streams of the nodes connected to this server, and the tunnels requested over them. Nodes only dial out,
+//! so this is how servers reach them.
 //!
-//! Owns who is connected here. A node of this process is connected as any other.
+//! A client in the same process connects like any other.
 
 mod operations;
 
@@ -18,25 +19,25 @@ pub(crate) use operations::{OPERATION_TIMEOUT, OperationResult};
 
 /// How long a node may take to open a tunnel.
 const TUNNEL_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many tunnels may be ordered at a time.
+/// The maximum number of outstanding tunnel requests.
 const MAX_PENDING_TUNNELS: usize = 4096;
 
-/// After this long without a word a node is missed; it says something each second.
+/// A node is silent after this long without a keepalive. It sends one every second.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1900);
-/// A node that closed its stream is missed when it has not opened another by then.
+/// A node that closed its stream is reported unless it opens another within this time.
 const REOPEN_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How often a node that is missed is told.
+/// How often a silent node is reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a node is missed after its stream has ended.
+/// How long a node is reported after its stream has ended.
 const LOST_RETENTION: Duration = Duration::from_secs(30);
 
-/// A node of this server that is missed.
+/// A silent node that is or was connected to this server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SilentNode {
     pub node: NodeId,
-    /// How long ago it was heard.
+    /// The time since its last message.
     pub quiet: Duration,
-    /// How its connection ended: nothing while it is only quiet.
+    /// How its connection ended; `None` while it is still open.
     pub end: Option<LinkEnd>,
 }
 
@@ -54,7 +55,7 @@ struct Lost {
     last_reported: Option<Instant>,
 }
 
-/// The streams of this server.
+/// The control streams that this server holds.
 #[derive(Default)]
 pub struct Streams(Mutex<Inner>);
 
@@ -62,17 +63,17 @@ pub struct Streams(Mutex<Inner>);
 struct Inner {
     last: u64,
     nodes: BTreeMap<NodeId, Open>,
-    /// Nodes whose stream ended with their connection, and that did not come back here.
+    /// Nodes whose connection ended and that have not reconnected here.
     lost: BTreeMap<NodeId, Lost>,
-    /// Nodes whose API could be reached from here when they opened their stream.
+    /// Nodes whose HTTP port was reachable from here when they opened their stream.
     reachable: BTreeSet<NodeId>,
-    /// This process stood still until then: quiet before that is its own.
+    /// The end of this process's last stall. Silence before that time does not count.
     stalled_until: Option<Instant>,
     pending_tunnels: BTreeMap<[u8; 16], (NodeId, oneshot::Sender<Tunnel>)>,
     operations: BTreeMap<[u8; 16], (NodeId, oneshot::Sender<OperationResult>)>,
 }
 
-/// A tunnel that somebody waits for: the order ends with the wait, also when who waits goes away before the node answers.
+/// Removes a tunnel request when its caller stops waiting, including by cancellation.
 struct PendingTunnel<'a> {
     streams: &'a Streams,
     id: [u8; 16],
@@ -95,7 +96,7 @@ impl Streams {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a node's stream; a newer one takes the place of an older. Returns its number.
+    /// Registers a node's stream, replacing an older one. Returns the stream's number.
     pub(crate) fn open(&self, node: NodeId, orders: mpsc::Sender<Vec<u8>>, link: Link) -> u64 {
         let mut inner = self.lock();
         inner.last += 1;
@@ -105,7 +106,7 @@ impl Streams {
         number
     }
 
-    /// The stream has ended; says whether it was the node's newest.
+    /// Removes a stream that has ended. Returns whether it was the node's newest.
     pub(crate) fn close(&self, node: NodeId, number: u64) -> bool {
         let mut inner = self.lock();
         let newest = inner.nodes.get(&node).is_some_and(|open| open.number == number);
@@ -115,7 +116,7 @@ impl Streams {
         newest
     }
 
-    /// The connection of a node whose stream has ended has ended, too.
+    /// Records that a node's connection has ended after its stream.
     pub(crate) fn lose(&self, node: NodeId, end: LinkEnd, quiet: Duration) {
         let mut inner = self.lock();
         if !inner.nodes.contains_key(&node) {
@@ -125,7 +126,7 @@ impl Streams {
         }
     }
 
-    /// Notes whether a node's API can be reached from here: only then its silence there says something.
+    /// Records whether a node's HTTP port is reachable from here. Only then does a failed probe mean anything.
     pub(crate) fn set_reachability(&self, node: NodeId, reach: Reach) {
         let mut inner = self.lock();
         match reach {
@@ -133,22 +134,22 @@ impl Streams {
             _ => inner.reachable.remove(&node),
         };
     }
-    /// Whether a node's API could be reached from here.
+    /// Whether a node's HTTP port was reachable from here.
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         self.lock().reachable.contains(&node)
     }
 
-    /// Nobody needs to be told of a node any more.
+    /// Stops reporting a node.
     pub(crate) fn forget(&self, node: NodeId) {
         self.lock().lost.remove(&node);
     }
 
-    /// Notes that this process stood still: nobody could be heard.
+    /// Records that this process was stalled and could not receive keepalives.
     pub(crate) fn record_stall(&self) {
         self.lock().stalled_until = Some(Instant::now());
     }
 
-    /// The nodes that are missed and have to be told of now, `most` of them.
+    /// Returns up to `limit` silent nodes that are due to be reported.
     pub(crate) fn missed(&self, limit: usize) -> Vec<SilentNode> {
         let now = Instant::now();
         let mut inner = self.lock();
@@ -170,7 +171,7 @@ impl Streams {
             (!waits && again(lost.last_reported)).then_some((missed, &mut lost.last_reported))
         });
         let mut missed: Vec<_> = open.chain(ended).collect();
-        // Who was never told of comes first: of many that stay missed each has its turn.
+        // Unreported nodes come first, then those reported longest ago, so that none is starved.
         missed.sort_by_key(|(_, last_reported)| **last_reported);
         missed.truncate(limit);
         let tell = |(missed, last_reported): (SilentNode, &mut Option<Instant>)| {
@@ -185,16 +186,16 @@ impl Streams {
         self.lock().nodes.contains_key(&node)
     }
 
-    /// For how long nothing was heard of a node that is connected here.
+    /// The time since the last message from a connected node.
     pub(crate) fn quiet(&self, node: NodeId) -> Option<Duration> {
         self.lock().nodes.get(&node).map(|open| open.link.quiet())
     }
-    /// Whether a node is connected here and says something.
+    /// Whether a node is connected here and sends keepalives.
     pub(crate) fn hears(&self, node: NodeId) -> bool {
         self.quiet(node).is_some_and(|quiet| quiet < KEEPALIVE_TIMEOUT)
     }
 
-    /// The nodes that are connected here and say something.
+    /// The nodes that are connected here and send keepalives.
     pub(crate) fn heard(&self) -> Vec<NodeId> {
         self.lock()
             .nodes
@@ -204,7 +205,7 @@ impl Streams {
             .collect()
     }
 
-    /// Has a node open a tunnel on which it serves its API. `id` is fresh and secret.
+    /// Asks a node to open a tunnel on which it serves its HTTP API. `id` must be unique and secret.
     pub async fn order(&self, node: NodeId, id: [u8; 16]) -> Result<Tunnel, RpcError> {
         let order = encode(&NodeOrder::OpenTunnel { id })?;
         let (sender, receiver) = oneshot::channel();
@@ -226,7 +227,7 @@ impl Streams {
         tokio::time::timeout(TUNNEL_OPEN_TIMEOUT, waited).await.unwrap_or(Err(RpcError::Unreachable))
     }
 
-    /// A node opened the tunnel that was ordered.
+    /// Accepts a tunnel that a node opened on request.
     pub(crate) fn arrived(&self, node: NodeId, id: [u8; 16], tunnel: Tunnel) -> Result<(), RpcError> {
         let unknown = || RpcError::Refused("this tunnel was not requested, or the request has timed out".to_owned());
         let mut inner = self.lock();

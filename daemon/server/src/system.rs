@@ -1,4 +1,4 @@
-//! The system's housekeeping on demand: remove what is over, count the summaries anew.
+//! System endpoints: garbage collection and reconciliation of job summaries.
 
 use nomadd_state::Command;
 
@@ -7,12 +7,12 @@ use crate::error::EndpointResult;
 use crate::leader::{AgePolicy, collect};
 use crate::server::Server;
 
-/// Removes everything that is over, whatever its age.
+/// Collects all terminal objects, whatever their age.
 pub async fn collect_garbage(server: &Server, _caller: &Caller) -> EndpointResult<()> {
     collect(server, AgePolicy::Any).await
 }
 
-/// Counts the summaries of all jobs anew.
+/// Recomputes the summaries of all jobs.
 pub async fn reconcile_summaries(server: &Server, _caller: &Caller) -> EndpointResult<u64> {
     Ok(server.commit(Command::JobSummariesReconcile).await?.index)
 }

@@ -1,4 +1,4 @@
-//! What the tests of this room share.
+//! Helpers for this crate's unit tests.
 
 use nomadd_raft::{Durability, Raft};
 use nomadd_runtime::Runtime;
@@ -7,8 +7,8 @@ use tempfile::TempDir;
 use crate::config::Config;
 use crate::server::Server;
 
-/// Opens a server in simulated surroundings; `change` alters what its log and the server itself are told. The folder of
-/// both is there until the `TempDir` is dropped.
+/// Opens a server on a simulated runtime. `change` adjusts the Raft and server configurations. The data directory
+/// exists until the `TempDir` is dropped.
 pub(crate) async fn open(change: impl FnOnce(&mut nomadd_raft::Config, &mut Config)) -> (TempDir, Server) {
     let (directory, runtime) = (tempfile::tempdir().unwrap(), Runtime::simulated(1));
     let name = nomadd_raft::Server { name: "server.global".into(), address: "127.0.0.1:4647".into() };

@@ -23,7 +23,7 @@ pub enum Written {
         /// The variable as it is now; only its namespace and path after a delete.
         variable: Variable,
     },
-    /// The check-and-set index did not match, or somebody else holds the lock.
+    /// The check-and-set index did not match, or another client holds the lock.
     Conflict {
         /// The index at which the conflict was found.
         index: u64,

@@ -1,8 +1,8 @@
 //! CSI and dynamic host volumes on the servers.
 //!
-//! `csi`, `snapshots` and `host` are the operator's calls, `claims` answers nodes, and `reconciler` finishes releases and
-//! deletions. The state decides who may hold a claim; these modules order the calls to plugins around its commands. A task locks
-//! a volume before it locks the volume's plugin.
+//! `csi`, `snapshots` and `host` are the operator's endpoints, `claims` serves nodes, and `reconciler` finishes
+//! releases and deletions. The state decides who may hold a claim; these modules sequence the plugin calls around its
+//! commands. Lock order: a volume first, then its plugin.
 
 pub(crate) mod claims;
 mod controller;
@@ -23,7 +23,7 @@ use crate::error::EndpointError;
 use crate::keyring::{self, Owner};
 use crate::server::Server;
 
-/// Whether the operator accepts going on without a node's confirmation.
+/// Whether to proceed without a node's confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Force {
     /// The call fails instead.
@@ -32,17 +32,17 @@ pub enum Force {
     Yes,
 }
 
-/// Orders the operations of this server on volumes. Nothing in it needs to survive a change of leader.
+/// Serialises this server's volume operations. Nothing in it needs to survive a leader change.
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
     plugins: KeyedLock<String>,
     csi_volumes: KeyedLock<JobKey>,
-    /// By namespace and name, which volumes on several nodes may share, and node.
+    /// Keyed by namespace, name and node, because volumes on several nodes may share a name.
     host_volumes: KeyedLock<(JobKey, String)>,
     claims: claims::InFlight,
 }
 
-/// The result of work that involves plugins: its error says whether trying again may help.
+/// The result of work that involves plugins. Its error says whether it is retryable.
 type Attempt<T> = Result<T, VolumeError>;
 
 impl From<VolumeError> for EndpointError {
@@ -63,7 +63,8 @@ fn permanent(message: impl ToString) -> VolumeError {
     VolumeError { message: message.to_string(), retryable: false }
 }
 
-/// Commits a command and returns its index. A failure of the log is retryable, a refusal only if it says to wait.
+/// Commits a command and returns its index. A Raft failure is retryable; a rejection is retryable only if it is
+/// temporary.
 async fn commit(server: &Server, command: Command) -> Attempt<u64> {
     let committed = server.propose(command).await.map_err(retryable)?;
     match committed.response.refused() {

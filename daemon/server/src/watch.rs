@@ -61,7 +61,7 @@ impl Subscription {
             key => WatchKey::of_data(key),
         };
         if is_encrypted(&key) {
-            // A value becomes readable when its key arrives.
+            // A value becomes readable when its root key is replicated to this server.
             keys.push(WatchKey::Table(Table::RootKeys));
         }
         if let Some(node) = node {
@@ -154,7 +154,7 @@ fn may_read(rules: &[Arc<Acl>], key: &DataKey) -> bool {
     }
 }
 
-/// Pushes a key's values to a node until the node goes away. A slow node skips values and gets the newest.
+/// Pushes a key's values to a node until it disconnects. A slow node skips values and gets the newest.
 pub(crate) async fn push(mut subscription: Subscription, updates: mpsc::Sender<Vec<u8>>) {
     while let Ok(slot) = updates.reserve().await {
         let value = tokio::select! {

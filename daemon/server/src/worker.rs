@@ -1,8 +1,9 @@
-//! A scheduling worker: takes an evaluation, lets the scheduler compute, has the plan written, writes what came of it.
+//! A scheduler worker: dequeues an evaluation, runs the scheduler, submits the plan and commits the evaluation's
+//! outcome.
 //!
-//! Several run on the leader (`work`) and on each follower (`help`). A plan that was committed only in part is made again from the
-//! newer state, a few times. The scheduler runs on the compute pool; what a worker has finished is written and acknowledged beside
-//! it (`Evaluations`), so that it goes on with the next at once.
+//! Workers run on the leader and on followers. After a partial commit, the plan is recomputed from the newer state, a
+//! limited number of times. The scheduler runs on the compute pool. On the leader, outcomes are committed and
+//! acknowledged in the background (`Evaluations`), so the worker can take the next evaluation at once.
 
 pub(crate) mod pool;
 
@@ -30,11 +31,11 @@ use crate::error::{EndpointError, EndpointResult};
 use crate::peers::within;
 use crate::server::Server;
 
-/// How long the leader may take to answer a worker.
+/// The timeout of a worker's RPC to the leader.
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a worker on a follower rests while there is nobody to work for.
+/// How long a follower worker sleeps while there is no leader to work for.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after something went wrong with the leader.
+/// The delay after a failed RPC to the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Writes evaluations.
@@ -44,7 +45,7 @@ impl Batched for Evaluations {
     type Item = Vec<Evaluation>;
     type Output = u64;
     type Metadata = usize;
-    // Nobody waits for these but the next evaluation of the same job: what ends while a write is on its way goes into one.
+    // Only the job's next evaluation waits for these, so all that finish during one write are batched into the next.
     const MAX_IN_FLIGHT: usize = 1;
     const MAX_WEIGHT: usize = 1024;
 
@@ -79,7 +80,7 @@ pub(crate) async fn run_follower_pool(server: Server) {
     .await;
 }
 
-/// Works on the leader, for ever.
+/// Runs a worker on the leader. Never returns.
 async fn run_leader_worker(server: Server, slot: usize) {
     let mut scheduler = Scheduler::default();
     let mut config = server.workers().subscribe();
@@ -98,7 +99,8 @@ async fn run_leader_worker(server: Server, slot: usize) {
                 let _ = server.queue().acknowledge(id, delivery.token);
                 continue;
             }
-            // What a late worker has found is out of date; and while it is written, time is not the worker's own.
+            // The result of a stale delivery is outdated. For a current one, the nack timer is paused during the
+            // commit.
             Ok(evaluations) => match server.queue().pause(id, delivery.token) {
                 Ok(()) => server.evaluations().send(evaluations).await,
                 Err(stale) => Err(EndpointError::refused(stale.to_string())),
@@ -113,21 +115,21 @@ async fn run_leader_worker(server: Server, slot: usize) {
             }
             Err(error) => {
                 tracing::warn!(evaluation = %id, %error, "failed to process an evaluation; retrying");
-                // A stale delivery is in somebody else's hands already.
+                // A stale delivery has already been redelivered.
                 let _ = server.queue().nack(id, delivery.token);
             }
         }
     }
 }
 
-/// The number of a worker: the same after a restart of its server, so that what the one before had in hand comes back when
-/// the new one asks, and not when the time of that delivery is over.
+/// A worker's ID, which is stable across restarts of its server. The leader can then redeliver the previous worker's
+/// evaluation at the first request, without waiting for the nack timeout.
 fn worker_id(server: ServerId, slot: usize) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = server.0.0;
     u64::from_le_bytes([a, b, c, d, e, f, g, h]).wrapping_add(slot as u64).max(1)
 }
 
-/// Works on a follower for the leader, for ever; rests while this server leads itself.
+/// Runs a worker that processes the leader's evaluations, and idles while this server is the leader. Never returns.
 async fn run_follower_worker(server: Server, slot: usize) {
     let mut scheduler = Scheduler::default();
     let worker = worker_id(server.raft().id(), slot);
@@ -139,11 +141,11 @@ async fn run_follower_worker(server: Server, slot: usize) {
         let waits = { leadership.borrow_and_update().leading || server.leader().is_none() };
         if waits {
             is_current = false;
-            // The membership is no part of the leadership: look again after a while.
+            // A membership change does not signal a leadership change, so check again after a while.
             let _either = timeout(IDLE_INTERVAL, leadership.changed()).await;
             continue;
         }
-        // What a server takes that is behind waits until it has caught up, and with it all else of the job.
+        // Catch up before dequeuing: on a lagging server the evaluation would wait, and block all others of its job.
         let helped = match is_current {
             true => process_for_leader(&server, worker, kinds, &mut scheduler).await,
             false => server.catch_up().await,
@@ -156,7 +158,7 @@ async fn run_follower_worker(server: Server, slot: usize) {
     }
 }
 
-/// One evaluation of the leader, when it has one.
+/// Processes one evaluation from the leader, if it has one.
 async fn process_for_leader(
     server: &Server,
     worker: u64,
@@ -171,7 +173,7 @@ async fn process_for_leader(
     let id = evaluation.id;
     let target =
         PlanTarget::Leader { connection: Arc::clone(&leader), token, clock_offset: clock_offset(now, server.now()) };
-    // The token of the leader's broker stays there; the one on the wire counts.
+    // The broker's own token stays on the leader. This worker uses the wire token in `target`.
     let delivery = Delivery { evaluation: Arc::new(evaluation), token: crate::broker::Token(0) };
     let done = EvaluationDoneRequest { id, token };
     let written = match process(server, &target, scheduler, &delivery).await {
@@ -188,18 +190,18 @@ async fn process_for_leader(
     written.and(told.map(|_| ()))
 }
 
-/// Where plans are written: here, or by the leader.
+/// The destination of a worker's plans: this server, or the leader over RPC.
 enum PlanTarget {
     Local,
     Leader {
         connection: Arc<dyn Connection>,
         token: u64,
-        /// By how much its clock is ahead of this server's.
+        /// How far the leader's clock is ahead of this server's.
         clock_offset: Span,
     },
 }
 
-/// By how much the leader's clock is ahead of this server's, if it says what it shows.
+/// How far the leader's clock is ahead of this server's; zero if the leader did not send its time.
 fn clock_offset(leader: Time, own: Time) -> Span {
     if leader == Time::default() { Span::default() } else { leader.since(own) }
 }
@@ -220,14 +222,15 @@ async fn finish(server: Server, delivery: Delivery, written: oneshot::Receiver<E
     }
 }
 
-/// Gives an evaluation back to the queue that has looked for room again and has nothing new to say; answers whether it was one.
-/// Thousands look whenever there is some: written, that would push all else out of the event stream before anybody has read it.
+/// Blocks an unblocked evaluation again without a commit, if its result is unchanged, and returns whether it did.
+/// Thousands are unblocked whenever capacity frees up, and committing them all would evict unread events from the event
+/// stream.
 pub(crate) fn reblock_if_unchanged(server: &Server, found: &[Evaluation]) -> bool {
     let [found] = found else { return false };
     let state = server.state();
     let waits = state.evaluation(found.id).is_some_and(|known| is_blocked_unchanged(known, found));
     if waits {
-        // As if it were written: whoever looks next has to know at least as much as this server.
+        // Set the index as if it were committed, so that the next worker's state is at least as new as this server's.
         server.queue().feed(Arc::new(Evaluation { modify_index: state.index(), ..found.clone() }));
     }
     waits
@@ -238,7 +241,7 @@ fn is_blocked_unchanged(known: &Evaluation, found: &Evaluation) -> bool {
     both_wait && placement_failures(known).eq(placement_failures(found))
 }
 
-/// How many found no room, and what there is too little of, by group.
+/// For each group, the number of failed placements and their reasons.
 fn placement_failures(evaluation: &Evaluation) -> impl Iterator<Item = (&Text, i64, Vec<&String>)> {
     evaluation.failed_tg_allocs.iter().map(|(group, metric)| {
         let reasons = metric.constraint_filtered.keys().chain(metric.dimension_exhausted.keys());
@@ -246,7 +249,7 @@ fn placement_failures(evaluation: &Evaluation) -> impl Iterator<Item = (&Text, i
     })
 }
 
-/// Processes one evaluation. Returns what is to be written of it; nothing when it was over already.
+/// Processes one evaluation. Returns the evaluations to commit, or none if it was already terminal.
 async fn process(
     server: &Server,
     target: &PlanTarget,
@@ -258,14 +261,15 @@ async fn process(
     let (mut failed, mut wanted) = (0, evaluation.modify_index.max(evaluation.snapshot_index));
     loop {
         let begun = std::time::Instant::now();
-        // No state is held while a plan is written: whoever does that keeps all that is replaced meanwhile, and frees it in the end.
+        // Hold no state snapshot during the commit: it would keep replaced objects in memory, and this worker would
+        // have to free them.
         let found = server.raft().wait_for(wanted).await.evaluation(evaluation.id).cloned();
         if found.is_none_or(|found| found.status.is_terminal()) {
             return Ok(Vec::new());
         }
         metrics::histogram!("nomad.nomad.worker.wait_for_index").record(begun.elapsed().as_secs_f64() * 1e3);
-        // Workers agree on which nodes are best and may take the last room from each other again and again: who had a plan
-        // refused without any progress makes the next one while nobody else does.
+        // Workers agree on the best nodes, and can repeatedly take the last capacity from each other. A worker whose
+        // plan was rejected without progress therefore retries under an exclusive lock.
         let _retry_guard = if failed == 0 {
             PlanRetryGuard::Shared(server.plan_retry_lock().read().await)
         } else {
@@ -280,14 +284,14 @@ async fn process(
             written.insert(0, updated);
             return Ok(written);
         };
-        // All or nothing cannot come in parts.
+        // An `all_at_once` plan cannot be split.
         let mut rest = if plan.all_at_once { None } else { split(&mut plan) };
         let mut result = submit(server, target, delivery, Submission { plan, evaluations: later }).await?;
         let mut placed = result.placed;
         while result.refresh_index == 0
             && let Some(mut plan) = rest.take()
         {
-            // Nobody else had changed the job until then. Who does so from now on has it refused and made anew.
+            // The job was unchanged up to this index. A later change gets the remaining plan rejected and recomputed.
             plan.snapshot_index = result.index;
             rest = split(&mut plan);
             result = submit(server, target, delivery, Submission { plan, evaluations: Vec::new() }).await?;
@@ -310,14 +314,14 @@ async fn process(
     }
 }
 
-/// How a worker holds the lane; only kept to be let go.
+/// A shared or exclusive guard of the plan retry lock.
 enum PlanRetryGuard<'a> {
     Shared(#[expect(dead_code, reason = "held, not read")] RwLockReadGuard<'a, ()>),
     Exclusive(#[expect(dead_code, reason = "held, not read")] RwLockWriteGuard<'a, ()>),
 }
 
-/// The time is the leader's: by its clock what is made for later waits, such as the successor of a database that its client has yet
-/// to stop.
+/// Uses the leader's time, because the leader's clock times delayed evaluations, such as the one that replaces a
+/// disconnected allocation after its client has stopped it.
 fn context(server: &Server, target: &PlanTarget) -> Context {
     let clock_offset = match target {
         PlanTarget::Local => Span::default(),
@@ -326,8 +330,8 @@ fn context(server: &Server, target: &PlanTarget) -> Context {
     Context { now: server.now().plus(clock_offset), seed: server.runtime().seeds.seed() }
 }
 
-/// Computes on the pool, unless there is next to nothing to do. The scheduler goes there and comes back: it remembers the nodes.
-/// A panic costs that memory only.
+/// Runs the scheduler on the compute pool, or inline if there is almost nothing to do. The `Scheduler` is moved there
+/// and back because it caches node data. A panic loses only that cache.
 async fn schedule(
     server: &Server,
     target: &PlanTarget,
@@ -355,8 +359,8 @@ async fn schedule(
     Ok(outcome)
 }
 
-/// Says in every metric how long one allocation took: the run's time, shared among those it looked for. The scheduler
-/// has no clock.
+/// Sets `allocation_time` in every metric to the run's duration divided by its allocations. The scheduler itself has no
+/// clock.
 fn set_allocation_time(outcome: &mut Outcome, took: Duration) {
     let failed = outcome.evaluation.failed_tg_allocs.len();
     let batches = outcome.plan.as_ref().map_or(&[][..], |plan| &plan.placements);
@@ -373,7 +377,7 @@ fn set_allocation_time(outcome: &mut Outcome, took: Duration) {
     }
 }
 
-/// Has a plan written. The worker's time stands still meanwhile.
+/// Submits a plan. The nack timer is paused during the commit.
 async fn submit(
     server: &Server,
     target: &PlanTarget,

@@ -1,7 +1,7 @@
 //! The `state`, nonce and PKCE verifier of one sign-in.
 //!
-//! All three are derived from a key of the cluster, so any server can finish what another began, and a caller who is not signed
-//! in cannot make a server hold memory.
+//! All three are derived from a cluster key. Any server can therefore finish a sign-in that another started, and an
+//! unauthenticated caller cannot make a server allocate memory.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -14,16 +14,16 @@ use crate::Error;
 /// How long a user has to sign in at the provider.
 const LIFETIME: Duration = Duration::from_secs(600);
 
-/// What both requests of a sign-in must agree on.
+/// The values that both requests of a sign-in must agree on.
 #[derive(Clone, Copy)]
 pub struct Binding<'a> {
     /// A secret that all servers share.
     pub key: &'a [u8],
     /// The name of the auth method.
     pub method: &'a str,
-    /// The secret by which the caller shows that it began the sign-in.
+    /// The secret with which the caller proves that it started the sign-in.
     pub client_nonce: &'a str,
-    /// Where the provider sends the browser back to.
+    /// The URI to which the provider redirects the browser.
     pub redirect_uri: &'a str,
 }
 
@@ -36,14 +36,14 @@ pub struct Session {
 }
 
 impl Session {
-    /// Begins a sign-in.
+    /// Starts a sign-in.
     pub fn begin(binding: Binding<'_>, now: Time) -> Result<Self, Error> {
         let mut random = [0; 16];
         SystemRandom::new().fill(&mut random).map_err(|_| Error::Config("the system's random source failed".into()))?;
         Ok(binding.session(&format!("{}.{}", now.plus(LIFETIME).0, URL_SAFE_NO_PAD.encode(random))))
     }
 
-    /// Finds a sign-in again by the `state` that the provider sent back.
+    /// Resumes a sign-in from the `state` that the provider returned.
     pub fn resume(binding: Binding<'_>, state: &str, now: Time) -> Result<Self, Error> {
         let verified = state.rsplit_once('.').filter(|(id, tag)| {
             let tag = URL_SAFE_NO_PAD.decode(tag).unwrap_or_default();
@@ -65,7 +65,7 @@ impl Binding<'_> {
         hmac::Key::new(hmac::HMAC_SHA256, self.key)
     }
 
-    /// JSON keeps the parts apart, whatever characters they hold.
+    /// Encodes the parts as JSON, which delimits them whatever characters they contain.
     fn message(self, purpose: &str, id: &str) -> Vec<u8> {
         serde_json::json!([purpose, id, self.method, self.client_nonce, self.redirect_uri]).to_string().into_bytes()
     }

@@ -12,7 +12,7 @@ pub(super) const JWT: &str = "JWT";
 pub(super) const OIDC: &str = "OIDC";
 
 const DEFAULT_TOKEN_NAME_FORMAT: &str = "${auth_method_type}-${auth_method_name}";
-/// What the API shows in place of a client secret. An update that sends it back keeps the secret.
+/// The placeholder that the API returns for a client secret. An update that sends it back keeps the secret.
 const REDACTED: &str = "redacted";
 
 /// Creates an auth method, or updates the one with its name. An update keeps the fields that it leaves empty.
@@ -42,7 +42,7 @@ pub async fn put_auth_method(server: &Server, mut method: AclAuthMethod) -> Endp
     Ok((index, AclAuthMethod { create_index, modify_index: index, ..redacted(&method) }))
 }
 
-/// Deletes an auth method with its binding rules. The tokens that it gave stay until they expire.
+/// Deletes an auth method with its binding rules. Tokens that it issued stay valid until they expire.
 pub async fn delete_auth_method(server: &Server, name: &str) -> EndpointResult<u64> {
     require_authority(server)?;
     let (_guard, state) = begin_write(server).await?;

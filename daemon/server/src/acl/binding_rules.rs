@@ -1,4 +1,4 @@
-//! Writes of binding rules, and what they give to a login.
+//! Writes binding rules, and applies them to a login.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ const ROLE: &str = "role";
 const POLICY: &str = "policy";
 const MANAGEMENT: &str = "management";
 
-/// What the rules of an auth method give to one login.
+/// The permissions that an auth method's rules grant to one login.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Bindings {
     pub(super) management: bool,

@@ -1,4 +1,4 @@
-//! The first management token, and the reset that allows another.
+//! ACL bootstrap: the first management token, and the reset file that allows another.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,8 @@ use crate::server::Server;
 const RESET_FILE: &str = "acl-bootstrap-reset";
 const MAX_RESET_FILE_BYTES: u64 = 256;
 
-/// Makes the first management token. It works again when the leader's reset file holds the index of the last bootstrap.
+/// Creates the first management token. It succeeds again if the leader's reset file contains the index of the last
+/// bootstrap.
 pub async fn bootstrap(server: &Server, request: BootstrapRequest) -> EndpointResult<(u64, AclToken)> {
     require_authority(server)?;
     let (_guard, state) = begin_write(server).await?;
@@ -54,7 +55,7 @@ fn reset_file(server: &Server) -> PathBuf {
     config.acl.bootstrap_reset_file.clone().unwrap_or_else(|| config.directory.join(RESET_FILE))
 }
 
-/// Only ASCII is kept, which reads the file the same with a byte order mark or in UTF-16.
+/// Keeps only ASCII bytes, so that a byte order mark or UTF-16 makes no difference.
 fn read_reset_index(path: &Path) -> Option<Result<u64, std::num::ParseIntError>> {
     let mut bytes = Vec::new();
     std::fs::File::open(path).ok()?.take(MAX_RESET_FILE_BYTES).read_to_end(&mut bytes).ok()?;

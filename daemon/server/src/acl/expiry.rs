@@ -1,9 +1,9 @@
-//! Finds expired tokens for the garbage collector. They are refused from the moment they expire, collected or not.
+//! Finds expired tokens for the garbage collector. They are rejected as soon as they expire, collected or not.
 
 use nomadd_model::Time;
 use nomadd_state::{AclDelete, Command, State};
 
-/// The most objects that one log entry deletes.
+/// The maximum number of objects deleted in one log entry.
 const CHUNK: usize = 2048;
 
 /// The deletions of tokens that expired before `cutoff`, and of one-time tokens that expired before `now`. Global tokens are left

@@ -1,4 +1,4 @@
-//! Sign-in: the credentials of another system become a token with what the binding rules give.
+//! Login: exchanges the credentials of another system for a token with the permissions that the binding rules grant.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ pub async fn login(server: &Server, request: AclLoginRequest) -> EndpointResult<
     issue(server, &method, &config, claims).await
 }
 
-/// Begins an OIDC sign-in.
+/// Starts an OIDC sign-in.
 pub async fn oidc_auth_url(server: &Server, request: OidcAuthUrlRequest) -> EndpointResult<OidcAuthUrlResponse> {
     let OidcAuthUrlRequest { auth_method_name: method, client_nonce, redirect_uri } = &request;
     let fields = [("auth method name", &**method), ("client nonce", client_nonce), ("redirect URI", redirect_uri)];
@@ -44,7 +44,7 @@ pub async fn oidc_auth_url(server: &Server, request: OidcAuthUrlRequest) -> Endp
     Ok(OidcAuthUrlResponse { auth_url: oidc::auth_url(&config, session).await? })
 }
 
-/// Ends an OIDC sign-in with the code that the provider sent back.
+/// Completes an OIDC sign-in with the code that the provider returned.
 pub async fn oidc_complete_auth(server: &Server, request: OidcCompleteAuthRequest) -> EndpointResult<(u64, AclToken)> {
     let OidcCompleteAuthRequest { auth_method_name: name, client_nonce, code, iss, redirect_uri, state } = &request;
     let fields = [
@@ -77,7 +77,8 @@ fn require_fields(server: &Server, request: &str, fields: &[(&str, &str)]) -> En
     super::Problems(missing.collect()).finish_with(&format!("invalid {request} request"))
 }
 
-/// A method that gives global tokens is used in the authoritative region from the first request on, since a code works once.
+/// Finds an auth method. One that issues global tokens is served by the authoritative region from the first request on,
+/// because a code works only once.
 fn find(server: &Server, name: &str, kind: &str) -> EndpointResult<(Arc<AclAuthMethod>, AclAuthMethodConfig)> {
     let method = server.state().acl_auth_method(name).cloned();
     let method = method.ok_or_else(|| EndpointError::bad_request(format!("auth-method {name:?} not found")))?;

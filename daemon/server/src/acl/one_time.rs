@@ -9,7 +9,7 @@ use crate::server::Server;
 
 const LIFETIME: Duration = Duration::from_secs(600);
 
-/// Makes a one-time token for a token. It replaces that token's earlier one, so their number is bounded.
+/// Creates a one-time token for a token. It replaces that token's earlier one, which bounds their number.
 pub async fn create_one_time_token(server: &Server, accessor: &str) -> EndpointResult<(u64, OneTimeToken)> {
     let (_guard, state) = begin_write(server).await?;
     let token = state.acl_token(accessor).ok_or_else(|| denied(TokenRefusal::NotFound.message()))?;
@@ -29,7 +29,7 @@ pub async fn create_one_time_token(server: &Server, accessor: &str) -> EndpointR
     Ok((index, OneTimeToken { create_index: index, modify_index: index, ..made }))
 }
 
-/// Deletes a one-time token and answers the token that it stands for.
+/// Deletes a one-time token and returns the token that it refers to.
 pub async fn exchange_one_time_token(server: &Server, secret: &str) -> EndpointResult<(u64, AclToken)> {
     let (_guard, state) = begin_write(server).await?;
     let found = state.one_time_token(secret).filter(|found| found.expires_at > server.now());

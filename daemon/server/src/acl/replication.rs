@@ -1,5 +1,5 @@
-//! Copies ACL objects from the authoritative region: one of its servers pushes the whole set after each change, and the leader of
-//! each other region writes the difference. A region that is cut off keeps what it has.
+//! Replicates ACL objects from the authoritative region. One of its servers pushes the whole set after each change, and
+//! the leader of each other region commits the difference. A partitioned region keeps its last copy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ const TABLES: [Table; 5] =
 
 const MIN_BACKOFF: Duration = Duration::from_millis(125);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// The least time between two pushes, so that a burst of writes is sent once.
+/// The minimum time between two pushes, so that a burst of writes is sent once.
 const PUSH_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a pushing server checks that it is still in contact with its leader.
 const CONTACT_INTERVAL: Duration = Duration::from_secs(5);
-/// The most objects in one log entry. Policies can be large, so each is written alone.
+/// The maximum number of objects in one log entry. Policies can be large, so each is written alone.
 const CHUNK: usize = 256;
 
 /// Serves [`Method::AclReplicate`].
@@ -47,7 +47,7 @@ pub(crate) async fn serve(
 async fn push(server: Server, request: AclReplicateRequest, updates: mpsc::Sender<Vec<u8>>) {
     let watcher = server.watch(TABLES.map(WatchKey::Table));
     let mut sent = None;
-    // A server that is cut off ends the stream, so that the subscriber moves to one that learns of revocations.
+    // A partitioned server ends the stream, so that the subscriber moves to one that sees revocations.
     while server.resolve_token(&request.token).management && server.raft().knows_leader() {
         let replica = replica(&server.state());
         if sent.as_ref() != Some(&replica) {
@@ -91,7 +91,7 @@ async fn copy(server: &Server, backoff: &mut Backoff) -> Result<(), RpcError> {
     loop {
         let replica = tokio::select! {
             replica = updates.next::<AclReplica>() => replica,
-            // A restored snapshot may bring back what was deleted, and a new subscription compares again.
+            // A restored snapshot may bring back deleted objects, so resubscribe and compare again.
             _ = replaced.changed() => None,
         };
         let Some(replica) = replica.transpose()? else { break };
@@ -114,7 +114,8 @@ fn replica(state: &State) -> AclReplica {
     }
 }
 
-/// The commands that make a state equal to a replica. Revocations come first, and a policy before what links it.
+/// The commands that make a state equal to a replica. Revocations come first, and a policy precedes the objects that
+/// link to it.
 fn difference(state: &State, remote: &AclReplica) -> Vec<Command> {
     let local = replica(state);
     let mut deleted = AclDelete::default();

@@ -1,7 +1,8 @@
-//! What a secret is granted: a token's secret ID, a workload identity, a node's credential, or none.
+//! Resolves a secret to its grant. The secret is a token's secret ID, a workload identity, a node's credential, or
+//! empty.
 //!
-//! Resolving is a few lookups in this server's state, so there is no cache that a revocation could miss. Compiled rules are
-//! cached by the versions of their policies.
+//! Resolving takes a few lookups in this server's state, so there is no cache that could miss a revocation. Compiled
+//! rules are cached by the versions of their policies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use crate::server::Server;
 const NODE_PREFIX: &str = "node:";
 
 impl Server {
-    /// What a secret is granted now. An empty secret is the anonymous token, which may do everything while ACLs are off; any other
-    /// is checked also then, because the Task API always needs one.
+    /// Returns the current grant of a secret. An empty secret is the anonymous token, which may do everything while
+    /// ACLs are disabled. Any other secret is checked even then, because the Task API always requires one.
     pub fn resolve_token(&self, secret: &str) -> Arc<Grant> {
         Arc::new(of_secret(self, &self.state(), secret))
     }
@@ -56,7 +57,7 @@ pub(crate) fn of_workload(state: &State, allocation: AllocationId, task: &str) -
     }
 }
 
-/// A child has the name of its parent, because its own is not known when policies are written.
+/// A child job uses its parent's ID, because its own is not known when policies are written.
 pub(crate) fn workload(state: &State, allocation: &Allocation, task: &str) -> Option<Workload> {
     let job = state.job_of(allocation)?;
     Some(Workload {
@@ -93,7 +94,7 @@ pub(crate) fn rules_of_node(server: &Server, state: &State, node: NodeId) -> Vec
     rules
 }
 
-/// The keys of which one changes whenever the grant of a secret does.
+/// The keys to watch in order to notice every change of a secret's grant.
 pub(crate) fn watch_keys(state: &State, secret: &str) -> Vec<WatchKey> {
     let mut keys = vec![WatchKey::Table(Table::AclPolicies)];
     if let Some(credential) = secret.strip_prefix(NODE_PREFIX) {

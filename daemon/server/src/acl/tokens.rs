@@ -14,7 +14,7 @@ use crate::server::Server;
 
 pub(super) const MAX_TOKEN_NAME_BYTES: usize = 256;
 
-/// Creates a token, or updates the one with its accessor. A new client token may bring its accessor and secret.
+/// Creates a token, or updates the one with its accessor. A new client token may specify its accessor and secret.
 pub async fn put_token(server: &Server, mut token: AclToken) -> EndpointResult<(u64, AclToken)> {
     let (_guard, state) = begin_write(server).await?;
     let existing = state.acl_token(&token.accessor_id).map(AsRef::as_ref);
@@ -38,7 +38,7 @@ pub async fn put_token(server: &Server, mut token: AclToken) -> EndpointResult<(
 pub async fn delete_token(server: &Server, accessor: &str) -> EndpointResult<u64> {
     let (_guard, state) = begin_write(server).await?;
     let token = state.acl_token(accessor);
-    // One that is unknown here may be a global token that has not been copied yet.
+    // An unknown token may be a global one that has not been replicated yet.
     if token.is_none_or(|token| token.global) {
         require_authority(server)?;
     }
@@ -46,7 +46,7 @@ pub async fn delete_token(server: &Server, accessor: &str) -> EndpointResult<u64
     delete(server, AclDelete { tokens: vec![accessor.into()], ..AclDelete::default() }).await
 }
 
-/// A token as the API shows it: its roles have their present names, and deleted ones are left out.
+/// A token as the API returns it: with the current names of its roles, and without deleted roles.
 pub fn with_role_names(state: &State, token: &AclToken) -> AclToken {
     let roles = token.roles.iter().filter_map(|link| state.acl_role(link.id));
     AclToken {

@@ -1,4 +1,4 @@
-//! Stories of the broker.
+//! Tests of the broker.
 
 use super::*;
 
@@ -55,7 +55,7 @@ fn new_and_unblocked_evaluations_alternate() {
     add(&mut broker, woken(1, "a", 50), 1);
     add(&mut broker, woken(2, "b", 70), 1);
     add(&mut broker, evaluation(3, "c", 50), 1);
-    // Somebody stops a job that waits.
+    // A user stops a blocked job.
     add(&mut broker, evaluation(4, "a", 50), 1);
     assert_eq!(broker.stats(), Stats { ready: 3, pending: 1, ..Stats::default() });
     assert_eq!((take(&mut broker, 1).unwrap().0, take(&mut broker, 1).unwrap().0), (3, 2));
@@ -134,7 +134,7 @@ fn a_clock_that_is_set_back_makes_nothing_wait_longer() {
     };
     let back_by_an_hour = |seconds: i64| Now { wall: at(seconds - 3600), steady: at(seconds) };
     broker.enqueue(for_later(1, "a"), clocks(7200));
-    // As a new leader takes it in, which does not know for how long it has waited.
+    // A new leader enqueues it without knowing how long it has waited.
     broker.enqueue(for_later(2, "b"), back_by_an_hour(7250));
     assert_eq!(broker.tick(back_by_an_hour(7299)), []);
     assert_eq!(broker.tick(back_by_an_hour(7300)), [Action::Wake]);

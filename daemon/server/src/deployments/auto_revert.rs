@@ -1,4 +1,4 @@
-//! `auto_revert`: a failed deployment takes its job back to the newest stable version, in the same write as the failure.
+//! `auto_revert`: a failed deployment reverts its job to the newest stable version, in the same write as the failure.
 
 use std::sync::Arc;
 
@@ -9,21 +9,21 @@ use nomadd_state::{JobRegister, State};
 
 use crate::server::Server;
 
-/// What happens to the job of a deployment that fails.
+/// The effect of a failed deployment on its job.
 #[derive(Clone, Debug)]
 pub(crate) enum Rollback {
-    /// Nothing: no group asks for it, or the job has changed since.
+    /// No revert: no group has `auto_revert`, or the job has changed since.
     NotWanted,
-    /// Nothing: no version was ever stable.
+    /// No revert: no version was ever stable.
     NoStableVersion,
-    /// Nothing: the stable version has the failed one's specification. This ends a loop of reverts.
+    /// No revert: the stable version has the same specification as the failed one. This prevents a revert loop.
     SameSpecification { version: u64 },
     /// The stable version is registered again.
     To { stable: Arc<Job>, submission: Option<Arc<JobSubmission>>, failed_modify_index: u64 },
 }
 
 impl Rollback {
-    /// Finds the version to go back to.
+    /// Finds the version to revert to.
     pub(crate) fn plan(state: &State, deployment: &Deployment) -> Self {
         let (namespace, id) = (&deployment.namespace, &deployment.job_id);
         let Some(current) = state.job(namespace, id).filter(|job| deployment.is_of(job) && !job.stop) else {
@@ -55,7 +55,7 @@ impl Rollback {
         }
     }
 
-    /// The version that the job goes back to.
+    /// The version that the job reverts to.
     pub(crate) fn version(&self) -> Option<u64> {
         match self {
             Self::To { stable, .. } => Some(stable.version),
@@ -63,7 +63,7 @@ impl Rollback {
         }
     }
 
-    /// The registration that goes with the failure. It is refused if somebody has registered another version meanwhile.
+    /// The registration that is committed with the failure. It is rejected if another version was registered meanwhile.
     pub(crate) fn into_command(self, server: &Server) -> Option<JobRegister> {
         let Self::To { stable, submission, failed_modify_index } = self else { return None };
         Some(JobRegister {

@@ -1,4 +1,4 @@
-//! The buffer and its subscribers: who gets what, who comes back, who is dropped.
+//! Tests of the event buffer: filtering, resuming and dropping subscribers.
 
 use nomadd_model::{
     Allocation, AllocationId, Evaluation, EvaluationId, Job, Node, NodeId, SmallMap, Task, TaskEvent, TaskEventKind,
@@ -29,7 +29,7 @@ fn node(number: u8) -> Event {
     }
 }
 
-/// How many events of nodes are kept.
+/// The number of node events that fit into the buffer.
 fn most() -> u64 {
     (MAX_BUFFER_BYTES / weight(&node(1))) as u64
 }

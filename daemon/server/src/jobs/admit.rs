@@ -1,4 +1,4 @@
-//! The bridge to admission: gives it what it has to know of the cluster.
+//! Runs job admission with the cluster state and server configuration that it needs.
 
 use nomadd_admission::{AdmissionContext, AdmissionError, Admitted, Drivers, Limits, Places, VaultCluster};
 use nomadd_model::{Namespace, Node, NodePool, spec};
@@ -42,7 +42,7 @@ impl Drivers for Check<'_> {
     }
 }
 
-/// Admits a written job as the cluster is now.
+/// Admits a submitted job against the current state.
 pub(super) fn admit(
     server: &Server,
     state: &State,

@@ -1,5 +1,5 @@
-//! What a job goes by and no node has: a spread over it does nothing, nor does a constraint that is to keep the job off
-//! nodes, and nothing else says so.
+//! Warnings about node attributes that a job refers to and no node has. A spread over such an attribute, or a
+//! constraint meant to exclude nodes, would silently do nothing.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,13 @@ use nomadd_model::spec::Constraint;
 use nomadd_scheduler::target::Target;
 use nomadd_state::State;
 
-/// How many attributes of a job are looked for on all nodes.
+/// The maximum number of a job's attributes that are looked up on all nodes.
 const MAX_ATTRIBUTES: usize = 16;
-/// How many nodes are asked for a name like one that none has.
+/// The number of nodes that are searched for a similar attribute name.
 const MAX_SUGGESTION_NODES: usize = 16;
 
-/// One sentence for each thing that a job goes by and no node has, if that is likely a mistake. None as long as there are no nodes.
+/// Returns a warning for each attribute that no node has, if that is likely a mistake. There are no warnings in a
+/// cluster without nodes.
 pub(super) fn warnings(state: &State, job: &Job) -> Vec<String> {
     if state.nodes().next().is_none() {
         return Vec::new();
@@ -32,7 +33,7 @@ pub(super) fn warnings(state: &State, job: &Job) -> Vec<String> {
     named(job).into_iter().take(MAX_ATTRIBUTES).filter_map(warning).collect()
 }
 
-/// What the constraints, affinities and spreads of a job name, and whether one of them is written for nodes that have it.
+/// The attributes in a job's constraints, affinities and spreads, each with whether some use requires nodes to have it.
 fn named(job: &Job) -> BTreeMap<&str, bool> {
     let groups = || job.task_groups.iter();
     let tasks = || groups().flat_map(|group| &group.tasks);
@@ -52,13 +53,14 @@ fn named(job: &Job) -> BTreeMap<&str, bool> {
     named
 }
 
-/// Whether nodes have it by where they run or by what their operators say. Of other attributes servers ask some themselves.
+/// Whether an attribute depends on a node's location or its operator's configuration. Servers add constraints on some
+/// of the other attributes themselves.
 fn is_operator_defined(text: &str) -> bool {
     ["${attr.platform.", "${attr.unique.platform.", "${meta."].iter().any(|start| text.starts_with(start))
 }
 
-/// Whether a constraint is written for nodes that have its attribute. People mark nodes to keep jobs off them, and
-/// mostly no node is marked.
+/// Whether a constraint assumes that nodes have its attribute. Operators label nodes to keep jobs off them, and often
+/// no node has the label.
 fn requires_attribute(constraint: &Constraint) -> bool {
     match constraint.operand.as_str() {
         "is_not_set" => false,

@@ -17,8 +17,8 @@ pub use validate::MAX_PAYLOAD_BYTES;
 /// How often a dispatch is tried when its parent changes, or its child's ID is taken, before it is applied.
 const MAX_ATTEMPTS: usize = 8;
 
-/// Makes a child of a parameterized job. If a stored child has the idempotency token, the answer is that child, without an
-/// evaluation.
+/// Creates a child of a parameterized job. If a stored child has the idempotency token, that child is returned without
+/// an evaluation.
 pub async fn dispatch(
     server: &Server,
     caller: &Caller,
@@ -32,7 +32,7 @@ pub async fn dispatch(
         let response = if server.state().command_set() >= CommandSet::SECOND {
             server.dispatches().write(command).await?
         } else {
-            // This path waits for the end of an upgrade, or names the servers that hold it up.
+            // This path waits for an upgrade to complete, or names the outdated servers.
             Box::pin(server.propose(Command::JobDispatch(command))).await?.response
         };
         match response {

@@ -1,4 +1,4 @@
-//! Forced launches of periodic jobs, and what a registration is told about its `periodic` block.
+//! Forced launches of periodic jobs, and the check of a `periodic` block at registration.
 
 use nomadd_model::{EvaluationId, Job, Time};
 use nomadd_state::{ChildOutcome, Command, PeriodicLaunch, Response};
@@ -9,8 +9,8 @@ use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
 use crate::server::Server;
 
-/// Launches a periodic job now, whatever `prohibit_overlap` says. Two launches in one second are the same child, and both are
-/// answered with its evaluation.
+/// Launches a periodic job now, ignoring `prohibit_overlap`. Two launches in one second create the same child, and both
+/// return its evaluation.
 pub async fn force_periodic(
     server: &Server,
     _caller: &Caller,

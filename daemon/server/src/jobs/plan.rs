@@ -1,4 +1,4 @@
-//! A dry run of a registration: what would change, computed on a copy of the state that nobody else sees.
+//! The plan endpoint: a dry run of a registration on a private copy of the state.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
 use crate::server::Server;
 
-/// What registering a job would do. Changes nothing.
+/// Returns the effects that registering a job would have, without changing anything.
 pub async fn plan(
     server: &Server,
     _caller: &Caller,

@@ -1,4 +1,4 @@
-//! Going back to an earlier version: it is registered again as the newest.
+//! The revert endpoint: registers an earlier version of a job as the newest.
 
 use std::sync::Arc;
 
@@ -32,14 +32,15 @@ pub async fn revert(
             current.version
         )));
     }
-    // Only the history counts: allocations keep other versions readable, also those of a purged job of the same name.
+    // Search only the version history. Allocations keep other versions readable, including those of a purged job with
+    // the same ID.
     let earlier = state.job_versions(&namespace, &job_id).find(|job| job.version == job_version).ok_or_else(|| {
         EndpointError::refused(format!(
             "job {job_id:?} in namespace {:?} at version {job_version} not found",
             namespace.as_str()
         ))
     })?;
-    // What its namespace allows may have changed since.
+    // Admit it again, because the namespace's rules may have changed since.
     let admitted = admit::admit(server, &state, spec::Job::from(&**earlier), &namespace)
         .map_err(|refused| EndpointError::refused(refused.to_string()))?;
     let mut job = Job { stop: false, ..admitted.job };

@@ -1,4 +1,4 @@
-//! Scaling: the count of a group within its bounds, notes of scalers, and how a job's groups stand.
+//! Job scaling: changes a group's count within its bounds, records scaling events, and reports the scale status.
 
 use nomadd_model::{
     DesiredStatus, EvaluationId, Job, JobRegisterResponse, JobScaleStatusResponse, JobType, ScalingEvent,
@@ -12,7 +12,7 @@ use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
 use crate::server::Server;
 
-/// Sets the count of a group, or only notes what a scaler says.
+/// Sets the count of a group, or only records a scaling event.
 pub async fn scale(
     server: &Server,
     caller: &Caller,
@@ -110,7 +110,7 @@ fn check_bounds(state: &State, job: &Job, group: &str, count: i64, max_total: i6
     Ok(())
 }
 
-/// How the groups of a job stand; `None` when there is no such job.
+/// The scale status of a job's groups; `None` if the job does not exist.
 pub fn scale_status(state: &State, namespace: &str, id: &str) -> Option<JobScaleStatusResponse> {
     let job = state.job(namespace, id)?;
     let deployment = state.latest_deployment(namespace, id);

@@ -12,7 +12,7 @@ use super::{PrivateKey, active, open};
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
-/// How long a write waits for a new key to reach a majority of the servers.
+/// How long a write waits for a new key to reach a quorum of servers.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The object that a ciphertext belongs to.
@@ -53,8 +53,8 @@ pub(crate) async fn encrypt(server: &Server, owner: Owner<'_>, items: &SecretMap
     encrypt_bytes(server, owner, bytes).await
 }
 
-/// Encrypts with the active key. It waits until a majority of the servers has that key: otherwise the loss of one server could
-/// make an acknowledged write unreadable.
+/// Encrypts with the active key. It first waits until a quorum has that key, because otherwise the loss of one server
+/// could make an acknowledged write unreadable.
 pub(crate) async fn encrypt_bytes(server: &Server, owner: Owner<'_>, bytes: Vec<u8>) -> EndpointResult<Sealed> {
     let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
     let usable = || {
@@ -77,7 +77,7 @@ pub(crate) async fn encrypt_bytes(server: &Server, owner: Owner<'_>, bytes: Vec<
     Ok(Sealed { key_id, data: Bytes(data) })
 }
 
-/// Decrypts; nothing stored is an empty map.
+/// Decrypts a map; `None` yields an empty one.
 pub(crate) fn decrypt(
     server: &Server,
     state: &State,
@@ -127,7 +127,7 @@ pub(super) fn fits(state: &State, id: KeyId, key: &PrivateKey) -> bool {
     sample.is_none_or(|(owner, _, sealed)| unseal(key, owner, &sealed.data.0).is_some())
 }
 
-/// Whether the other voters that have the key make a majority together with this server.
+/// Whether the voters that have the key, including this server, form a quorum.
 fn is_replicated(server: &Server, key: &RootKey) -> bool {
     let own = server.raft().id();
     let voters: Vec<_> = server.raft().configuration().members.into_iter().filter(|member| member.voter).collect();

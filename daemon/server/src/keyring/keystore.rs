@@ -1,4 +1,5 @@
-//! The keystore file of a server: the key that its wrappings of root keys are encrypted with. Mode 0600, made once.
+//! A server's keystore file, which holds the key that wraps its copies of the root keys. It is created once, with
+//! mode 0600.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -15,20 +16,20 @@ const FILE: &str = "keystore";
 const MAGIC: &[u8; 8] = b"nomaddK\x01";
 const KEY: usize = 32;
 
-/// Why the keystore cannot be used.
+/// An error that makes the keystore unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum KeystoreError {
-    /// The file system failed.
+    /// A file system operation failed.
     #[error("cannot {what} the keystore {path}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
         /// The file.
         path: PathBuf,
-        /// Why it failed.
+        /// The cause.
         source: std::io::Error,
     },
-    /// Others may read it.
+    /// Other users can read the file.
     #[error(
         "the keystore {path} has mode {mode:o}, and others may read it: chmod 600 it, and replace the keys that it protects"
     )]
@@ -38,7 +39,7 @@ pub enum KeystoreError {
         /// Its mode.
         mode: u32,
     },
-    /// It is no keystore.
+    /// The file is not a valid keystore.
     #[error(
         "the keystore {path} is damaged: restore it from a backup, or move it away and lose the root keys that only \
          it can decrypt"
@@ -47,7 +48,7 @@ pub enum KeystoreError {
         /// The file.
         path: PathBuf,
     },
-    /// There is no randomness.
+    /// The system's random source failed.
     #[error("the system's random source failed while creating the keystore {path}")]
     Random {
         /// The file.
@@ -69,7 +70,7 @@ impl std::fmt::Debug for Keystore {
 }
 
 impl Keystore {
-    /// Opens the keystore in a folder, or makes folder and keystore.
+    /// Opens the keystore in a directory, and creates both if they are missing.
     pub fn open(directory: &Path, server_id: Text) -> Result<Self, KeystoreError> {
         let path = directory.join(FILE);
         let io = |what| {
@@ -106,7 +107,7 @@ impl Keystore {
         Ok(Self { server_id, key: LessSafeKey::new(key), random })
     }
 
-    /// Whose it is.
+    /// The ID of the server that owns the keystore.
     pub fn server_id(&self) -> &Text {
         &self.server_id
     }

@@ -1,4 +1,4 @@
-//! The operator's calls on root keys: rotate, delete, export and import.
+//! Root key endpoints: rotate, delete, export and import.
 
 use nomadd_model::{Bytes, ExportedRootKey, KeyId, Redacted, RootKeyMeta};
 use nomadd_state::{Command, RootKey, RootKeyDelete, RootKeyUpsert};
@@ -9,10 +9,10 @@ use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
-/// The most keys in one import.
+/// The maximum number of keys in one import.
 const MAX_IMPORTED_KEYS: usize = 1024;
 
-/// How much a rotation does.
+/// The kind of rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rotation {
     /// New writes use a new key; existing data keeps the key that it has.
@@ -21,7 +21,7 @@ pub enum Rotation {
     Full,
 }
 
-/// Makes a new key the active one.
+/// Generates a new key and makes it the active one.
 pub async fn rotate(server: &Server, _caller: &Caller, rotation: Rotation) -> EndpointResult<(u64, RootKeyMeta)> {
     let _lock = server.peers().keyring.lock().await;
     let key = generate(server)?;

@@ -46,7 +46,7 @@ async fn rekey(server: &Server, keys: &BTreeSet<KeyId>) -> EndpointResult<()> {
             Owner::Variable { namespace, path } => (&mut command.variables, namespace, path),
             Owner::CsiVolume { namespace, id } => (&mut command.csi_volumes, namespace, id),
             Owner::Kv { key } => (&mut command.kv, "", key),
-            // It stays with its root key.
+            // A signing key stays encrypted with its own root key.
             Owner::SigningKey => continue,
         };
         bytes += 1024 + sealed.data.0.len();

@@ -1,7 +1,7 @@
-//! How a new server gets the root keys: it asks another one, which encrypts them for a key of this one request; the server wraps
-//! them by its own keystore and has the leader write that.
+//! Root key replication. A new server requests the keys from another server, which encrypts them with an ephemeral key
+//! for that request. The new server wraps them with its own keystore, and the leader commits the wrappings.
 //!
-//! Only servers may make the call (the listener checks roles), and only members of the raft configuration are answered.
+//! The listener allows only servers to make the call, and only members of the Raft configuration receive keys.
 
 use std::time::Duration;
 
@@ -19,18 +19,18 @@ use crate::error::{EndpointError, EndpointResult};
 use crate::peers::within;
 use crate::server::Server;
 
-/// What the derived key is for.
+/// The context string of the key derivation.
 const PURPOSE: &[u8] = b"nomadd root keys for a new server 1";
-/// How often a server that lacks a key asks for it.
+/// How often a server that lacks a key requests it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the leader may take.
+/// The timeout of a request.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn failed(what: &str) -> EndpointError {
     EndpointError::refused(format!("cannot replicate root keys: {what}"))
 }
 
-/// One side of an agreement that is used once.
+/// One side of an ephemeral key agreement.
 struct KeyAgreement {
     private: EphemeralPrivateKey,
     public: Vec<u8>,
@@ -78,7 +78,7 @@ fn salt(server: NodeId, theirs: &[u8], ours: &[u8]) -> Vec<u8> {
     [&server.0, theirs, ours].concat()
 }
 
-/// Hands keys out, or, on the leader, writes what the other server wrapped.
+/// Returns encrypted keys or, on the leader, commits the other server's wrappings.
 pub(crate) async fn serve(server: &Server, request: KeyringWrapRequest) -> EndpointResult<KeyringWrapResponse> {
     let KeyringWrapRequest { server: asking, public_key, wrapped } = request;
     if !server.raft().configuration().members.iter().any(|member| member.id.0 == asking) {
@@ -86,7 +86,7 @@ pub(crate) async fn serve(server: &Server, request: KeyringWrapRequest) -> Endpo
     }
     let state = server.state();
     if !wrapped.is_empty() {
-        // One after the other: each writes the whole list of a key's wrappings.
+        // Serialise these writes, because each replaces the whole list of a key's wrappings.
         let _turn = server.peers().keyring.lock().await;
         for WrappedKey { id, wrapped } in wrapped {
             let Some((nonce, ciphertext)) = wrapped.0.split_at_checked(NONCE_LEN) else { continue };
@@ -105,7 +105,7 @@ pub(crate) async fn serve(server: &Server, request: KeyringWrapRequest) -> Endpo
     let agreed = side.agree(&public_key.0, &salt(asking, &public_key.0, &public))?;
     let mut keys = Vec::new();
     for key in state.root_keys() {
-        // What this leader cannot open it cannot hand over; `operator root keyring list` says so.
+        // Skip a key that this server cannot decrypt; `operator root keyring list` reports it.
         let Ok(PrivateKey { parts }) = open(server.keystore(), key) else { continue };
         let plain = rmp_serde::to_vec_named(&parts).map_err(|error| failed(&error.to_string()))?;
         keys.push(seal(&agreed, key.meta.key_id, plain)?);
@@ -113,7 +113,7 @@ pub(crate) async fn serve(server: &Server, request: KeyringWrapRequest) -> Endpo
     Ok(KeyringWrapResponse { keys, public_key: Bytes(public) })
 }
 
-/// Asks the other servers, the leader first, whenever there is a key that this server cannot open.
+/// Requests keys from the other servers, the leader first, whenever this server cannot decrypt one.
 pub(crate) async fn run(server: Server) {
     let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
     let is_missing = || server.state().root_keys().any(|key| open(server.keystore(), key).is_err());

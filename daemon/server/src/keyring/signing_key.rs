@@ -24,7 +24,7 @@ use crate::server::Server;
 const WAIT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether this server was asked for a key.
+/// Records whether a signing key was requested from this server.
 #[derive(Debug, Default)]
 pub(crate) struct Demand {
     is_set: AtomicBool,
@@ -137,7 +137,8 @@ async fn add(server: &Server) -> EndpointResult<()> {
     manage::upsert(server, vec![key]).await.map(drop)
 }
 
-/// How many live allocations may hold an identity that a key signed: those with identities that began before a newer key took over.
+/// How many live allocations may hold an identity that a key signed: those with identities that started before a newer
+/// key took over.
 pub(super) fn holders(state: &State, key: &RootKey) -> usize {
     if key.rsa_public_key.0.is_empty() {
         return 0;

@@ -22,7 +22,8 @@ pub(crate) async fn write(server: &Server, request: KvWriteRequest) -> KvWriteRe
     }
 }
 
-/// Pushes what a token may read of a key or a tree, until the subscriber goes away or the token is refused.
+/// Pushes the entries of a key or a tree that a token may read, until the subscriber disconnects or the token is
+/// rejected.
 pub(crate) async fn push(server: Server, request: KvReadRequest, updates: mpsc::Sender<Vec<u8>>) {
     let key = request.key.clone();
     let key = if request.recurse { DataKey::KvTree { prefix: key } } else { DataKey::Kv { key } };

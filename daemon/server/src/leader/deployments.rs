@@ -1,8 +1,8 @@
-//! Watches deployments: newly healthy allocations let the next ones follow or promote the canaries, unhealthy ones are replaced or end it, and so does
-//! a deadline without progress.
+//! The deployment watcher. Newly healthy allocations trigger the next batch or promote the canaries. Unhealthy
+//! allocations are replaced or fail the deployment, as does a missed progress deadline.
 //!
-//! `decide` is a pure function of the state and of what was already acted on; the loop around it writes the decisions. A
-//! deployment succeeds in the scheduler's plan, once there is nothing left to do.
+//! `decide` is a pure function of the state and of what was already handled; the loop commits its decisions. It is the
+//! scheduler's plan that marks a deployment successful, once nothing is left to do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,32 +25,33 @@ use crate::liveness::disconnect_rules;
 use crate::reschedule;
 use crate::server::Server;
 
-/// What has to happen to a deployment.
+/// An action on a deployment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// It has failed, with this description.
+    /// Fail the deployment with this description.
     Fail(&'static str),
-    /// These failed allocations may be placed again within it.
+    /// Allow these failed allocations to be rescheduled within the deployment.
     Replace(Vec<AllocationId>),
     /// Every group with canaries has `auto_promote`, and all canaries are healthy.
     Promote,
-    /// The scheduler has to look at the job again.
+    /// Evaluate the job again.
     Evaluate,
 }
 
-/// The last change of an allocation's health that was acted on.
+/// The index of the last allocation health change that was handled.
 type SeenIndex = u64;
 
-/// How long a deployment is left alone after a look, for each of its allocations: that is what a look costs, and the evaluation that
-/// may follow.
+/// The minimum interval between two passes over a deployment, per allocation. A pass and the evaluation that may follow
+/// cost time in proportion to the allocations.
 const THROTTLE_PER_ALLOCATION: Duration = Duration::from_millis(1);
-/// The same while a verdict lets the next allocations follow or ends the deployment, where every rest delays the rollout.
+/// The same interval while a health change starts the next batch or completes the deployment, where any delay slows the
+/// rollout.
 const ROLLING_THROTTLE_PER_ALLOCATION: Duration = Duration(25_000);
-/// The longest rest.
+/// The maximum interval between two passes.
 const MAX_THROTTLE: Duration = Duration::from_secs(1);
 
-/// What has to happen to a deployment now, the health that is taken into account by that, and when to look again. `led_since`: before
-/// that there may have been nobody to tell of progress, so each has at least its whole time from then on.
+/// Returns the actions on a deployment, the index of the newest health change that they cover, and when to check again.
+/// Progress could not be reported before `led_since`, so each group gets a full progress deadline from then on.
 fn decide(
     state: &State,
     deployment: &Deployment,
@@ -66,9 +67,10 @@ fn decide(
     let is_system = job.is_some_and(|job| job.kind == JobType::System);
     let (mut newest, mut healthy_since, mut replace) = (seen, false, Vec::new());
     let mut live: BTreeMap<&Text, i64> = BTreeMap::new();
-    // Groups with an allocation that is not healthy: their counts keep who was and is gone, and do not tell.
+    // Groups with an allocation that is not healthy. The group's counters cannot show this, because they still include
+    // replaced allocations.
     let mut waiting: BTreeSet<&Text> = BTreeSet::new();
-    // Groups of which a client in contact says that they do not work: nobody's absence explains that.
+    // Groups with an allocation that a connected client reports unhealthy, which no disconnect can explain.
     let mut broken: BTreeSet<&Text> = BTreeSet::new();
     for allocation in state.allocations_by_deployment(deployment.id) {
         let is_live = matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Running)
@@ -103,7 +105,7 @@ fn decide(
     }
     let mut next: Option<Time> = None;
     let latest_deadline = deployment.task_groups.values().map(|group| group.require_progress_by).max();
-    // Health lets others follow, and the last one's ends it. In between there is nothing for the scheduler to do.
+    // An evaluation is needed only if more allocations must be placed, or the last one became healthy.
     let (mut some_follow, mut all_done) = (false, true);
     let has_dependencies = job.is_some_and(|job| nomadd_state::has_dependencies(job));
     let waits = has_dependencies.then(|| state.waiting_evaluations(&deployment.namespace, &deployment.job_id));
@@ -111,7 +113,8 @@ fn decide(
     for (name, group) in &deployment.task_groups {
         let canarying = is_canarying(Some(deployment), name);
         let wanted = if canarying { group.desired_canaries } else { group.desired_total.max(group.desired_canaries) };
-        // Healthy canaries may wait for their promotion for ever, so the replacement of one starts long after the deadline.
+        // Healthy canaries may wait for promotion indefinitely, so a canary's replacement can start long after the
+        // deadline.
         let unfinished = if canarying { &broken } else { &waiting };
         let done = group.healthy_allocs >= wanted && !unfinished.contains(name);
         all_done &= done && !canarying;
@@ -120,7 +123,8 @@ fn decide(
         if done || group.require_progress_by.0 == 0 || (held_back.contains(name) && !waiting.contains(name)) {
             continue;
         }
-        // A group that was complete has made no progress since: what takes a place there has time for as long as the others have.
+        // A group that was already complete has an old deadline, so a replacement there gets the latest deadline of any
+        // group.
         let was_complete = group.healthy_allocs >= wanted;
         let by = latest_deadline.filter(|_| was_complete).unwrap_or(group.require_progress_by);
         let mut by = by.max(led_since.plus(group.progress_deadline));
@@ -151,8 +155,8 @@ fn is_ready_for_auto_promotion(state: &State, deployment: &Deployment) -> bool {
         })
 }
 
-/// When an allocation of a group last went out of contact, came back or was lost; `now` while one is away, for as long
-/// as its `lost_after` says. The scheduler replaces no others meanwhile, which is no lack of progress.
+/// The last time that an allocation of a group disconnected, reconnected or was lost; `now` while one is within its
+/// `lost_after`. The scheduler replaces no others during that time, so it does not count against the progress deadline.
 fn in_contact_since(state: &State, deployment: &Deployment, group: &Text, now: Time) -> Time {
     let of_job = state.allocations_by_job(&deployment.namespace, &deployment.job_id);
     let changes = of_job.filter(|found| found.task_group == *group).filter_map(|found| {
@@ -164,13 +168,13 @@ fn in_contact_since(state: &State, deployment: &Deployment, group: &Text, now: T
     changes.max().unwrap_or_default()
 }
 
-/// What the loop remembers.
+/// The state of the watcher loop.
 #[derive(Debug, Default)]
 struct Watched {
     seen: BTreeMap<DeploymentId, SeenIndex>,
-    /// When each was last examined, on the steady clock.
+    /// When each deployment was last examined, on the monotonic clock.
     examined: BTreeMap<DeploymentId, Time>,
-    /// When to look at each again, on the steady clock.
+    /// When to examine each deployment next, on the monotonic clock.
     due: BTreeMap<DeploymentId, Time>,
     order: BTreeSet<(Time, DeploymentId)>,
 }
@@ -195,7 +199,7 @@ impl Watched {
     }
 }
 
-/// Watches all active deployments, for ever.
+/// Watches all active deployments. Never returns.
 pub(super) async fn watch(server: Server) {
     let mut led_since = server.steady();
     loop {
@@ -235,7 +239,7 @@ pub(super) async fn watch(server: Server) {
     }
 }
 
-/// Which deployments may have something to decide after these events.
+/// Marks the deployments that these events may affect.
 fn mark_dirty(events: &[Event], dirty: &mut BTreeSet<DeploymentId>) {
     for event in events {
         match (&event.subject, &event.payload) {
@@ -254,7 +258,7 @@ fn mark_dirty(events: &[Event], dirty: &mut BTreeSet<DeploymentId>) {
     }
 }
 
-/// How long a deployment is left alone after a look.
+/// The minimum interval between two passes over a deployment.
 fn throttle(deployment: &Deployment) -> Duration {
     let placed: i64 = deployment.task_groups.values().map(|group| group.placed_allocs).sum();
     let groups = || deployment.task_groups.values().filter(|group| group.desired_total > 0);
@@ -264,7 +268,7 @@ fn throttle(deployment: &Deployment) -> Duration {
     Duration(each.0.saturating_mul(placed)).min(MAX_THROTTLE)
 }
 
-/// Looks at a deployment, and does what has to be done. `led_since` is on the steady clock.
+/// Examines a deployment and commits the decisions. `led_since` is on the monotonic clock.
 async fn examine(server: &Server, watched: &mut Watched, led_since: Time, id: DeploymentId) {
     let now = server.steady();
     let state = server.state();
@@ -292,7 +296,7 @@ async fn examine(server: &Server, watched: &mut Watched, led_since: Time, id: De
         (decision, evaluation_of(server, &state, deployment), rollback)
     };
     let decisions: Vec<_> = decisions.into_iter().map(evaluated).collect();
-    // Held while they are written, it would keep all that is replaced meanwhile.
+    // Holding the snapshot during the commits would keep replaced objects in memory.
     drop(state);
     for (decision, evaluation, rollback) in decisions {
         if let Err(error) = act(server, id, decision, evaluation, rollback).await {

@@ -1,8 +1,8 @@
-//! Empties the nodes that are drained: marks their allocations for migration as the groups' `migrate` blocks allow, lets batch
-//! jobs run until the deadline, stops system jobs last, and says when a drain is over.
+//! The node drainer. It marks allocations for migration as their `migrate` blocks allow, lets batch jobs run until the
+//! deadline, stops system jobs last, and completes the drain.
 //!
-//! `decide` is a pure function of the state, the drained nodes and the time; the loop around it writes the decisions. The
-//! scheduler replaces what is marked, and a replacement's health, as its client judges it, lets the next ones follow.
+//! `decide` is a pure function of the state, the draining nodes and the time; the loop commits its decisions. The
+//! scheduler replaces marked allocations, and each healthy replacement allows the next migration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,36 +26,36 @@ use crate::nodes::drain::{Stage, drain_metadata};
 use crate::reschedule;
 use crate::server::Server;
 
-/// How long changes of allocations are gathered before they are looked at: many of them come at a time.
+/// How long allocation changes are collected before a pass, because they arrive in bursts.
 const DEBOUNCE: Duration = Duration::from_millis(50);
-/// How long after a decision that was not written it is tried again.
+/// The delay before retrying a failed commit.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after a drain's deadline CSI plugins stay, so that the volumes of the stopped allocations can be unpublished.
 const UNMOUNT_GRACE: Duration = Duration::from_secs(120);
-/// How many allocations one entry of the log marks at most.
+/// The maximum number of allocations marked in one log entry.
 const CHUNK: usize = 2048;
 
-/// Why a drain is over.
+/// The reason why a drain completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Completion {
-    /// Nothing is left that it waits for.
+    /// No allocation is left to wait for.
     Empty,
-    /// Its time is over: what is left is made to go.
+    /// The deadline has passed, and the remaining allocations are stopped.
     Deadline,
 }
 
-/// What has to happen now.
+/// The actions of one pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Decision {
     /// These allocations are marked for migration.
     pub(crate) migrate: BTreeSet<AllocationId>,
-    /// The drains of these nodes are over after that.
+    /// The drains of these nodes then complete.
     pub(crate) over: Vec<(NodeId, Completion)>,
-    /// When the next deadline ends one.
+    /// The next drain deadline.
     pub(crate) next: Option<Time>,
 }
 
-/// What has to happen to drained nodes now. Nodes of the set that are gone or no longer drained are passed over.
+/// Decides the next actions for draining nodes. Nodes that were removed or are no longer draining are skipped.
 pub(crate) fn decide(state: &State, drained: &BTreeSet<NodeId>, now: Time) -> Decision {
     let mut decision = Decision::default();
     let mut jobs = BTreeSet::new();
@@ -84,7 +84,7 @@ pub(crate) fn decide(state: &State, drained: &BTreeSet<NodeId>, now: Time) -> De
         jobs.extend(waited_for.map(|allocation| JobKey::new(&allocation.namespace, &allocation.job_id)));
     }
     for job in jobs.iter().filter_map(|key| state.job(&key.namespace, &key.id)) {
-        // Batch jobs may end by themselves until the deadline, system jobs go last.
+        // Batch jobs may run until the deadline, and system jobs stop last.
         if job.kind == JobType::Service && !job.stop && !is_plugin(job) {
             job.task_groups.iter().for_each(|group| select_migrations(state, job, group, &mut decision.migrate));
         }
@@ -92,7 +92,7 @@ pub(crate) fn decide(state: &State, drained: &BTreeSet<NodeId>, now: Time) -> De
     decision
 }
 
-/// Why the drain of a node is over, if it is.
+/// The reason why a node's drain is complete, if it is.
 fn ending(state: &State, node: &Node, strategy: &DrainStrategy, now: Time) -> Option<Completion> {
     let late = match strategy.deadline.0 {
         0 => false,
@@ -107,12 +107,12 @@ fn ending(state: &State, node: &Node, strategy: &DrainStrategy, now: Time) -> Op
         .then_some(Completion::Empty)
 }
 
-/// Whether the one that replaces an allocation has yet to fetch its files from this node, or to begin with them: whoever
-/// has drained the node may switch it off next.
+/// Whether an allocation's successor has yet to fetch its ephemeral disk from this node and start. The drain must wait,
+/// because the operator may power the node off afterwards.
 fn awaits_disk_migration(state: &State, allocation: &Allocation) -> bool {
     let group = reschedule::group_of(state, allocation);
     let next = |one: &&Allocation| state.allocation(one.next_allocation).map(|next| &**next);
-    // Those after it may have ended before they had the files; who fails, or was tried in vain, has them.
+    // Intermediate successors may have ended before they received the disk. One that failed or restarted has it.
     let has_files =
         |successor: &Allocation| successor.has_run() || successor.task_states.values().any(|task| task.restarts > 0);
     let mut successors = std::iter::successors(next(&allocation), next)
@@ -121,7 +121,7 @@ fn awaits_disk_migration(state: &State, allocation: &Allocation) -> bool {
         && successors.any(|successor| matches!(successor.client_status, ClientStatus::Pending | ClientStatus::Unknown))
 }
 
-/// Whether it stays until all others are gone: system jobs, and plugins that others' volumes need.
+/// Whether an allocation stops after all others: system jobs, and CSI plugins that other allocations need.
 fn stops_last(state: &State, allocation: &Allocation) -> bool {
     state.job_of(allocation).is_some_and(|job| job.kind == JobType::System || is_plugin(job))
 }
@@ -143,7 +143,7 @@ fn has_mounted_volumes(state: &State, node: &Node) -> bool {
             .any(|claim| claim.node_id == node.id && claim.state != ClaimPhase::NodeDetached && !stays(claim.alloc_id))
 }
 
-/// What has not been told to leave a node whose drain is over.
+/// The live allocations of a node that are not yet marked for migration.
 fn left<'a>(state: &'a State, node: &Node, strategy: &'a DrainStrategy) -> impl Iterator<Item = &'a Allocation> {
     state.allocations_by_node(node.id).map(AsRef::as_ref).filter(move |allocation| {
         let ignored =
@@ -152,10 +152,9 @@ fn left<'a>(state: &'a State, node: &Node, strategy: &'a DrainStrategy) -> impl 
     })
 }
 
-/// Lets as many allocations of a group go as may be away at a time. Those that were let go before count as away from
-/// that moment on, so that a slow scheduler does not let more go than the block says. None goes while an update has
-/// the next turn: one that becomes healthy lets it replace others at the same moment, and together more would be away
-/// than allowed.
+/// Selects as many allocations of a group as `max_parallel` allows. Marked allocations count as unavailable at once, so
+/// a slow scheduler cannot cause the limit to be exceeded. Nothing is selected during an active rollout: a newly
+/// healthy allocation would let the rollout and the drain proceed together, and exceed the limit.
 fn select_migrations(state: &State, job: &Job, group: &TaskGroup, migrate: &mut BTreeSet<AllocationId>) {
     let Some(block) = &group.migrate else { return };
     let is_updated = has_active_rollout(state, job, group);
@@ -165,18 +164,18 @@ fn select_migrations(state: &State, job: &Job, group: &TaskGroup, migrate: &mut 
         if !here || is_marked(allocation) || migrate.contains(&allocation.id) {
             continue;
         }
-        // As Nomad counts it: what was found unhealthy is not waited for for ever. One that is out of contact and has a successor
-        // does not count beside it.
+        // As in Nomad, an unhealthy allocation counts too, so that it does not block the drain for ever. A disconnected
+        // allocation that has a successor is not counted twice.
         let counts = !is_succeeded(allocation);
         let judged = counts && allocation.deployment_status.as_ref().is_some_and(|status| status.healthy.is_some());
-        // One that may come back is away until it runs again; without `lost_after` that may be never, and is not waited
-        // for. To let that one go itself takes nothing away, so it goes first.
+        // A disconnected allocation is unavailable until it runs again. Without `lost_after` that may never happen, so
+        // the drain does not wait for it. Migrating it costs no availability, so it goes first.
         let is_restarting = allocation.client_status == ClientStatus::Pending && needs_reconnect(allocation);
         let is_heard = allocation.client_status != ClientStatus::Unknown && !is_restarting;
         let may_stay_away = || disconnect_rules(state, allocation).lost_after.is_none();
         let host = state.node(allocation.node_id);
         let is_drained = host.is_some_and(|node| node.drain_strategy.is_some());
-        // As updates see it: what is on a host that shuts down is about to be away.
+        // As in rollouts, an allocation on a host that is shutting down counts as unavailable.
         let host_stops = host.is_some_and(|node| node.status == NodeStatus::Initializing);
         healthy += i64::from(judged && (is_drained || !host_stops && (is_heard || may_stay_away())));
         if is_drained {
@@ -191,9 +190,9 @@ fn select_migrations(state: &State, job: &Job, group: &TaskGroup, migrate: &mut 
     migrate.extend(candidates.into_iter().take(budget).map(|(_, id)| id));
 }
 
-/// Whether an update of a group goes on by itself: nobody has paused it, and it waits neither for a promotion nor
-/// for a dependency. Its progress deadline ends it, and runs from its first placement on: until then it may wait for room for
-/// ever.
+/// Whether a group's rollout is progressing by itself: it is not paused, and waits for neither a promotion nor a
+/// dependency. It must also have a running progress deadline, which starts at the first placement; before that it may
+/// be blocked indefinitely.
 fn has_active_rollout(state: &State, job: &Job, group: &TaskGroup) -> bool {
     state.latest_deployment(&job.namespace, &job.id).is_some_and(|found| {
         let part = found.task_groups.get(&group.name);
@@ -212,11 +211,11 @@ fn is_marked(allocation: &Allocation) -> bool {
     allocation.desired_transition.migrate == Some(true)
 }
 
-/// What the loop remembers.
+/// The state of the drainer loop.
 #[derive(Debug, Default)]
 struct Watched {
     drained: BTreeSet<NodeId>,
-    /// When to look again, on the steady clock.
+    /// The time of the next pass, on the monotonic clock.
     due: Option<Time>,
 }
 
@@ -259,7 +258,7 @@ impl Watched {
     }
 }
 
-/// Watches all drained nodes, for ever.
+/// Watches all draining nodes. Never returns.
 pub(super) async fn watch(server: Server) {
     loop {
         let mut events = server.raft().events();
@@ -288,7 +287,7 @@ pub(super) async fn watch(server: Server) {
     }
 }
 
-/// Decides and acts; returns when to look again, on the steady clock.
+/// Runs one pass, and returns the time of the next on the monotonic clock.
 async fn examine(server: &Server, drained: &BTreeSet<NodeId>) -> Option<Time> {
     if drained.is_empty() {
         return None;
@@ -331,14 +330,14 @@ async fn act(server: &Server, state: &State, decision: Decision, now: Time) -> E
         let refused = server.raft().propose(Command::NodeDrain(set)).await?.response.refused().cloned();
         match refused {
             None => tracing::info!(node = %id, name = %node.name, ?ending, "node drain complete"),
-            // Somebody changed the drain meanwhile, or removed the node: that is decided anew.
+            // The drain was changed or the node was removed meanwhile, so the next pass decides again.
             Some(reason) => tracing::debug!(node = %id, %reason, "a drain changed before its completion was committed"),
         }
     }
     Ok(())
 }
 
-/// The marks of allocations, and an evaluation of each of their jobs.
+/// Builds the command that marks allocations for migration, with an evaluation for each of their jobs.
 fn migration_command(server: &Server, state: &State, ids: &[AllocationId]) -> AllocationDesiredTransitions {
     let transition = |id: AllocationId| {
         let node = state.allocation(id).and_then(|allocation| state.node(allocation.node_id));

@@ -1,6 +1,6 @@
-//! Carries what was applied to the queue: evaluations that came or changed, nodes that may help blocked ones.
+//! Feeds applied changes to the queue: new or changed evaluations, and node changes that may unblock evaluations.
 //!
-//! Follows the events of the log; when it was too slow for them it looks at everything that is open in the state.
+//! It follows the log's events. After lagging behind them, it rescans all open evaluations in the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use tokio::sync::broadcast;
 use crate::queue::Paused;
 use crate::server::Server;
 
-/// Fills the queue from the state, then follows the events, for ever.
+/// Fills the queue from the state, then follows the events. Never returns.
 pub(super) async fn feed(server: Server) {
-    // Subscribe first: what is applied in between comes twice, which does no harm.
+    // Subscribe first. A change applied in between is fed twice, which is harmless.
     let mut events = server.raft().events();
     restore(&server);
     loop {
@@ -29,8 +29,8 @@ pub(super) async fn feed(server: Server) {
     }
 }
 
-/// Feeds everything that is open. What the queue knows stays as it is, above all what is with a worker; what it should have
-/// forgotten is noticed by the worker that gets it.
+/// Feeds all open evaluations. Those already in the queue stay as they are, in particular those in flight. A stale one
+/// is detected by the worker that gets it.
 fn catch_up(server: &Server) {
     let state = server.state();
     unblock_all(server, &state);
@@ -52,9 +52,9 @@ pub(super) fn restore(server: &Server) {
     );
 }
 
-/// The nodes that can take something, with the index of the change that let them. Such a change is told only to whoever
-/// leads at that moment: the leader before may have ended between the change and what it would have helped, and nodes come
-/// while a leader begins.
+/// The nodes that can take allocations, each with the index of the change that made it so. Only the leader at that
+/// moment sees such a change: the previous leader may have failed before unblocking evaluations, and nodes also join
+/// while a new leader starts.
 fn schedulable_nodes(state: &State) -> Vec<(NodeId, Text, u64)> {
     if !state.evaluations().any(|found| found.status == EvaluationStatus::Blocked) {
         return Vec::new();
@@ -64,7 +64,7 @@ fn schedulable_nodes(state: &State) -> Vec<(NodeId, Text, u64)> {
         let index = freed.entry(allocation.node_id).or_default();
         *index = allocation.modify_index.max(*index);
     }
-    // A volume that appeared, or a claim that was freed, may help on any node.
+    // A new volume or a released claim may unblock a placement on any node.
     let volumes = [Table::CsiVolumes, Table::HostVolumes, Table::StickyClaims].map(|table| state.table_index(table));
     let volumes = volumes.into_iter().max().unwrap_or_default();
     let helpful = state.nodes().filter(|node| is_schedulable(node) || freed.contains_key(&node.id));
@@ -96,7 +96,7 @@ fn take(server: &Server, index: u64, events: &[Event]) {
                 nodes.insert(*id);
             }
             Subject::CsiVolume(_) | Subject::HostVolume(_) => volumes_changed = true,
-            // A client that is done with an allocation has room again.
+            // A terminal allocation frees capacity on its node.
             Subject::Allocation(_) if event.kind == EventKind::AllocationUpdated => {
                 if let Some(Payload::Allocation(allocation)) = &event.payload
                     && allocation.client_status.is_terminal()
@@ -110,20 +110,21 @@ fn take(server: &Server, index: u64, events: &[Event]) {
     if volumes_changed && server.queue().stats().blocked.blocked > 0 {
         unblock_all(server, &state);
     } else if volumes_changed {
-        // Evaluations that wait for a volume are woken by any node, and one that is about to block must not miss this change.
+        // Any node wakes the evaluations that wait for a volume, and one that is about to block must not miss this
+        // change.
         freed.extend(state.nodes().next().map(|node| node.id));
     }
-    // A CSI controller serves the other nodes also while its own takes no allocations.
+    // A CSI controller serves other nodes even while its own node is ineligible.
     nodes.retain(|id| {
         state.node(*id).is_some_and(|node| is_schedulable(node) || !node.csi_controller_plugins.is_empty())
     });
-    // A node that takes nothing any more may have held what another one can take now, as with `distinct_property`.
+    // A node that became unschedulable may free a placement on another node, as with `distinct_property`.
     for id in nodes.union(&freed) {
         unblock(server, &state, *id, index);
     }
 }
 
-/// Lets what waits for room look at all nodes again.
+/// Unblocks evaluations as if every node had changed.
 pub(crate) fn unblock_all(server: &Server, state: &State) {
     for node in state.nodes().filter(|node| is_schedulable(node)) {
         unblock(server, state, node.id, state.index());

@@ -1,7 +1,7 @@
-//! Lets the cluster use a newer set of commands once every server can apply it: the end of a rolling upgrade.
+//! Enables a newer Raft command set once every server can apply it, which completes a rolling upgrade.
 //!
-//! Each server is asked itself (`ServerHello`); one that is not reached counts as not upgraded. While some are behind, what
-//! needs the newer set is refused (`Server::commit`), and the refusal names them.
+//! Each server is queried with `ServerHello`, and an unreachable one counts as not upgraded. Until all are upgraded,
+//! `Server::commit` rejects commands of the newer set with an error that names the outdated servers.
 
 use std::time::Duration;
 
@@ -13,19 +13,19 @@ use crate::autopilot::{Known, Presence};
 use crate::peers::within;
 use crate::server::Server;
 
-/// How often the servers are asked while one of them is behind.
+/// How often the servers are queried while one of them is outdated.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a server may take to answer.
+/// The timeout of a `ServerHello` call.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Raises the set of the cluster, for ever.
+/// Keeps the cluster's command set as high as all servers allow. Never returns.
 pub(super) async fn raise(server: Server) {
     let mut replaced = server.replaced();
     loop {
         let own = server.raft().commands();
         if server.state().command_set() >= own {
             server.set_outdated_servers(Vec::new());
-            // Nothing else lowers it: a restored state may be of an older release.
+            // Only a restore can lower the set, because the snapshot may come from an older release.
             if replaced.changed().await.is_err() {
                 return;
             }
@@ -57,7 +57,7 @@ pub(super) async fn try_raise(server: &Server) -> bool {
     raised.is_ok()
 }
 
-/// The servers that cannot apply a set, with what they know of it.
+/// Describes each server that cannot apply a command set.
 async fn outdated_servers(server: &Server, set: CommandSet) -> Vec<String> {
     let mut behind = Vec::new();
     for other in server.others() {
@@ -67,7 +67,7 @@ async fn outdated_servers(server: &Server, set: CommandSet) -> Vec<String> {
             Err(error) => behind.push(format!("{} does not respond: {error}", other.name)),
         }
     }
-    // One that autopilot removed because it is down may come back with the release that it had.
+    // A down server that Autopilot removed may return with its old release.
     let servers = server.cluster().map(|cluster| cluster.known()).unwrap_or_default();
     behind.extend(servers.into_values().filter(is_removed_and_down).map(|away| {
         let name = away.server.name;
@@ -76,7 +76,7 @@ async fn outdated_servers(server: &Server, set: CommandSet) -> Vec<String> {
     behind
 }
 
-/// Whether a server is down that the raft configuration does not have any more.
+/// Whether a server is down and no longer in the Raft configuration.
 fn is_removed_and_down(known: &Known) -> bool {
     known.seat.is_none() && known.presence == Some(Presence::Failed)
 }

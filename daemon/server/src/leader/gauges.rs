@@ -1,4 +1,4 @@
-//! Tells the metrics how much waits where, once in a while.
+//! Periodically emits the leader's gauges, such as queue lengths.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use crate::server::Server;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Sets the gauges, for ever.
+/// Sets the gauges at each interval. Never returns.
 pub(super) async fn emit(server: Server) {
     loop {
         set(&server);
@@ -14,7 +14,7 @@ pub(super) async fn emit(server: Server) {
     }
 }
 
-/// Sets all gauges of what only a leader has.
+/// Sets all leader-only gauges.
 pub(super) fn set(server: &Server) {
     let stats = server.queue().stats();
     let awaited = server.liveness().active();

@@ -1,6 +1,6 @@
-//! Garbage collection: what is over for long enough is removed. One file per kind says what that means.
+//! Garbage collection of terminal objects, with one file per kind of object.
 //!
-//! Runs by itself in intervals, and at once when `system gc` asks for it; then nothing has to be old.
+//! It runs periodically, and on demand for `system gc`, which ignores the age thresholds.
 
 mod deployments;
 mod evaluations;
@@ -15,10 +15,10 @@ use crate::config::GcConfig;
 use crate::error::EndpointResult;
 use crate::server::Server;
 
-/// How many things one entry of the log removes at most.
+/// The maximum number of objects deleted in one log entry.
 const CHUNK: usize = 2048;
 
-/// What changed before this is old.
+/// For each kind of object, the time before which it must have last changed to be collected.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cutoffs {
     pub(crate) now: Time,
@@ -29,12 +29,12 @@ pub(crate) struct Cutoffs {
     pub(crate) nodes: Time,
 }
 
-/// How old things have to be.
+/// The age that objects must have to be collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AgePolicy {
-    /// As configured.
+    /// The configured thresholds.
     Configured,
-    /// Any age will do.
+    /// Any age.
     Any,
 }
 
@@ -42,7 +42,7 @@ impl Cutoffs {
     fn new(config: &GcConfig, ages: AgePolicy, now: Time) -> Self {
         let before = |age: Duration| match ages {
             AgePolicy::Configured => Time(now.0.saturating_sub(age.0)),
-            // What was written by a clock that was ahead, too.
+            // This includes objects whose timestamps come from a clock that was ahead.
             AgePolicy::Any => Time(i64::MAX),
         };
         Self {
@@ -56,7 +56,7 @@ impl Cutoffs {
     }
 }
 
-/// Collects in intervals, for ever.
+/// Collects garbage periodically. Never returns.
 pub(super) async fn repeat(server: Server) {
     let config = server.config().collection;
     let (mut jobs_due, mut rest_due) = (config.job_interval, config.interval);
@@ -88,7 +88,7 @@ async fn collect_some(server: &Server, ages: AgePolicy, jobs: bool, rest: bool) 
     type Find = fn(&State, &Cutoffs) -> Vec<Command>;
     type Recheck = fn(&State, Command) -> Command;
     let as_found: Recheck = |_, command| command;
-    // Jobs first, as they take their evaluations with them; nodes last, as they must be empty.
+    // Jobs come first, because their evaluations are deleted with them. Nodes come last, because they must be empty.
     let steps: [(bool, Find, Recheck); 4] = [
         (jobs, jobs::find, jobs::retain_deleted_jobs),
         (rest, evaluations::find, as_found),

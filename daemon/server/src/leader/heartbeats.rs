@@ -1,7 +1,7 @@
-//! Watches the nodes: one that nobody hears any more is down, or disconnected where its allocations may outlast that.
+//! Marks unresponsive nodes `down`, or `disconnected` if their allocations may outlast the silence.
 //!
-//! The leader's loop around `liveness`: asks around about nodes that servers miss, takes the late heartbeats, writes who is
-//! gone as fast as the limits allow.
+//! This is the leader's loop around `liveness`. It probes suspect nodes, expires heartbeats, and commits status changes
+//! within the rate limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,20 +18,20 @@ use crate::nodes::{self, keepalive, probe, registration};
 use crate::peers::CONTACT_TIMEOUT;
 use crate::server::Server;
 
-/// The longest time without a look at the clock.
+/// The longest sleep of the loop.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
-/// The same while somebody is missed.
+/// The longest sleep while there are suspect nodes.
 const SUSPECT_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Time that passes beyond what was waited for: this process stood still.
+/// Oversleeping by more than this means that this process was stalled.
 const STALL_THRESHOLD: Duration = Duration::from_secs(2);
-/// How many nodes are asked about at a time.
+/// The maximum number of nodes that are probed at a time.
 const MAX_CONCURRENT_PROBES: usize = 128;
-/// A server that is not in contact for so long after that is lost.
+/// A server that stays out of contact for this long is considered lost.
 const LOST_SERVER_DELAY: Duration = Duration::from_millis(500);
-/// How often the nodes on the host of a lost server are looked for.
+/// How often the nodes on the host of a lost server are reported as suspect.
 const LOST_SERVER_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Looks for silent nodes, for ever.
+/// Detects unresponsive nodes. Never returns.
 pub(super) async fn watch(server: Server) {
     server.restore_liveness();
     let mut lost = LostServers::default();
@@ -48,8 +48,8 @@ pub(super) async fn watch(server: Server) {
     }
 }
 
-/// Has looked at once what is left on nodes that are down: the leader before may have ended between the loss of a node and the
-/// evaluations of what had come there meanwhile.
+/// Evaluates the jobs that still have allocations on down nodes. The previous leader may have failed between marking a
+/// node down and evaluating the allocations that were placed there meanwhile.
 pub(super) async fn evaluate_down_nodes(server: Server) {
     loop {
         let evaluations = evaluation::for_down_nodes(&server.state(), &server.runtime().seeds);
@@ -62,7 +62,7 @@ pub(super) async fn evaluate_down_nodes(server: Server) {
     }
 }
 
-/// Waits for the next thing to do; time that did not pass for this process passes for no node.
+/// Sleeps until the next deadline. If this process was stalled, all deadlines are extended by that time.
 async fn wait(server: &Server) {
     let before = server.steady();
     let wait = {
@@ -78,7 +78,7 @@ async fn wait(server: &Server) {
     }
 }
 
-/// Begins the questions that are due; returns who is gone.
+/// Starts the probes that are due, and returns the nodes to mark down.
 fn step(server: &Server, contact: Contact, now: Time) -> Vec<NodeId> {
     let state = server.state();
     let heartbeats = &server.config().heartbeats;
@@ -91,12 +91,12 @@ fn step(server: &Server, contact: Contact, now: Time) -> Vec<NodeId> {
         return Vec::new();
     }
     let due_probes = suspects.due_probes(MAX_CONCURRENT_PROBES, now);
-    // Those that went long ago stay in the state for a day; those that have just gone still count.
+    // Down nodes stay in the state for a day, so only those that went down recently are counted.
     let lately = server.now().unix_nanos() / 1_000_000_000 - 60;
     let is_there = |node: &&Arc<Node>| node.status != NodeStatus::Down || node.status_updated_at >= lately;
     let there = state.nodes().filter(is_there).count();
     let gone = suspects.take_dead(there, contact, heartbeats.grace, now);
-    // They are written one after the other: whoever is heard of from now on is not gone.
+    // They are committed one at a time. A node that sends a heartbeat from now on is skipped.
     gone.iter().for_each(|id| liveness.forget(*id));
     drop(liveness);
     for id in due_probes {
@@ -116,16 +116,16 @@ fn step(server: &Server, contact: Contact, now: Time) -> Vec<NodeId> {
     gone
 }
 
-/// The other servers that the leader does not hear. A node of such a server's own host is connected to nobody else, so that
-/// nobody else can miss it.
+/// The servers that the leader has no contact with. A node on such a server's host is connected only to that server, so
+/// no other server would report it.
 #[derive(Debug, Default)]
 struct LostServers {
-    /// By the host of the address: since when, and when its nodes were last looked for.
+    /// For each host: since when it has been lost, and when its nodes were last reported.
     hosts: BTreeMap<String, (Time, Option<Time>)>,
 }
 
 impl LostServers {
-    /// From how many of the other servers the leader hears; nodes on the hosts of the others are missed.
+    /// Counts the servers that the leader has contact with, and marks nodes on the hosts of the others as suspect.
     fn check(&mut self, server: &Server, now: Time) -> Contact {
         let own = server.raft().id();
         let health = server.raft().health();
@@ -139,7 +139,7 @@ impl LostServers {
             self.hosts.entry(host).or_insert((now, None));
         }
         for (missed, (since, looked)) in &mut self.hosts {
-            // A new leader hears nobody in its first moment.
+            // A new leader has no contact with any server at first.
             let due = looked.map_or_else(|| since.plus(LOST_SERVER_DELAY), |at| at.plus(LOST_SERVER_INTERVAL));
             if due > now {
                 continue;
@@ -157,7 +157,7 @@ impl LostServers {
     }
 }
 
-/// Tells the metrics how long ago each of the other voters was heard.
+/// Records the time since the last contact with each other voter.
 fn record_last_contact(others: &[PeerHealth]) {
     for since in others.iter().filter_map(|peer| peer.last_contact) {
         metrics::histogram!("nomad.raft.leader.lastContact").record(since.as_secs_f64() * 1e3);
@@ -184,13 +184,13 @@ async fn mark_unresponsive(server: &Server, id: NodeId) -> crate::error::Endpoin
     done
 }
 
-/// Writes what has become of a node that nobody hears.
+/// Commits the new status of an unresponsive node.
 async fn invalidate(server: &Server, state: &State, node: &Node) -> crate::error::EndpointResult<()> {
     let (id, now) = (node.id, server.now());
     let status = status_of_silent(state, id, now);
     let grace = server.config().heartbeats.grace;
     if status == node.status {
-        // Still disconnected: look again when the shortest of its allocations may have run out.
+        // Still disconnected: check again later, when the `lost_after` of its allocations may have expired.
         server.liveness().extend_deadline(id, grace, server.steady());
         return Ok(());
     }
@@ -209,10 +209,10 @@ async fn invalidate(server: &Server, state: &State, node: &Node) -> crate::error
     nodes::write(server, Some(node), change).await?;
     tracing::warn!(node = %id, name = %node.name, "node missed its heartbeats and is marked {status}");
     if server.liveness().awaits(id) {
-        // It was heard of while this was written, and its next heartbeat may be minutes away.
+        // A heartbeat arrived during the commit, and the next one may be minutes away.
         registration::heartbeat(server, id, NodeStatus::Ready).await?;
     } else if status == NodeStatus::Disconnected {
-        // The allocations' own deadlines are evaluations for later; the node itself is looked at again.
+        // Delayed evaluations handle the allocations' deadlines. The node itself is checked again later.
         server.liveness().extend_deadline(id, grace, server.steady());
     }
     Ok(())
@@ -229,7 +229,7 @@ mod tests {
     use super::*;
     use crate::testing;
 
-    /// All that was timed, by name, in milliseconds.
+    /// All recorded timings by name, in milliseconds.
     #[derive(Clone, Default)]
     struct Times(Arc<Mutex<Vec<(String, f64)>>>);
 
@@ -278,7 +278,7 @@ mod tests {
         let times = Times::default();
         let _recorder = metrics::set_default_local_recorder(&times);
         let (_directory, server) = testing::open(|_, _| ()).await;
-        // Who begins to lead waits for all nodes that are there.
+        // A new leader sets a failover deadline for every existing node.
         tokio::time::sleep(std::time::Duration::from_secs(5)).await;
         let id = NodeId([1; 16]);
         let node = Arc::new(Node { id, ..Node::default() });

@@ -1,4 +1,4 @@
-//! Begins to lead, and ends it: starts the duties with the leadership and stops them with it.
+//! Leadership changes: starts the leader's loops when this server is elected, and stops them when it steps down.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use crate::nodes::keepalive;
 use crate::server::Server;
 use crate::{acl, variables, volumes, worker};
 
-/// How often evaluations whose plans were refused are looked at; how long each waits `blocked` knows.
+/// How often evaluations with rejected plans are checked for a retry. `blocked` holds the backoff of each.
 const CONFLICT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Follows the leadership, for ever.
+/// Follows leadership changes until Raft shuts down.
 pub(crate) async fn follow_leadership(server: Server) {
     let mut leadership = server.raft().leadership();
     loop {
@@ -38,12 +38,12 @@ pub(crate) async fn follow_leadership(server: Server) {
     }
 }
 
-/// Stops the duties, and forgets what only a leader knows.
+/// Stops the leader's loops and clears the leader-only state.
 async fn revoke(server: &Server, leader_tasks: &Tasks) {
     leader_tasks.shutdown().await;
     server.queue().clear();
     server.liveness().clear();
-    // A gauge keeps its last value: this server would go on telling what waited when it led.
+    // A gauge keeps its last value, so this server would go on reporting the queue lengths of its leadership.
     gauges::set(server);
 }
 
@@ -101,10 +101,10 @@ impl Loops<'_> {
     }
 }
 
-/// The whole state was replaced: everything that was made from the old one is made anew, also when what the new one lacks cannot
-/// be written.
+/// Rebuilds everything derived from the state after a snapshot restore. The in-memory part is rebuilt even if the
+/// following writes fail.
 pub(crate) async fn rebuild_after_restore(server: &Server, keys: keyring::HeldKeys) -> EndpointResult<()> {
-    // At once: what workers make of the old state would be written into the new one.
+    // Do this first, or workers would commit plans for the old state into the new one.
     if server.is_leading() {
         enqueue::restore(server);
         let (index, now) = (server.state().index(), server.steady());
@@ -116,7 +116,7 @@ pub(crate) async fn rebuild_after_restore(server: &Server, keys: keyring::HeldKe
     initialize_cluster(server).await
 }
 
-/// What a cluster has from its first leader on: a name, a scheduler configuration, a root key.
+/// Writes whatever a cluster still lacks: its ID, the scheduler and Autopilot configurations, and a root key.
 async fn initialize_cluster(server: &Server) -> EndpointResult<()> {
     server.barrier().await?;
     let state = server.state();
@@ -130,7 +130,7 @@ async fn initialize_cluster(server: &Server) -> EndpointResult<()> {
     if state.scheduler_configuration().create_index == 0 {
         let config = server.config().scheduler.clone();
         let set = SchedulerConfigurationSet { config, check_index: Some(0) };
-        // Somebody else may have set it meanwhile: theirs stays.
+        // If an operator has set it meanwhile, that value stays.
         let _ = server.commit(Command::SchedulerConfigurationSet(set)).await;
     }
     if state.autopilot_configuration().is_none() {
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
     use crate::testing;
 
-    /// How many nodes are waited for, as the metrics tell.
+    /// Records the gauge of active heartbeat timers.
     #[derive(Default)]
     struct Awaited(Arc<AtomicU64>);
 

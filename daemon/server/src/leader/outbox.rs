@@ -1,4 +1,4 @@
-//! Writes evaluations that ended without a worker: superseded, duplicate, delivered too often.
+//! Commits the status of evaluations that ended without a worker: superseded, duplicate, or at the delivery limit.
 
 use std::time::Duration;
 
@@ -9,14 +9,15 @@ use crate::evaluation;
 use crate::queue::OutboxEntry;
 use crate::server::Server;
 
-/// The pause after a write that failed.
+/// The delay before retrying a failed commit.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Writes them as they come, for ever.
+/// Commits outbox entries as they arrive. Never returns.
 pub(super) async fn write(server: Server) {
     loop {
         let ended = server.queue().ended().await;
-        // The broker has forgotten them and the state has them as open: nobody looks at them again before this is written.
+        // The broker has dropped them while the state still has them open, so they are stuck until this commit
+        // succeeds.
         while let Err(error) = write_once(&server, &ended).await {
             tracing::warn!(%error, "failed to commit canceled or failed evaluations; retrying");
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -25,7 +26,7 @@ pub(super) async fn write(server: Server) {
 }
 
 async fn write_once(server: &Server, ended: &[OutboxEntry]) -> EndpointResult<()> {
-    // Not all in one entry: one that is too large would be refused again and again.
+    // Commit in chunks, because an oversized entry would be rejected on every retry.
     for chunk in updates(server, ended).chunks(1024) {
         server.evaluations().write(chunk.to_vec()).await?;
     }
@@ -67,7 +68,7 @@ fn updates(server: &Server, ended: &[OutboxEntry]) -> Vec<Evaluation> {
                 let written = std::sync::Arc::make_mut(&mut update);
                 written.status = EvaluationStatus::Failed;
                 written.status_description = format!("evaluation reached delivery limit ({limit})").into();
-                // Nobody else would stop what still runs of a purged job.
+                // Nothing else would stop the remaining allocations of a purged job.
                 let mut left = state.allocations_by_job(&failed.namespace, &failed.job_id);
                 if state.job(&failed.namespace, &failed.job_id).is_some()
                     || left.any(|allocation| !allocation.client_status.is_terminal())

@@ -17,7 +17,7 @@ use crate::evaluation;
 use crate::server::Server;
 use timers::Timers;
 
-/// The most launches in one log entry.
+/// The maximum number of launches in one log entry.
 const BATCH: usize = 1024;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The wall clock may be set while the launcher sleeps, so it wakes at least this often while a launch is planned.
@@ -83,7 +83,7 @@ async fn launch(server: &Server, timers: &mut Timers, due: Vec<(JobKey, Time)>) 
             }
             _ => {}
         }
-        // The timer moves past a refused launch too, or it would be proposed again at once.
+        // The timer also moves past a rejected launch, or it would be proposed again at once.
         refresh(timers, &state, &key, time);
     }
     Ok(())

@@ -1,25 +1,25 @@
-//! The first time after nobody led, as after a power cut: nodes may be back later than the servers, so that nobody hears one says
-//! nothing yet.
+//! Tracks the time after a period without a leader, such as a power cut. Nodes may come back later than the servers, so
+//! their silence means nothing yet.
 //!
-//! A pure state machine. Every server keeps one (`nodes::silence`), for any may lead next; the leader tells the others what it knows, as
-//! one that was restarted cannot see whether the cluster was there meanwhile.
+//! This is a pure state machine. Every server keeps one (`nodes::keepalive`), because any of them may lead next. The
+//! leader shares its state with the others, since a restarted server cannot tell whether the cluster was up meanwhile.
 
 use nomadd_model::{Duration, Time};
 
-/// No election takes so long.
+/// A leaderless period longer than this is an outage, not an election.
 const OUTAGE_THRESHOLD: Duration = Duration::from_secs(10);
 
-/// When there was no leader.
+/// The last period without a leader.
 #[derive(Debug, Default)]
 pub struct Outage {
-    /// When there was last one.
+    /// The last time that there was a leader.
     led: Option<Time>,
-    /// Since when there is one again, and the index of the state at that time.
+    /// When the last outage ended, and the state's index at that time.
     over: Option<(Time, u64)>,
 }
 
 impl Outage {
-    /// There is a leader.
+    /// Records that there is a leader.
     pub fn led(&mut self, index: u64, now: Time) {
         let before = self.led.replace(now);
         if before.is_none_or(|before| now.since(before) > OUTAGE_THRESHOLD) {
@@ -27,13 +27,13 @@ impl Outage {
         }
     }
 
-    /// From now on nodes come back that were last changed up to `index`.
+    /// Ends an outage. Nodes last modified at or before `index` are expected to return from now on.
     pub fn end(&mut self, index: u64, now: Time) {
         self.over = Some((now, index));
     }
 
-    /// Up to which index of its last change a node that nobody hears is still waited for, up to `patience`; 0: none is. One of which
-    /// something is known since was back already.
+    /// The modify index up to which silent nodes are still waited for, or 0 once `grace_period` has elapsed. A node
+    /// with a higher index has already been back since the outage.
     pub fn awaited(&self, grace_period: Duration, now: Time) -> u64 {
         match self.over {
             None => u64::MAX,

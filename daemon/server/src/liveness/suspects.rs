@@ -1,96 +1,96 @@
-//! Nodes that fell silent: what is asked before one counts as gone, and how many may go at a time.
+//! Suspect nodes: the probes that precede marking a node dead, and the rate limit on doing so.
 //!
-//! A pure state machine: reports of servers and answers go in, questions and condemned nodes come out. Only silence counts
-//! as gone: a host that refuses a connection, or whose agent closed it, is alive and gets the grace first. Owned by
-//! `Liveness`; `duty::heartbeats` asks the questions.
+//! This is a pure state machine, owned by `Liveness`; `leader::heartbeats` runs the probes. Only complete silence
+//! counts as death at once. A host that refuses connections, or whose agent closed its stream, is alive and first gets
+//! the grace period.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use nomadd_model::{Duration, NodeId, Time};
 
-/// The least that is condemned per second, in nodes.
+/// The minimum rate limit, in nodes marked down per second.
 const MIN_DOWN_RATE: f64 = 3.0;
-/// The part of all nodes that is condemned per second.
+/// The rate limit as a fraction of all nodes per second.
 const DOWN_RATE_FRACTION: f64 = 0.05;
-/// Nodes that vanish within this time vanish together.
+/// Failures within this window count as one mass failure.
 const MASS_FAILURE_WINDOW: Duration = Duration::from_secs(10);
-/// Fewer than this many are never a mass.
+/// The minimum number of nodes in a mass failure.
 const MIN_MASS_FAILURE: usize = 3;
 
-/// What a server says of a node whose stream it holds or held.
+/// A server's report about a node whose control stream it holds or held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// Nothing is heard of it.
+    /// The node sends no keepalives.
     Silent,
-    /// It closed its stream, and did not open another.
+    /// The node closed its stream and did not open another.
     Closed,
 }
 
-/// What asking around has shown.
+/// The result of probing a node from all servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeResult {
-    /// A server has a living stream of it.
+    /// A server has a live stream from the node.
     Connected,
-    /// Its API takes connections.
+    /// The node's HTTP port accepts connections.
     Answers,
-    /// Its host is alive and refuses them, or another node's agent takes them.
+    /// The host is alive and refuses connections, or another node's agent accepts them.
     Refuses,
-    /// Nobody hears anything.
+    /// No server gets any response.
     Silent,
 }
 
-/// How the leader itself stands with the other servers.
+/// The leader's contact with the other servers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Contact {
-    /// How many there are.
+    /// The number of other voters.
     pub others: usize,
-    /// From how many it hears.
+    /// The number of those that the leader has contact with.
     pub heard: usize,
 }
 
-/// An agent that takes connections and says nothing is looked at again after this long: its host may vanish, too.
+/// A silent agent that accepts connections is probed again after this time, because its host may still fail.
 const REPROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Its agent closed the stream; it has had its grace then.
+    /// The agent closed its stream, and its grace period lasts until this time.
     Closed { until: Time },
-    /// To be asked about from then on; `patient`: it has had its grace by then.
+    /// To be probed at `from`. `grace_elapsed` says whether the grace period is over by then.
     Due { from: Time, grace_elapsed: bool },
-    /// A question is under way.
+    /// A probe is in progress.
     Probing { grace_elapsed: bool },
-    /// Gone; it waits for its turn.
+    /// Dead, and waiting for the rate limit.
     Dead,
 }
 
-/// The nodes that somebody misses.
+/// The suspect nodes.
 #[derive(Debug, Default)]
 pub struct Suspects {
     phases: BTreeMap<NodeId, Phase>,
     probing: usize,
     dead: VecDeque<(Time, NodeId)>,
-    /// When nodes vanished, lately.
+    /// The times of recent failures.
     vanished: VecDeque<Time>,
-    /// How many may be condemned now, as of then.
+    /// The rate limiter's tokens, and when they were computed.
     allowance: Option<(f64, Time)>,
 }
 
 impl Suspects {
-    /// A server misses a node. `patience`: how long a node that may be restarting is waited for.
+    /// Records a server's report. `grace_period` is how long to wait for a node that may be restarting.
     pub fn report(&mut self, id: NodeId, report: Report, grace_period: Duration, now: Time) {
         let phase = match report {
             Report::Silent => Phase::Due { from: now, grace_elapsed: false },
             Report::Closed => Phase::Closed { until: now.plus(grace_period) },
         };
-        // What is known already is not begun anew: servers repeat themselves. But one that went to another server and fell
-        // silent there is not waited for as one whose agent restarts.
+        // Servers repeat their reports, so an existing phase is not restarted. The exception is a node that moved to
+        // another server and fell silent there: it is not restarting, and gets no grace period.
         let known = self.phases.entry(id).or_insert(phase);
         if matches!((&known, report), (Phase::Closed { .. }, Report::Silent)) {
             *known = phase;
         }
     }
 
-    /// A node was heard of.
+    /// Clears the suspicion of a node that was heard from.
     pub fn heard(&mut self, id: NodeId) {
         match self.phases.remove(&id) {
             Some(Phase::Probing { .. }) => self.probing -= 1,
@@ -99,8 +99,8 @@ impl Suspects {
         }
     }
 
-    /// The nodes to ask about now, so that no more than `most` questions are under way. Who has waited longest comes first:
-    /// nodes that are asked about again and again hold up nobody.
+    /// Returns the nodes to probe now, so that at most `limit` probes are in progress. The longest waiting come first,
+    /// so repeatedly probed nodes do not starve others.
     pub fn due_probes(&mut self, limit: usize, now: Time) -> Vec<NodeId> {
         let due = self.phases.iter().filter_map(|(id, phase)| match *phase {
             Phase::Closed { until } => Some((until, *id, true)),
@@ -117,16 +117,16 @@ impl Suspects {
         due.into_iter().map(|(_, id, _)| id).collect()
     }
 
-    /// The answer to a question.
+    /// Records the result of a probe.
     pub fn record_probe(&mut self, id: NodeId, verdict: ProbeResult, grace_period: Duration, now: Time) {
-        // Heard of meanwhile: the answer is old.
+        // The node was heard from meanwhile, so the result is stale.
         let Some(Phase::Probing { grace_elapsed }) = self.phases.get(&id).copied() else { return };
         self.probing -= 1;
         self.phases.remove(&id);
         match (verdict, grace_elapsed) {
             (ProbeResult::Connected, _) => {}
             (ProbeResult::Silent, _) | (ProbeResult::Refuses, true) => self.mark_dead(id, now),
-            // An agent that takes connections may be slow or stopped: its heartbeats decide.
+            // An agent that accepts connections may be slow or suspended, so heartbeat expiry decides.
             (ProbeResult::Answers, _) => {
                 self.phases.insert(id, Phase::Due { from: now.plus(REPROBE_INTERVAL), grace_elapsed: false });
             }
@@ -136,7 +136,7 @@ impl Suspects {
         }
     }
 
-    /// A node is gone as far as can be known; it is told when its turn comes.
+    /// Marks a node dead. `take_dead` returns it when the rate limit allows.
     pub fn mark_dead(&mut self, id: NodeId, now: Time) {
         match self.phases.insert(id, Phase::Dead) {
             Some(Phase::Dead) => return,
@@ -147,10 +147,10 @@ impl Suspects {
         self.vanished.push_back(now);
     }
 
-    /// The nodes whose turn it is to go, of `nodes` in all; each is told once.
+    /// Removes and returns the dead nodes that the rate limit allows. `nodes` is the size of the cluster.
     ///
-    /// When a third of the nodes vanishes while the leader itself misses servers, more likely the leader is cut off: then
-    /// they wait, up to `patience`.
+    /// If a third of the nodes fail while the leader has also lost contact with servers, the leader is more likely
+    /// partitioned. The nodes then get `grace_period` first.
     pub fn take_dead(&mut self, nodes: usize, contact: Contact, grace_period: Duration, now: Time) -> Vec<NodeId> {
         while self.vanished.front().is_some_and(|at| at.plus(MASS_FAILURE_WINDOW) < now) {
             self.vanished.pop_front();
@@ -174,7 +174,7 @@ impl Suspects {
         gone
     }
 
-    /// Moves every time: this process stood still.
+    /// Postpones every deadline after this process was stalled.
     pub fn shift(&mut self, by: Duration) {
         for phase in self.phases.values_mut() {
             if let Phase::Due { from: due, .. } | Phase::Closed { until: due } = phase {
@@ -188,7 +188,7 @@ impl Suspects {
         self.allowance = None;
     }
 
-    /// Whether somebody is missed.
+    /// Whether there are no suspect nodes.
     pub fn is_empty(&self) -> bool {
         self.phases.is_empty()
     }
@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn an_earlier_suspicion_does_not_delay_detecting_a_dead_host() {
-        // Missed for a moment, its agent was slow.
+        // The node was briefly suspect because its agent was slow.
         let mut suspects = Suspects::default();
         suspects.report(A, Report::Silent, GRACE, at(0));
         suspects.due_probes(8, at(0));
@@ -275,7 +275,7 @@ mod tests {
         assert_eq!(suspects.due_probes(8, at(2_100)), [A]);
         suspects.record_probe(A, ProbeResult::Silent, GRACE, at(2_700));
         assert_eq!(suspects.take_dead(5_000, TOGETHER_WITH_ALL, GRACE, at(2_700)), [A]);
-        // It went from one server to another, which the first took for a restart.
+        // The node moved to another server, which the first one took for a restart.
         suspects.report(A, Report::Closed, GRACE, at(10_000));
         assert_eq!(suspects.due_probes(8, at(11_000)), []);
         suspects.report(A, Report::Silent, GRACE, at(12_000));
@@ -347,8 +347,8 @@ mod tests {
     }
 
     proptest! {
-        /// Nobody goes who was heard of after the last evidence; nobody goes twice for one reason; never more than the rate
-        /// and one full allowance within a second; no question is lost count of.
+        /// No node is marked dead that was heard from after the last evidence, or twice for one reason. No more than
+        /// the rate plus one full burst are marked per second, and the count of probes stays exact.
         #[test]
         fn only_suspects_are_marked_dead_and_within_the_rate_limit(steps in steps()) {
             let mut suspects = Suspects::default();

@@ -1,6 +1,7 @@
-//! The server's part in the host pool: it issues the pool's credentials to registered nodes, and lists the hosts that it knows.
+//! The server's part in the host pool: it issues the pool's credentials to registered nodes, and lists the hosts that
+//! it knows.
 //!
-//! Any server answers from its own state, also without a leader. A server believes nothing that is said in that pool.
+//! Any server responds from its own state, even without a leader. Servers trust no message from that pool.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use super::witnesses;
 use crate::keyring;
 use crate::server::Server;
 
-/// How often a node gets fresh seeds, with which pools that have split find each other.
+/// How often a node gets fresh seeds, with which a split pool merges again.
 const RESEED_INTERVAL: Duration = Duration::from_secs(60);
 /// How many servers and how many nodes are among the seeds.
 const SEEDS: usize = 4;
@@ -104,7 +105,7 @@ pub(crate) fn node_address(node: &Node) -> Option<SocketAddr> {
     node.attributes.get(ADDRESS_ATTRIBUTE)?.parse().ok()
 }
 
-/// Answers `NodeWitness`, `NodeHosts` and `WitnessRelay`.
+/// Handles `NodeWitness`, `NodeHosts` and `WitnessRelay`.
 pub(crate) async fn call(server: &Server, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
     match method {
         Method::NodeWitness => {

@@ -1,9 +1,11 @@
-//! Witnesses of a node whose HTTP port the servers cannot reach.
+//! Witnesses for a node whose HTTP port the servers cannot reach.
 //!
-//! Without them its silence could be a slow agent, so it would get the heartbeat grace. While the node is healthy, the server that
-//! holds its stream finds observers that can reach its gossip port: itself, or else other nodes. When the node falls silent, the
-//! same observers probe again. Their word only ever shortens the wait for a node that no server hears, and it arrives over RPC
-//! with the witness's node secret, so the key of the host pool gives no say in it.
+//! Without them, such a node's silence could be a slow agent, so it would get the heartbeat grace. While the node is
+//! healthy, the server that holds its stream finds observers that can reach its gossip port: itself, or else other
+//! nodes. When the node falls silent, the same observers probe again.
+//!
+//! Their reports only shorten the wait for a node that no server hears from. They arrive over RPC with the witness's
+//! node secret, so the host pool's key is not enough to forge one.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,17 +23,17 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::hosts::node_address;
 use crate::nodes::probe::{self, MIN_PROBE_TIMEOUT, PROBE_OFFSETS, PROBE_TIMEOUT};
-use crate::peers::{Other, within};
+use crate::peers::{Peer, within};
 use crate::server::Server;
 
 /// How many witnesses a node has, and how many each server asks when they are chosen.
 const MAX_WITNESSES: usize = 3;
 /// How many other servers are asked.
 const MAX_SERVERS: usize = 8;
-/// The time allowed for each hop of an order and its report.
+/// The time allowed for each hop of a probe request and its report.
 const HOP: Duration = Duration::from_millis(200);
 
-/// The nodes that this server can ask, and who observes the nodes whose streams it holds.
+/// The nodes that this server can use as witnesses, and the observers of the nodes whose streams it holds.
 #[derive(Debug, Default)]
 pub(crate) struct Witnesses {
     /// `None` until the agent has computed them.
@@ -47,7 +49,7 @@ struct Inner {
     observers: BTreeMap<NodeId, Observers>,
 }
 
-/// Who could reach a node's gossip port while the node was healthy.
+/// The hosts that could reach a node's gossip port while the node was healthy.
 #[derive(Clone, Debug)]
 enum Observers {
     ThisServer(SocketAddr),
@@ -67,7 +69,7 @@ impl Witnesses {
         }
     }
 
-    /// Takes the result of a probe, from the node that was asked and from no other.
+    /// Accepts the result of a probe, but only from the node that was asked.
     pub(super) fn report(&self, witness: NodeId, id: u64, sighting: Option<Sighting>) {
         let mut inner = self.lock();
         if inner.pending.get(&id).is_some_and(|(asked, _)| *asked == witness)
@@ -87,7 +89,7 @@ impl Witnesses {
         self.lock().observers.retain(|node, _| state.node(*node).is_some());
     }
 
-    /// Sends an order to each of the chosen witnesses; `start` decides which are chosen when any will do.
+    /// Sends a probe request to each chosen witness. If the request names none, `start` selects them.
     fn order(&self, request: &WitnessRequest, start: usize) -> Vec<(NodeId, oneshot::Receiver<Option<Sighting>>)> {
         let mut inner = self.lock();
         let Inner { subscribers, last_probe, pending, .. } = &mut *inner;
@@ -119,14 +121,14 @@ impl Witnesses {
     }
 }
 
-/// Finds out who can reach a healthy node's gossip port. Only a quick answer counts: a host behind a slow link would look dead
-/// to the probes of `confirm_silence`.
+/// Finds the hosts that can reach a healthy node's gossip port. Only a fast response counts, because a host behind a
+/// slow link would look dead to `confirm_silence`.
 pub(crate) async fn find_observers(server: &Server, target: NodeId) {
     let found = async {
         let address = node_address(server.state().node(target)?)?;
         match timeout(MIN_PROBE_TIMEOUT, server.probe(&address.to_string())).await {
             Ok(Reach::Answers) => return Some(Observers::ThisServer(address)),
-            // The address says nothing about that host, as a loopback address does not.
+            // A probe of this address, such as a loopback one, says nothing about that host.
             Ok(Reach::Unknown) => return None,
             _ => {}
         }
@@ -147,7 +149,7 @@ pub(crate) async fn find_observers(server: &Server, target: NodeId) {
     };
 }
 
-/// Whether the observers of a silent node find its host gone too.
+/// Whether the observers of a silent node also find its host unreachable.
 pub(crate) async fn confirm_silence(server: &Server, target: NodeId) -> bool {
     let observers = server.witnesses().lock().observers.get(&target).cloned();
     match observers {
@@ -178,7 +180,7 @@ pub(super) async fn ask_local(server: &Server, request: &WitnessRequest) -> Vec<
 
 async fn ask_everywhere(server: &Server, request: WitnessRequest) -> Vec<Observation> {
     let limit = Duration::from_millis(request.probe.timeout_ms.into()) + 2 * HOP;
-    let relay = |other: Other| {
+    let relay = |other: Peer| {
         let (connection, request) = (server.dial(&other.address).ok()?, request.clone());
         Some(server.runtime().tasks.spawn(TaskKind::Request, async move {
             within(limit, call::<_, Vec<Observation>>(&*connection, Method::WitnessRelay, &request)).await

@@ -1,4 +1,4 @@
-//! Operators begin, change and cancel the drain of a node. What then happens to its allocations is `duty::drain`'s.
+//! The endpoint that starts, updates and cancels a node drain. `leader::drain` migrates the allocations.
 
 use nomadd_model::{
     DesiredTransition, DrainMetadata, DrainSpec, DrainStrategy, Eligibility, Node, NodeDrainUpdateResponse, NodeId,
@@ -12,14 +12,14 @@ use crate::caller::Caller;
 use crate::error::EndpointResult;
 use crate::server::Server;
 
-/// How a drain ended, or that it has not.
+/// The status of a drain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// It goes on.
+    /// The drain is in progress.
     Draining,
-    /// Everything has left the node.
+    /// All allocations have left the node.
     Complete,
-    /// Somebody ended it before that.
+    /// An operator cancelled the drain.
     Canceled,
 }
 
@@ -33,14 +33,14 @@ impl Stage {
     }
 }
 
-/// Begins or changes (`DrainSpec`), or ends (none) the drain of a node.
+/// Starts or updates a node's drain, or cancels it if the request has no `DrainSpec`.
 pub async fn drain(
     server: &Server,
     caller: &Caller,
     id: NodeId,
     request: NodeUpdateDrainRequest,
 ) -> EndpointResult<(u64, NodeDrainUpdateResponse)> {
-    // The path says which node; what the body says of that is not looked at, as in Nomad.
+    // As in Nomad, the node ID comes from the path, and the one in the body is ignored.
     let NodeUpdateDrainRequest { drain_spec, mark_eligible, meta, node_id: _ } = request;
     let state = server.state();
     let node = find(&state, id)?;
@@ -63,7 +63,7 @@ pub async fn drain(
         meta: if meta.is_empty() { told.meta.clone() } else { meta },
         ..told
     });
-    // A node that takes allocations again may be what something waits for, above all system jobs.
+    // A node that becomes eligible again may unblock jobs, in particular system jobs.
     let back = mark_eligible && strategy.is_none() && node.scheduling_eligibility == Eligibility::Ineligible;
     let event = message.map(|message| event(server, "Drain", message));
     let change = |evaluations| {
@@ -77,7 +77,7 @@ pub async fn drain(
     Ok((index, NodeDrainUpdateResponse { eval_create_index, eval_ids, node_modify_index: index }))
 }
 
-/// The drain that is meant. One that is changed began when it began, but its deadline counts from now.
+/// Builds the drain strategy. An updated drain keeps its start time, but its deadline counts from now.
 fn strategy(old: Option<&DrainStrategy>, spec: &DrainSpec, now: Time) -> DrainStrategy {
     let DrainSpec { deadline, ignore_system_jobs } = *spec;
     DrainStrategy {
@@ -88,7 +88,7 @@ fn strategy(old: Option<&DrainStrategy>, spec: &DrainSpec, now: Time) -> DrainSt
     }
 }
 
-/// What a node tells of its last drain when that is now at a stage. Whole seconds, as Nomad tells them.
+/// The node's `LastDrain` metadata for a drain at this stage. Times are whole seconds, as in Nomad.
 pub(crate) fn drain_metadata(node: &Node, strategy: Option<&DrainStrategy>, stage: Stage, now: Time) -> DrainMetadata {
     let second = |time: Time| Time(time.0 - time.0.rem_euclid(1_000_000_000));
     let goes_on = node.drain_strategy.as_ref().and(node.last_drain.clone());

@@ -1,7 +1,8 @@
-//! A node's data folder can be copied to another host, mostly with a virtual machine. Then two agents have one identity, and
-//! both would run whatever the node is told: only one of them may be the node.
+//! Detects cloned node identities. Copying a data directory, usually with a virtual machine, gives two agents the same
+//! node ID, and both would run the node's allocations.
 //!
-//! `registration` asks before a node moves; `service` and `subscription` before they tell an agent its allocations.
+//! `registration` checks before a node changes its address. `service` and `subscription` check before they send
+//! allocations.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,13 +15,13 @@ use crate::error::{EndpointError, EndpointResult};
 use crate::liveness::ProbeResult;
 use crate::server::Server;
 
-/// An agent that has just ended, or whose host has just got another address, is heard for no longer than this.
+/// An agent that has just exited or changed its address still appears connected for at most this long.
 const LIVENESS_LAG: Duration = Duration::from_secs(2);
-/// How many seconds an agent may take from one server to another.
+/// How many seconds an agent may take to reconnect to another server.
 const MAX_RECONNECT_SECONDS: u32 = 6;
 
-/// Refuses a registration while another agent is heard as the node: one of the two is a copy. Asks around only when the node
-/// seems to have moved.
+/// Rejects a registration while another agent is connected as the same node. It probes only if the node seems to have
+/// moved.
 pub(super) async fn reject_duplicate(server: &Server, new: &Node) -> EndpointResult<()> {
     let Some(known) = server.state().node(new.id).cloned() else { return Ok(()) };
     if !seems_moved(&known, new) {
@@ -31,7 +32,7 @@ pub(super) async fn reject_duplicate(server: &Server, new: &Node) -> EndpointRes
         tokio::time::sleep(LIVENESS_LAG).await;
         found = probe::probe_node(server, new.id).await;
     }
-    // One that answers where the node is known to be may be on its way from one server to another.
+    // An agent that responds at the known address may be reconnecting to another server.
     for _ in 0..MAX_RECONNECT_SECONDS {
         if found != ProbeResult::Answers || !is_elsewhere(&known, &new.http_addr) || !has_other_hardware(&known, new) {
             break;
@@ -42,22 +43,22 @@ pub(super) async fn reject_duplicate(server: &Server, new: &Node) -> EndpointRes
     if found == ProbeResult::Connected { Err(EndpointError::new(409, reason(&known, new))) } else { Ok(()) }
 }
 
-/// Whether an agent with this HTTP address is not the one that servers know as the node.
+/// Whether this HTTP address differs from the one that the node registered.
 pub(super) fn is_other_agent(state: &State, id: NodeId, address: &str) -> bool {
     state.node(id).is_some_and(|known| is_elsewhere(known, address))
 }
 
-/// Whether who registers has another address or other network cards than the node that servers know.
+/// Whether the registering agent's address or MAC addresses differ from the known node's.
 fn seems_moved(known: &Node, new: &Node) -> bool {
     is_elsewhere(known, &new.http_addr) || has_other_hardware(known, new)
 }
 
-/// An agent that does not say where it is counts as the known one.
+/// An agent that reports no address counts as the known one.
 fn is_elsewhere(known: &Node, address: &str) -> bool {
     !known.http_addr.is_empty() && !address.is_empty() && known.http_addr != address
 }
 
-/// Whether both have network devices with addresses of their own, and share none: those of a copied machine are new.
+/// Whether both nodes have MAC addresses and share none. A cloned machine gets new ones.
 fn has_other_hardware(known: &Node, new: &Node) -> bool {
     let (known, new) = (hardware(known), hardware(new));
     !known.is_empty() && !new.is_empty() && known.is_disjoint(&new)

@@ -1,17 +1,17 @@
-//! What nodes tell of themselves, written in batches: after a power cut or an upgrade thousands have something to say at once.
+//! Commits node events in batches, because thousands of nodes report at once after a power cut or an upgrade.
 
 use nomadd_model::NodeEvent;
 use nomadd_state::{Command, NodeEventEntry, NodeEvents, Response};
 
 use crate::batch::Batched;
 
-/// Writes events of nodes.
+/// Writes node events.
 pub(crate) struct NodeEventBatch;
 
 impl Batched for NodeEventBatch {
     /// The events of one node.
     type Item = Vec<NodeEventEntry>;
-    /// The index at which they stand.
+    /// The index at which they were committed.
     type Output = u64;
     type Metadata = usize;
     const MAX_IN_FLIGHT: usize = 4;
@@ -32,7 +32,7 @@ impl Batched for NodeEventBatch {
     }
 }
 
-/// About as many bytes as an event takes in the log.
+/// The approximate size of an event in the log, in bytes.
 fn size(event: &NodeEvent) -> usize {
     let details: usize = event.details.iter().map(|(key, value)| key.len() + value.len()).sum();
     64 + event.message.len() + event.subsystem.len() + details

@@ -1,9 +1,9 @@
-//! Which of a node's allocations servers changed, by id: brought to the node's subscription, so that a wake costs as much as
-//! what changed and not as much as what the node has.
+//! Delivers the IDs of changed allocations to each node's subscription, so that a wake-up costs time in proportion to
+//! the changes and not to the node's allocations.
 //!
-//! Filled by one task per server from what `apply` says it changed; what nodes report themselves is not among that, and wakes
-//! nobody. Bounded: a subscription that is behind looks through everything once instead. Also says how long a message waits
-//! for more while thousands of allocations are placed.
+//! One task per server fills the inboxes from the changes that `apply` reports. A node's own updates are not among
+//! them. An inbox is bounded: after an overflow, the subscription rescans all its allocations. This module also decides
+//! how long messages are coalesced under load.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,12 +17,12 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use super::subscription::jobs::EncodedJobs;
 use crate::server::Server;
 
-/// More changes than this are not told one by one.
+/// An inbox with more changes than this requests a rescan instead.
 const MAX_PENDING_CHANGES: usize = 4096;
-/// So many messages in a second go at once. When there are more, thousands of tasks are being started, and each costs its
-/// nodes and servers less when it goes with others.
+/// Up to this many messages per second are sent without delay. A higher rate means that thousands of tasks are
+/// starting, and batching them is cheaper for nodes and servers.
 const MAX_UNDELAYED_PER_SECOND: u64 = 500;
-/// How long changes are collected then.
+/// How long changes are coalesced above that rate.
 const COALESCE_DELAY: Duration = Duration::from_millis(1500);
 
 /// The inboxes of the subscriptions of a server.
@@ -37,7 +37,7 @@ pub(crate) struct Inboxes {
 
 impl Default for Inboxes {
     fn default() -> Self {
-        // Thousands of nodes that subscribe anew at once leave the other half of the threads to those who ask.
+        // When thousands of nodes resubscribe at once, half of the threads stay free for API requests.
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         Self {
             all: Mutex::default(),
@@ -49,19 +49,19 @@ impl Default for Inboxes {
     }
 }
 
-/// How much there was to tell in a second and in the one before.
+/// The message rate of the current and the previous second.
 #[derive(Debug, Default)]
 struct Rate {
     second: i64,
-    /// Messages that were made.
+    /// Messages built in this second.
     messages: u64,
-    /// How often something came to an inbox: so many messages there would be if none waited for more.
+    /// Inbox deliveries in this second, which is the number of messages there would be without coalescing.
     changes: u64,
-    /// The changes of the second before.
+    /// Inbox deliveries in the previous second.
     before: u64,
 }
 
-/// What a subscription has not looked at yet.
+/// The changes that a subscription has not read yet.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     number: u64,
@@ -69,12 +69,12 @@ pub(crate) struct Inbox {
     wake: Notify,
 }
 
-/// Some allocations, or more than can be told.
+/// The changed allocations, or a request to rescan all.
 #[derive(Debug, Default)]
 pub(crate) struct Changed {
     pub(crate) ids: Vec<AllocationId>,
     pub(crate) everything: bool,
-    /// Another state is in the place of the one that the node was told of.
+    /// The state was replaced by a snapshot.
     pub(crate) replaced: bool,
 }
 
@@ -107,12 +107,12 @@ impl Inbox {
         self.wake.notify_one();
     }
 
-    /// Resolves when something was put since this last resolved; perhaps once without.
+    /// Waits for a change since the last call. It may wake once spuriously.
     pub(crate) async fn filled(&self) {
         self.wake.notified().await;
     }
 
-    /// What changed since this was last asked, each allocation once.
+    /// Takes the changes since the last call, without duplicates.
     pub(crate) fn take(&self) -> Changed {
         let mut changed = std::mem::take(&mut *self.lock());
         changed.ids.sort_unstable();
@@ -126,7 +126,7 @@ impl Inboxes {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A new inbox of a node. Open it first, then look at the state: no change is missed.
+    /// Opens an inbox for a node. Read the state afterwards, so that no change is missed.
     pub(crate) fn open(&self, node: NodeId) -> Arc<Inbox> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let inbox = Arc::new(Inbox { number, ..Inbox::default() });
@@ -134,18 +134,18 @@ impl Inboxes {
         inbox
     }
 
-    /// The jobs that go with the messages.
+    /// The cache of encoded jobs.
     pub(crate) fn jobs(&self) -> &EncodedJobs {
         &self.jobs
     }
 
-    /// Waits for one's turn to look at everything that a node has; the turn is over when what is returned is dropped.
+    /// Waits for a permit to scan all allocations of a node.
     pub(crate) async fn acquire_scan_permit(&self) -> Option<SemaphorePermit<'_>> {
-        // It is never closed.
+        // The semaphore is never closed.
         self.scan_permits.acquire().await.ok()
     }
 
-    /// The subscription is over.
+    /// Removes the inbox of a subscription that has ended.
     pub(crate) fn close(&self, node: NodeId, inbox: &Inbox) {
         let mut all = self.lock();
         let Some(of_node) = all.get_mut(&node) else { return };
@@ -155,7 +155,7 @@ impl Inboxes {
         }
     }
 
-    /// Brings what changed to the inboxes of its nodes.
+    /// Delivers changes to the inboxes of their nodes.
     fn put(&self, assigned: &[(NodeId, AllocationId)]) {
         let all = self.lock();
         let mut changes = 0;
@@ -181,7 +181,7 @@ impl Inboxes {
         self.rate.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long a message that is about to be made should wait for more.
+    /// How long the next message should wait for more changes.
     pub(crate) fn coalesce_delay(&self, now: Time) -> Duration {
         let second = now.unix_nanos() / 1_000_000_000;
         let mut rate = self.rate();
@@ -194,7 +194,7 @@ impl Inboxes {
     }
 }
 
-/// Fills the inboxes, for ever.
+/// Fills the inboxes until Raft shuts down.
 pub(crate) async fn fill(server: Server) {
     let mut events = server.raft().events();
     loop {

@@ -1,6 +1,7 @@
-//! The server that holds a node's stream notices that the node is missed, and tells the leader, again and again while it is so.
+//! Detects missed keepalives on the control streams that this server holds, and reports them to the leader until they
+//! resume.
 //!
-//! Runs on every server. What the leader makes of it is `liveness` and `inquiry`.
+//! This runs on every server. The leader handles the reports in `liveness` and `probe`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,23 +21,23 @@ use crate::nodes::probe;
 use crate::peers::{CONTACT_TIMEOUT, within};
 use crate::server::Server;
 
-/// How often the streams are looked through.
+/// How often the streams are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A look that comes later than this shows that this process stood still.
+/// A check that is later than this means that this process was stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(900);
-/// The most nodes that are told in one look.
+/// The maximum number of nodes reported per check.
 const MAX_REPORTS_PER_POLL: usize = 256;
-/// How often the leader looks for nodes that no server hears.
+/// How often the leader scans for nodes that are connected to no server.
 const UNCONNECTED_SCAN_INTERVAL: Duration = Duration::from_secs(3);
-/// How long a server may take to note or to answer it.
+/// The timeout of a report to the leader, or of a query to another server.
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause after the first look at a node that could not be reached, and the longest of those after it.
+/// The initial backoff between reachability probes of a node.
 const MIN_PROBE_BACKOFF: Duration = Duration::from_secs(3);
 const MAX_PROBE_BACKOFF: Duration = Duration::from_secs(300);
-/// The end of a connection is known this long after the end of its streams.
+/// How long after its streams a connection's end may become known.
 const LINK_END_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Looks for nodes that are missed, for ever.
+/// Reports nodes that miss their keepalives. Never returns.
 pub(crate) async fn watch(server: Server) {
     loop {
         if server.raft().knows_leader() {
@@ -64,8 +65,8 @@ pub(crate) async fn watch(server: Server) {
             let request = NodeSilentRequest {
                 node_id: missed.node,
                 last_heard: server.now().plus(Span(-i64::try_from(missed.quiet.as_nanos()).unwrap_or(0))),
-                // Where its API is out of reach, nothing tells a slow agent from a host that is gone: it gets the grace, too,
-                // unless its witnesses confirm the silence.
+                // If the node's HTTP port is unreachable from here, a slow agent looks like a dead host. It then gets
+                // the grace period, unless its witnesses confirm the silence.
                 closed: missed.end == Some(LinkEnd::Closed) || !server.streams().is_reachable(missed.node),
             };
             if request.closed && missed.end != Some(LinkEnd::Closed) && server.witnesses().observes(missed.node) {
@@ -82,7 +83,7 @@ pub(crate) async fn watch(server: Server) {
     }
 }
 
-/// Reports a missed node to the leader. A lost report does no harm, since it is repeated every second.
+/// Reports a silent node to the leader. A lost report is harmless, because it is repeated every second.
 fn report(server: &Server, request: NodeSilentRequest) {
     if server.leads() {
         return mark_suspect(server, &request);
@@ -93,14 +94,14 @@ fn report(server: &Server, request: NodeSilentRequest) {
     });
 }
 
-/// The leader looks for nodes that no server hears, for ever. One that fell silent together with the server that heard it is
-/// missed by nobody else.
+/// The leader's scan for nodes that are connected to no server. A node that failed together with its server would
+/// otherwise not be reported. Never returns.
 pub(crate) async fn watch_unconnected(server: Server) {
     let mut before = BTreeSet::new();
     loop {
         tokio::time::sleep(UNCONNECTED_SCAN_INTERVAL).await;
         let unheard = unconnected_nodes(&server).await.unwrap_or_default();
-        // Once, it may just go from one server to another.
+        // Require two scans in a row, because a node may just be moving to another server.
         for node_id in before.intersection(&unheard).copied() {
             let closed = !server.streams().is_reachable(node_id);
             mark_suspect(&server, &NodeSilentRequest { node_id, closed, ..NodeSilentRequest::default() });
@@ -109,7 +110,7 @@ pub(crate) async fn watch_unconnected(server: Server) {
     }
 }
 
-/// The nodes that should be connected and are so nowhere. None when a server that is there does not say whom it hears.
+/// The nodes that should be connected and are not. `None` if a server in contact does not list its nodes.
 async fn unconnected_nodes(server: &Server) -> Option<BTreeSet<NodeId>> {
     let own = server.raft().id();
     let is_there = |peer: &PeerHealth| peer.id != own && peer.last_contact.is_some_and(|span| span < CONTACT_TIMEOUT);
@@ -125,15 +126,17 @@ async fn unconnected_nodes(server: &Server) -> Option<BTreeSet<NodeId>> {
     let state = server.state();
     let is_unheard = |node: &&Arc<Node>| {
         let is_up = matches!(node.status, NodeStatus::Ready | NodeStatus::Initializing);
-        // Without an address its host cannot be looked at: its heartbeats decide.
+        // A node without an address cannot be probed, so heartbeat expiry decides.
         is_up && !node.http_addr.is_empty() && !heard.contains(&node.id) && node.modify_index > awaited
     };
     Some(state.nodes().filter(is_unheard).map(|node| node.id).collect())
 }
 
-/// Finds out whether a node that opened its stream can be looked at from here: until then its silence is no sign, and it
-/// would get the grace when its host is gone. One look is not enough: a packet was lost, or this server had no time for it. A host
-/// that is slow to answer, as over a satellite, would be taken for gone whenever it is silent for a moment.
+/// Finds out whether this server can probe a node that has opened its stream. Until it can, a failed probe means
+/// nothing, and the node gets the grace period even if its host is dead.
+///
+/// The probe is retried, because a packet may be lost or this server may be busy. Only a fast response counts: a host
+/// with high latency, as over a satellite link, would otherwise look dead whenever it is briefly silent.
 pub(crate) async fn probe_reachability(server: &Server, node: NodeId) {
     let mut pause = MIN_PROBE_BACKOFF;
     loop {
@@ -150,19 +153,19 @@ pub(crate) async fn probe_reachability(server: &Server, node: NodeId) {
     }
 }
 
-/// Follows the end of a node's stream.
+/// Handles the end of a node's control stream.
 pub(crate) async fn ended(server: &Server, node: NodeId, number: u64, link: Link) {
     if !server.streams().close(node, number) {
         return;
     }
-    // While the connection lives, the node has only closed the stream: it moves to another server.
+    // If the connection stays open, the node has only closed the stream to move to another server.
     if let Ok(end) = tokio::time::timeout(LINK_END_TIMEOUT, link.ended()).await {
         let quiet = if end == LinkEnd::Silent { link.quiet() } else { Duration::ZERO };
         server.streams().lose(node, end, quiet);
     }
 }
 
-/// The leader learns that a node is missed.
+/// Marks a reported node as suspect on the leader.
 pub(crate) fn mark_suspect(server: &Server, request: &NodeSilentRequest) {
     let NodeSilentRequest { node_id, last_heard: _, closed } = *request;
     let (state, now) = (server.state(), server.now());
@@ -175,7 +178,7 @@ pub(crate) fn mark_suspect(server: &Server, request: &NodeSilentRequest) {
     server.liveness_wake().notify_one();
 }
 
-/// What another server says.
+/// Handles another server's report.
 pub(crate) fn take(server: &Server, request: &NodeSilentRequest) -> Result<Acknowledged, RpcError> {
     if !server.leads() {
         return Err(RpcError::NoLeader);
@@ -193,7 +196,7 @@ mod tests {
     use super::*;
     use crate::testing;
 
-    /// Hosts that answer, those of 10.9.0.0 over a satellite.
+    /// Simulated hosts that all respond; those in 10.9.0.0 have high latency.
     #[derive(Debug)]
     struct Hosts;
 
@@ -215,7 +218,7 @@ mod tests {
             let node = Arc::new(Node { id: NodeId(id), http_addr: address.into(), ..Node::default() });
             let register = NodeRegister { node, ..NodeRegister::default() };
             server.raft().propose(Command::NodeRegister(register)).await.unwrap();
-            // Who is not seen is looked for again and again.
+            // An unreachable host is probed indefinitely.
             drop(tokio::time::timeout(MIN_PROBE_BACKOFF, probe_reachability(&server, NodeId(id))).await);
             assert_eq!(server.streams().is_reachable(NodeId(id)), is_sign, "{address}");
         }

@@ -1,4 +1,4 @@
-//! Is a node that is missed really gone? Looks at its host, and asks the other servers whether they hear it or can see it.
+//! Probes a suspect node: connects to its host, and asks the other servers whether they hear from it or can reach it.
 
 use std::time::Duration;
 
@@ -13,19 +13,20 @@ use crate::liveness::ProbeResult;
 use crate::peers::within;
 use crate::server::Server;
 
-/// When the looks at a host begin: a lost packet is no dead host.
+/// The start offsets of the connection attempts. There are several, so that one lost packet does not look like a dead
+/// host.
 pub(crate) const PROBE_OFFSETS: [Duration; 3] =
     [Duration::ZERO, Duration::from_millis(150), Duration::from_millis(300)];
-/// How long all of them may take.
+/// The timeout of all attempts together.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(600);
-/// A host that takes longer to answer is not seen by each of them.
+/// The time that the last attempt has. A slower host is not reached by every attempt.
 pub(crate) const MIN_PROBE_TIMEOUT: Duration = PROBE_TIMEOUT.saturating_sub(PROBE_OFFSETS[2]);
-/// How long the other servers may take, which look themselves.
+/// The timeout for the other servers, which run their own probes.
 const PEER_PROBE_TIMEOUT: Duration = Duration::from_millis(800);
-/// How many other servers are asked.
+/// The maximum number of other servers that are asked.
 const MAX_PEERS: usize = 8;
 
-/// Asks around. Whoever hears the node or sees its host alive settles it.
+/// Probes a node from all servers. One sign of life from any of them decides.
 pub(crate) async fn probe_node(server: &Server, id: NodeId) -> ProbeResult {
     if server.streams().hears(id) {
         return ProbeResult::Connected;
@@ -46,7 +47,7 @@ pub(crate) async fn probe_node(server: &Server, id: NodeId) -> ProbeResult {
                 (false, "refuses") => ProbeResult::Refuses,
                 (false, _) => ProbeResult::Silent,
             };
-            // Who asked may have heard enough.
+            // The caller may already have returned.
             let _late = sender.try_send(verdict);
         });
     }
@@ -69,14 +70,14 @@ pub(crate) async fn probe_node(server: &Server, id: NodeId) -> ProbeResult {
         }
     }
     match found {
-        // It may have come back while it was looked for.
+        // The node may have reconnected during the probe.
         _ if server.streams().hears(id) => ProbeResult::Connected,
         ProbeResult::Answers if shares_address(&server.state(), id) => ProbeResult::Refuses,
         found => found,
     }
 }
 
-/// Whether another node is ready at a node's address: what answers there is no sign of life of this one's agent.
+/// Whether another ready node has this node's address, in which case a response there is no sign of life from this one.
 fn shares_address(state: &State, id: NodeId) -> bool {
     state.node(id).is_some_and(|known| {
         let mut others = state.nodes().filter(|node| node.id != id && node.status == NodeStatus::Ready);
@@ -84,7 +85,7 @@ fn shares_address(state: &State, id: NodeId) -> bool {
     })
 }
 
-/// Answers another server that looks for a node.
+/// Handles another server's `NodeHere` request.
 pub(crate) async fn serve(server: &Server, request: NodeHereRequest) -> Result<NodeHereResponse, RpcError> {
     let NodeHereRequest { node_id, probe, all, awaited } = request;
     if all {
@@ -110,7 +111,7 @@ pub(crate) async fn serve(server: &Server, request: NodeHereRequest) -> Result<N
     }))
 }
 
-/// Looks at a host several times at once; the first sign of life counts.
+/// Makes several overlapping connection attempts to a host. The first sign of life decides.
 pub(crate) async fn probe_host(server: &Server, address: &str) -> Reach {
     let (sender, mut seen) = mpsc::channel(PROBE_OFFSETS.len());
     for wait in PROBE_OFFSETS {

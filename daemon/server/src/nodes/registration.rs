@@ -1,4 +1,4 @@
-//! A node registers, and says that it is still here.
+//! Node registration and heartbeats.
 
 use std::sync::Arc;
 
@@ -11,15 +11,15 @@ use crate::liveness::flap_hold;
 use crate::nodes::{duplicate_id, event, log, write};
 use crate::server::Server;
 
-/// A node that is held back asks again not sooner.
+/// The shortest heartbeat TTL for a node that is held back.
 const MIN_HOLD: Duration = Duration::from_millis(500);
-/// How long a node that is back may take to say what became of its work: longer than clients wait between two tries.
+/// How long a reconnected node may take to report its allocations. This exceeds the clients' retry interval.
 const RECONNECT_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a node is not late whose word is being written: a slow disk may take half a minute, and on a full one the node asks in vain.
-/// Longer than clients wait for an answer and until they ask again.
+/// The heartbeat deadline while a node's request is being committed. A slow disk may take half a minute, and on a full
+/// disk the request fails. This exceeds the clients' timeout plus their retry interval.
 const COMMIT_GRACE: Duration = Duration::from_secs(60);
 
-/// Registers a node, or what changed on it. Returns the index and the time to its next heartbeat.
+/// Registers a node or updates it. Returns the index and the heartbeat TTL.
 pub(crate) async fn register(server: &Server, mut node: Node, secret: SecretId) -> EndpointResult<(u64, Duration)> {
     check(server, &node, secret)?;
     duplicate_id::reject_duplicate(server, &node).await?;
@@ -28,7 +28,7 @@ pub(crate) async fn register(server: &Server, mut node: Node, secret: SecretId) 
     }
     crate::node_pools::check_node(&node.node_pool).map_err(EndpointError::bad_request)?;
     node.computed_class = nomadd_state::class::computed_class(&node).into();
-    // First, as in `heartbeat`.
+    // Record the heartbeat before reading the state, as in `heartbeat`.
     server.heard(node.id);
     let state = server.state();
     let old = state.node(node.id);
@@ -50,13 +50,13 @@ pub(crate) async fn register(server: &Server, mut node: Node, secret: SecretId) 
     Ok((server.state().index(), held.map_or(ttl, |held| held.min(ttl))))
 }
 
-/// For how long a node that is out of contact stays so although it is heard of: it went down several times in a row, or
-/// has work to tell of.
+/// How much longer a down or disconnected node keeps that status despite its heartbeats, because it is flapping or has
+/// unreported batch work.
 fn remaining_hold(server: &Server, node: &Node) -> Option<Duration> {
     if !is_down_or_disconnected(node) {
         return None;
     }
-    // Where something outlasts the silence, it goes on as soon as the node is back.
+    // A disconnected node is never held for flapping, so that its allocations resume as soon as it is back.
     let flaps = flap_hold(node, server.now()).filter(|_| node.status == NodeStatus::Down);
     let left = flaps.or_else(|| has_unreported_batch_work(server, node.id).then_some(MIN_HOLD))?;
     Some(left.max(MIN_HOLD))
@@ -66,8 +66,8 @@ fn is_down_or_disconnected(node: &Node) -> bool {
     matches!(node.status, NodeStatus::Down | NodeStatus::Disconnected)
 }
 
-/// Whether a node that is back has yet to say what became of batch work that nobody else has taken over. It may have been done
-/// meanwhile, and would be done again if the node were ready before that is known.
+/// Whether a reconnected node has yet to report lost batch allocations that have no replacement. They may have
+/// completed meanwhile, and would run again if the node became ready first.
 fn has_unreported_batch_work(server: &Server, id: NodeId) -> bool {
     let state = server.state();
     let is_unreported = state.allocations_by_node(id).any(|found| {
@@ -78,7 +78,7 @@ fn has_unreported_batch_work(server: &Server, id: NodeId) -> bool {
     is_unreported && server.liveness().back_for(id, server.steady()) < RECONNECT_REPORT_TIMEOUT
 }
 
-/// A node is still here. `None`: it is not known (any more).
+/// Handles a heartbeat. Returns `None` for an unknown node.
 pub(crate) async fn heartbeat(
     server: &Server,
     id: NodeId,
@@ -87,7 +87,8 @@ pub(crate) async fn heartbeat(
     if server.state().node(id).is_none() {
         return Ok(None);
     }
-    // Before its status is read: who writes a node as lost looks after that whether it was heard of.
+    // Record the heartbeat before reading the status: the loop that marks a node down checks for a heartbeat after its
+    // commit.
     let ttl = server.heard(id);
     let state = server.state();
     let Some(node) = state.node(id) else { return Ok(None) };
@@ -112,19 +113,19 @@ pub(crate) async fn heartbeat(
     Ok(Some((state.index(), server.heard(id))))
 }
 
-/// Whether servers take a node for out of contact.
+/// Whether a node is down or disconnected.
 pub(crate) fn is_out_of_contact(server: &Server, id: NodeId) -> bool {
     server.state().node(id).is_some_and(|node| is_down_or_disconnected(node))
 }
 
-/// A node has told what became of its allocations: it is here. If that cannot be written, its next heartbeat says so.
+/// Marks a node ready after it has reported its allocations. If the commit fails, its next heartbeat retries.
 pub(crate) async fn mark_ready(server: &Server, id: NodeId) {
     if is_out_of_contact(server, id) {
         drop(heartbeat(server, id, NodeStatus::Ready).await);
     }
 }
 
-/// Notes what happened on a node.
+/// Commits events that a node reports.
 pub(crate) async fn append_events(server: &Server, id: NodeId, events: Vec<NodeEvent>) -> EndpointResult<u64> {
     let events: Vec<_> = events.into_iter().take(10).map(|event| NodeEventEntry { id, event }).collect();
     if events.is_empty() {
@@ -153,7 +154,7 @@ fn check(server: &Server, node: &Node, secret: SecretId) -> EndpointResult<()> {
     }
 }
 
-/// Whether a registration says anything new. What servers keep of a node does not count.
+/// Whether a registration changes anything. Fields that servers own are ignored.
 fn differs(old: &Node, new: &Node) -> bool {
     let kept = |node: &Node| Node {
         create_index: 0,
@@ -172,8 +173,8 @@ fn differs(old: &Node, new: &Node) -> bool {
     kept(old) != kept(new)
 }
 
-/// System jobs and what waited for this node look at it when it is ready, new, of another class than before, or has other volumes,
-/// networks or metadata: a class leaves those out, or what is unique of them.
+/// Whether a registration needs evaluations: the node is new or became ready, or its class, volumes, networks or
+/// metadata changed. The computed class omits volumes, networks and unique metadata.
 fn needs_evaluation(old: Option<&Node>, new: &Node) -> bool {
     match old {
         None => new.status == NodeStatus::Ready,

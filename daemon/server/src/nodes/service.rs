@@ -1,4 +1,4 @@
-//! The RPC surface for nodes: decodes, checks the node's secret, calls what is meant, encodes.
+//! The RPC service for nodes: decodes a request, checks the node's secret, calls the handler and encodes the response.
 
 use async_trait::async_trait;
 use nomadd_model::{NodeId, SecretId};
@@ -17,12 +17,12 @@ use crate::error::EndpointError;
 use crate::server::Server;
 use crate::volumes::claims;
 
-/// The server as nodes see it.
+/// The RPC methods that nodes call.
 #[derive(Clone, Debug)]
 pub struct NodeService(Server);
 
 impl NodeService {
-    /// The surface of a server.
+    /// Creates the service for a server.
     pub fn new(server: Server) -> Self {
         Self(server)
     }
@@ -77,8 +77,8 @@ impl Service for NodeService {
             Method::NodeUpdateAllocations => {
                 let NodeAllocationUpdateRequest { node_id, secret, updates, number } = decode(request)?;
                 self.authenticate(node_id, SecretId(secret.0))?;
-                // Another server may have told the node of an allocation before this one has applied it: what is said of it
-                // must not be taken for the report of a stranger and dropped.
+                // Another server may have sent the node an allocation that this one has not applied yet. Its update
+                // must not be dropped as unknown.
                 let state = self.0.state();
                 let unknown = updates.iter().any(|update| state.allocation(update.id).is_none());
                 drop(state);
@@ -86,7 +86,7 @@ impl Service for NodeService {
                     self.0.barrier().await.map_err(rpc_error)?;
                 }
                 let report = Report { node_id, updates, number };
-                // As it comes: it says nothing of a node that went while this was written.
+                // Decide this before the commit: the report says nothing about a node that went down during it.
                 let is_back = !report.is_late(&self.0.state()) && registration::is_out_of_contact(&self.0, node_id);
                 let has_services = report.updates.iter().any(|update| update.services.is_some());
                 if has_services {
@@ -94,7 +94,7 @@ impl Service for NodeService {
                 }
                 let Stored { index, is_downgraded } = self.0.client_updates().write(report).await.map_err(rpc_error)?;
                 if is_back {
-                    // Not before: what has ended would be done again if the node were ready before that is known.
+                    // Only after the commit, or finished work would run again because the node became ready first.
                     Box::pin(registration::mark_ready(&self.0, node_id)).await;
                 }
                 encode(&NodeAllocationUpdateResponse {
@@ -138,7 +138,7 @@ impl Service for NodeService {
             return Err(RpcError::Refused(format!("{method:?} is a call, not a subscription")));
         }
         let NodeAllocationsRequest { node_id, secret, lean, address, known } = decode(request)?;
-        // What a server that is behind, or cut off, tells a node to run may be over long ago.
+        // A lagging or partitioned server could tell a node to run allocations that were stopped long ago.
         self.0.catch_up().await?;
         self.authenticate(node_id, SecretId(secret.0))?;
         if duplicate_id::is_other_agent(&self.0.state(), node_id, &address) {

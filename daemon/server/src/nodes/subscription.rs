@@ -1,8 +1,8 @@
-//! Pushes a node its allocations: all of them first, then what changed on the server's side. Of those that it says to have, and
-//! that are still so, only the ids.
+//! Pushes a node its allocations: all of them first, then the server-side changes. Allocations that the node already
+//! has unchanged are sent as IDs.
 //!
-//! One task per subscription. What changed comes by id (`inbox`); what a client itself has reported does not come and is not
-//! sent back to it. Jobs are encoded once for all nodes (`jobs`).
+//! There is one task per subscription, woken through its `inbox`. A client's own updates are not sent back to it. The
+//! `jobs` module encodes the jobs.
 
 pub(crate) mod jobs;
 
@@ -18,12 +18,12 @@ use super::duplicate_id;
 use super::inbox::{Changed, Inbox};
 use crate::server::Server;
 
-/// So many allocations fit into a message, whatever is told of them.
+/// This many allocations always fit into one message.
 const MAX_ALLOCATIONS_PER_MESSAGE: usize = 4096;
-/// More bytes of jobs than this go in several messages.
+/// Jobs that exceed this size together are split over several messages.
 const MAX_JOB_BYTES_PER_MESSAGE: usize = 16 << 20;
 
-/// What the node was told of an allocation; by default nothing yet.
+/// The version of an allocation that was last sent to the node. The default means that none was sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct SentVersion {
     modify_index: u64,
@@ -41,20 +41,20 @@ impl SentVersion {
     }
 }
 
-/// One node that is told of its allocations.
+/// The subscription of one node.
 struct Subscriber<'s> {
     server: &'s Server,
     id: NodeId,
-    /// Of its agent's HTTP API.
+    /// The address of the agent's HTTP API.
     address: Text,
     lean: bool,
     sent: BTreeMap<AllocationId, SentVersion>,
-    /// Whether the last message had no room for everything.
+    /// Whether the last message was truncated.
     is_truncated: bool,
 }
 
-/// Pushes until the node is gone, or is another agent, or the state is another one. `lean` is the form of the messages, as the node
-/// asked for it; `known` is what it has.
+/// Pushes until the node disconnects, another agent registers as the node, or the state is replaced. `lean` selects the
+/// message form that the node requested, and `known` lists the allocations that it has.
 pub(super) async fn push(
     server: Server,
     id: NodeId,
@@ -80,8 +80,8 @@ impl Subscriber<'_> {
     ) -> Result<(), CodecError> {
         let mut message = self.all(known).await?;
         loop {
-            // Also without news: the agent subscribes again, is refused, and closes its control stream, which would speak for another
-            // agent when it registers.
+            // Check this even without changes. The superseded agent resubscribes, is rejected, and closes its control
+            // stream, which would otherwise make it look connected when another agent registers.
             if self.is_superseded() {
                 return Ok(());
             }
@@ -100,39 +100,41 @@ impl Subscriber<'_> {
                     tokio::time::sleep(coalesce_delay).await;
                 }
             }
-            // First what changed, then the state: it has all of that.
+            // Take the changes before reading the state, so that the state contains them all.
             let changed = inbox.take();
             if changed.replaced {
-                // The other state may have lost what the node said last. When it subscribes again, that shows.
+                // The restored state may lack the node's latest updates, which a new subscription detects.
                 return Ok(());
             }
             message = if self.is_truncated || changed.everything { self.rescan().await? } else { self.delta(changed)? };
         }
     }
 
-    /// Whether another agent is the node by now.
+    /// Whether another agent has registered as this node.
     fn is_superseded(&self) -> bool {
         duplicate_id::is_other_agent(&self.server.state(), self.id, &self.address)
     }
 
-    /// Nodes keep what is newer than the index of a full message: servers that are new may still get a backup that has it. Once
-    /// they have got one there is nothing to wait for. That shows only if its index was not below that of their log.
+    /// Starts a message. Nodes keep allocations that are newer than a full message's index, because new servers may
+    /// still restore a backup that has them. After a restore there is nothing to wait for, so the index is the maximum.
+    /// A restore can be detected only if the backup's index was not below the log's.
     fn message(state: &State, full: bool) -> NodeAllocations {
-        // Only a backup brings indexes that the log has not come to.
+        // Only a restored backup has indexes beyond those of the log.
         let is_restored = state.index_of(0) > 0;
         let index = if full && is_restored { u64::MAX } else { state.index() };
         NodeAllocations { index, full, founded: state.founded(), ..NodeAllocations::default() }
     }
 
-    /// All that the node has, encoded. Of what it said to be over, and does not name, only the ids: it passes over what it no longer has,
-    /// and after a day of short ones they would fill more than a message. The oldest comes whole: it shows how far back this state goes.
+    /// Encodes the initial message with all allocations of the node. Terminal allocations that the node does not list
+    /// are sent as IDs: it ignores those that it no longer has, and a day of short jobs would exceed one message. The
+    /// oldest is sent whole, to show how far back this state goes.
     async fn all(&mut self, known: Vec<KnownAllocation>) -> Result<Option<Vec<u8>>, CodecError> {
         let known: BTreeMap<AllocationId, KnownAllocation> = known.into_iter().map(|known| (known.id, known)).collect();
         let _turn = self.server.inboxes().acquire_scan_permit().await;
         let state = &*self.server.state();
         let mut message = Self::message(state, true);
         let mut jobs = Vec::new();
-        // An earlier release names nothing, and removes what it is not sent.
+        // An earlier release lists no allocations, and removes those that it is not sent.
         let may_pass_over =
             !known.is_empty() || state.allocations_by_node(self.id).count() > MAX_ALLOCATIONS_PER_MESSAGE;
         let oldest = state.allocations_by_node(self.id).min_by_key(|found| found.create_time).map(|found| found.id);
@@ -148,7 +150,8 @@ impl Subscriber<'_> {
         self.finish(message, jobs)
     }
 
-    /// What the node does not know yet of all that it has, encoded. After a message without room for everything this one lists all, too.
+    /// Scans all allocations of the node, and encodes those that it lacks. After a truncated message, this one lists
+    /// all of them too.
     async fn rescan(&mut self) -> Result<Option<Vec<u8>>, CodecError> {
         let _turn = self.server.inboxes().acquire_scan_permit().await;
         let state = &*self.server.state();
@@ -163,7 +166,7 @@ impl Subscriber<'_> {
         self.finish(message, jobs)
     }
 
-    /// What the node does not know yet of what changed, encoded.
+    /// Encodes those of the changed allocations that the node lacks.
     fn delta(&mut self, changed: Changed) -> Result<Option<Vec<u8>>, CodecError> {
         let state = &*self.server.state();
         let mut message = Self::message(state, false);
@@ -179,7 +182,7 @@ impl Subscriber<'_> {
         self.finish(message, jobs)
     }
 
-    /// Adds an allocation to a message unless the node knows it as it is.
+    /// Adds an allocation to a message, unless the node already has this version.
     fn add_allocation(
         &mut self,
         state: &State,
@@ -208,7 +211,8 @@ impl Subscriber<'_> {
         message.changed.push(sent);
     }
 
-    /// The message with its jobs, encoded; nothing when it would say nothing. What has no room in it comes with the next one.
+    /// Adds the jobs and encodes the message; `None` if it is empty. Allocations that do not fit go into the next
+    /// message.
     fn finish(&mut self, mut message: NodeAllocations, mut jobs: Vec<Arc<Job>>) -> Result<Option<Vec<u8>>, CodecError> {
         if !message.full && message.changed.is_empty() && message.removed.is_empty() {
             return Ok(None);
@@ -232,21 +236,22 @@ impl Subscriber<'_> {
         encode(&message).map(Some)
     }
 
-    /// Leaves the newer half for the next message: an allocation that begins waits for older ones that end.
+    /// Defers the newer half of the allocations to the next message, because a starting allocation waits for older ones
+    /// to stop.
     fn defer_newer_half(&mut self, message: &mut NodeAllocations) {
         message.changed.sort_by_key(|sent| sent.allocation.create_index);
         for left in message.changed.split_off(message.changed.len() / 2) {
             let id = left.allocation.id;
             self.sent.insert(id, SentVersion::default());
-            // What a full message does not list is gone.
+            // A node removes every allocation that a full message does not list.
             message.same.extend(message.full.then_some(id));
         }
         self.is_truncated = true;
     }
 }
 
-/// Whether a deployment waits for the health of an allocation. Its node may have told that before a backup was restored, and
-/// tells it again when it sees that servers do not know.
+/// Whether a deployment waits for an allocation's health. The node may have reported it before a backup was restored,
+/// and reports it again when it sees that servers lack it.
 fn awaits_health(state: &State, allocation: &Allocation) -> bool {
     let is_judged = allocation.deployment_status.as_ref().is_some_and(|status| status.healthy.is_some());
     !is_judged && state.deployment(allocation.deployment_id).is_some_and(|found| found.status.is_active())

@@ -1,4 +1,4 @@
-//! What clients report of their allocations: written in batches, with the evaluations that follow from it.
+//! Commits the clients' allocation updates in batches, together with the evaluations that they trigger.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,18 +21,18 @@ use crate::reschedule;
 pub(crate) struct Report {
     pub(crate) node_id: NodeId,
     pub(crate) updates: Vec<AllocationUpdate>,
-    /// Its place among the reports of the node; zero: it has none.
+    /// The sequence number among the node's reports; zero if it has none.
     pub(crate) number: u64,
 }
 
 impl Report {
-    /// Whether a newer one of its node has come before: this one is not taken.
+    /// Whether a newer report of the node was already applied, in which case this one is ignored.
     pub(crate) fn is_late(&self, state: &State) -> bool {
         self.number != 0 && self.number <= state.reported(self.node_id)
     }
 }
 
-/// The answer to a report.
+/// The result of committing a report.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stored {
     pub(crate) index: u64,
@@ -51,7 +51,7 @@ impl Batched for ClientUpdates {
     type Output = Stored;
     /// The number of reports, and whether they were downgraded.
     type Metadata = (usize, bool);
-    // A node that waits for its answer collects what it will tell next.
+    // A node batches its next updates while it waits for the response.
     const MAX_IN_FLIGHT: usize = 1;
     const MAX_WEIGHT: usize = 2048;
     const LINGER: Duration = Duration::from_millis(50);
@@ -69,12 +69,12 @@ impl Batched for ClientUpdates {
         let mut updates: Vec<AllocationClientUpdate> = Vec::new();
         for report in items {
             if report.is_late(&state) {
-                // It must not have evaluations made either.
+                // A late report must not trigger evaluations either.
                 continue;
             }
             let Report { node_id, updates: reported, number } = report;
             for mut update in reported {
-                // A node speaks only of what is its own.
+                // A node may update only its own allocations.
                 let Some(known) = state.allocation(update.id).filter(|known| known.node_id == node_id) else {
                     continue;
                 };
@@ -86,7 +86,7 @@ impl Batched for ClientUpdates {
                 if is_downgraded {
                     update.downgrade();
                 }
-                // What is written before it may say something else.
+                // An earlier update in this batch may change the allocation, so this one is no duplicate.
                 if !is_known(known, &update) || updates.iter().any(|before| before.id == update.id) {
                     updates.push(update);
                 }
@@ -104,8 +104,8 @@ impl Batched for ClientUpdates {
     }
 }
 
-/// What servers take for the status of an allocation. One that was out of contact and begins anew, as after a boot of its host, is back
-/// when it runs: until then what may have taken its place counts, and else both would.
+/// The client status to store. A disconnected allocation that restarts, as after a reboot, stays `unknown` until it
+/// runs. Until then only its replacement counts; otherwise both would.
 fn status(state: &State, known: &Allocation, reported: ClientStatus) -> ClientStatus {
     let is_restarting = (known.client_status, reported) == (ClientStatus::Unknown, ClientStatus::Pending);
     if is_restarting && disconnect_rules(state, known).replace { ClientStatus::Unknown } else { reported }
@@ -120,7 +120,7 @@ fn written(known: &Allocation, update: AllocationUpdate, number: u64) -> Allocat
         deployment_status,
         network_status,
         services,
-        // A node's clock may be years off, and what is over goes by its age: that counts from when it is written.
+        // A node's clock may be years off, and garbage collection goes by age, so the time of the commit is used.
         time: _,
     } = update;
     AllocationClientUpdate {
@@ -128,7 +128,7 @@ fn written(known: &Allocation, update: AllocationUpdate, number: u64) -> Allocat
         client_status,
         client_description,
         task_states: task_states.into_iter().collect(),
-        // Whether it is a canary is for servers to say, and since when it is healthy: a deployment's time counts from there.
+        // Servers own the canary flag and the health timestamp, from which the progress deadline counts.
         deployment_status: deployment_status.map(|status| {
             let known = known.deployment_status.clone().unwrap_or_default();
             let since = Some(known.timestamp).filter(|_| known.healthy == status.healthy);
@@ -141,9 +141,9 @@ fn written(known: &Allocation, update: AllocationUpdate, number: u64) -> Allocat
     }
 }
 
-/// Whether an allocation is over and servers have all of this already. An agent that starts tells of its finished
-/// work again; if that were written, the event stream would tell of it as of something new, and its age would begin
-/// anew. The number of such a report need not be kept: an earlier one that is late says nothing else of what is over.
+/// Whether an update repeats what servers already have of a terminal allocation. A starting agent reports its finished
+/// allocations again. Committing that would emit new events and reset their age. The report's sequence number need not
+/// be stored, because a late earlier report cannot change a terminal allocation.
 fn is_known(known: &Allocation, reported: &AllocationClientUpdate) -> bool {
     let health = |status: Option<&AllocDeploymentStatus>| status.and_then(|status| status.healthy);
     let healthy = health(reported.deployment_status.as_ref());
@@ -155,9 +155,9 @@ fn is_known(known: &Allocation, reported: &AllocationClientUpdate) -> bool {
         && (reported.network_status.is_none() || reported.network_status == known.network_status)
 }
 
-/// Why the job of an allocation has to be looked at after this report, if it has.
+/// The trigger of the evaluation that this update needs, if any.
 fn trigger(state: &State, known: &Allocation, update: &AllocationUpdate) -> Option<Trigger> {
-    // One that was to begin anew is noted as back when it runs, and only where it might have been lost.
+    // A restarting allocation is marked as reconnected once it runs, and only if it could have been lost.
     let is_restarting = known.client_status == ClientStatus::Pending && needs_reconnect(known);
     let is_away = known.client_status == ClientStatus::Unknown
         || is_restarting && disconnect_rules(state, known).lost_after.is_some();
@@ -169,8 +169,8 @@ fn trigger(state: &State, known: &Allocation, update: &AllocationUpdate) -> Opti
         return None;
     }
     let Some(job) = state.job(&known.namespace, &known.job_id) else { return Some(Trigger::JobDeregister) };
-    // A service does not complete by itself, unless a hook leads it: its client has ended it, for no server answered, or those did that
-    // have gone back to a backup since. Nobody else has it placed again.
+    // A service completes by itself only if a lifecycle task is its leader. Otherwise its client stopped it, because no
+    // server responded or the servers have since restored a backup. Only this evaluation gets it replaced.
     let followed_leader = |task: &TaskState| task.events.iter().any(|event| event.kind == TaskEventKind::LeaderDead);
     let ends_by_itself = job.kind.is_batch() || update.task_states.values().any(followed_leader);
     if update.client_status == ClientStatus::Complete
@@ -194,7 +194,7 @@ mod tests {
 
     use super::*;
 
-    /// A job of a group, and its allocation.
+    /// A job with one group, and its allocation.
     fn running(kind: JobType, group: TaskGroup) -> (State, Allocation) {
         let (id, namespace, task_groups) = ("web".into(), "default".into(), vec![group]);
         let job = Job { id, namespace, kind, task_groups, ..Job::default() };
@@ -246,7 +246,7 @@ mod tests {
             (minute, ClientStatus::Unknown, ClientStatus::Pending, Some(Trigger::Reconnect)),
             (minute, ClientStatus::Pending, ClientStatus::Pending, None),
             (minute, ClientStatus::Pending, ClientStatus::Running, Some(Trigger::Reconnect)),
-            // The note of the loss stays for ever, and so each restart would count as a return.
+            // The record of the loss is permanent, so each restart would count as a reconnect.
             (None, ClientStatus::Pending, ClientStatus::Running, None),
         ] {
             let disconnect = Some(DisconnectStrategy { lost_after, ..DisconnectStrategy::default() });
@@ -266,7 +266,7 @@ mod tests {
             let reported =
                 AllocationUpdate { time: Time(7), deployment_status: Some(healthy(7)), ..Default::default() };
             let written = written(&known, reported, 1);
-            // Zero: when it is applied.
+            // Zero means the time at which the update is applied.
             assert_eq!((written.time, written.deployment_status), (Time(0), Some(healthy(since))));
         }
     }

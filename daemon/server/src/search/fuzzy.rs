@@ -1,4 +1,4 @@
-//! Names that contain a text, whatever its letter case; the earlier it stands in a name, the better the match.
+//! Fuzzy search: a case-insensitive substring match on names. An earlier match in the name ranks higher.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::error::{EndpointError, EndpointResult};
 
 /// Contexts whose ids are UUIDs: searched by prefix.
 const BY_PREFIX: [&str; 3] = ["evals", "deployment", "scaling_policy"];
-/// What fuzzy search finds within jobs.
+/// The contexts that fuzzy search finds within jobs.
 const WITHIN_JOBS: [&str; 6] = ["groups", "tasks", "services", "images", "commands", "classes"];
 
 #[derive(Default)]
@@ -27,7 +27,7 @@ impl Found {
     }
 }
 
-/// Names that contain a text, of one kind or of all. `namespace` may be `*`.
+/// Finds names that contain a string, in one context or in all. `namespace` may be `*`.
 pub fn fuzzy(state: &State, namespace: &str, request: &FuzzySearchRequest) -> EndpointResult<FuzzySearchResponse> {
     fuzzy_where(state, namespace, request, &|_| true)
 }

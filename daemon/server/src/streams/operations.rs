@@ -8,12 +8,12 @@ use tokio::sync::oneshot;
 
 use super::Streams;
 
-/// How long a node may take: the two minutes of a CSI call, and some time for the way.
+/// The timeout of an operation: the two minutes of a CSI call, plus time for transport.
 pub(crate) const OPERATION_TIMEOUT: Duration = Duration::from_secs(150);
-/// How many operations may be under way on this server.
+/// The maximum number of operations in progress on this server.
 const MAX_OPERATIONS: usize = 4096;
 
-/// What a node answered.
+/// The result that a node returned.
 pub(crate) type OperationResult = Result<VolumeOutcome, VolumeError>;
 
 /// Removes the entry of an operation when its caller stops waiting.
@@ -29,7 +29,7 @@ impl Drop for Pending<'_> {
 }
 
 impl Streams {
-    /// Has a node that is connected here run an operation. `id` is fresh.
+    /// Runs an operation on a node that is connected here. `id` must be unique.
     pub(crate) async fn operate(&self, node: NodeId, id: [u8; 16], operation: VolumeOperation) -> OperationResult {
         let failed = |what: &str| VolumeError { message: format!("node {} {what}", node.short()), retryable: true };
         let order = encode(&NodeOrder::Volume { id, operation: Box::new(operation) })
@@ -59,7 +59,7 @@ impl Streams {
         }
     }
 
-    /// Delivers a node's result; returns whether anybody waited for it here.
+    /// Delivers a node's result. Returns whether a caller was waiting for it here.
     pub(crate) fn complete(&self, node: NodeId, id: &[u8], result: OperationResult) -> bool {
         let mut inner = self.lock();
         let id = <[u8; 16]>::try_from(id).ok().filter(|id| inner.operations.get(id).is_some_and(|(of, _)| *of == node));

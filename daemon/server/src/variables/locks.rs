@@ -1,5 +1,6 @@
-//! Locks on variables. The state says who holds one; the time of its last renewal is only in the leader's memory, so every
-//! leader gives each holder its full time. A lock can be renewed for twice its TTL, and is freed after its delay on top of that.
+//! Variable locks. The state records the holder. The time of the last renewal is only in the leader's memory, so a new
+//! leader gives each holder its full time. A lock can be renewed for twice its TTL, and is released after its lock
+//! delay on top of that.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,10 +15,10 @@ use crate::keyring;
 use crate::server::Server;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// With nothing due, the loop still looks this often.
+/// The longest sleep of the expiry loop.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// When each lock was last renewed, by lock ID, on the steady clock.
+/// The time of each lock's last renewal, by lock ID, on the monotonic clock.
 #[derive(Debug, Default)]
 pub(crate) struct Renewals(Mutex<Timers>);
 
@@ -40,7 +41,7 @@ impl Renewals {
 }
 
 impl Timers {
-    /// Until when a lock can be renewed, and when it is freed. Its time starts when it is first seen.
+    /// Returns a lock's renewal deadline and its release time. Its timer starts when it is first seen.
     fn deadlines(&mut self, lock: &VariableLock, now: Time) -> (Time, Time) {
         let (ttl, delay) = validate::lock_times(lock).unwrap_or_default();
         let expiry = self.renewed.entry(lock.id.clone()).or_insert(now).plus(ttl).plus(ttl);

@@ -1,4 +1,4 @@
-//! Answers nodes that claim and release volumes for their allocations. Both calls are idempotent.
+//! Handles the nodes' requests to claim and release volumes for their allocations. Both calls are idempotent.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,14 +19,14 @@ use super::{Attempt, commit, controller, csi, host, key_of, permanent, retryable
 use crate::reschedule;
 use crate::server::Server;
 
-/// A node gets an answer within this time, which is below the limit of a call. The work goes on, and the node asks again.
+/// A node gets a response within this time, which is below the RPC timeout. The work continues, and the node retries.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a finished claim's answer waits for the node to ask again.
+/// How long the result of a finished claim is kept for the node's retry.
 const ANSWER_RETENTION: Duration = Duration::from_secs(90);
 
 type Progress = watch::Receiver<Option<Attempt<VolumeClaimResponse>>>;
 
-/// The claims that are being worked on, by allocation and volume label.
+/// The claims in progress, by allocation and volume label.
 #[derive(Debug, Default)]
 pub(super) struct InFlight(Mutex<BTreeMap<(AllocationId, Text), Progress>>);
 
@@ -42,7 +42,7 @@ pub(crate) async fn claim(server: &Server, node: NodeId, alloc_id: AllocationId,
     answer.unwrap_or_else(|error| VolumeClaimResponse { error: Some(error), ..VolumeClaimResponse::default() })
 }
 
-/// Notes that an authenticated node has unpublished a volume; the reconciler does the rest.
+/// Records that an authenticated node has unpublished a volume. The reconciler does the rest.
 pub(crate) async fn release(server: &Server, request: VolumeReleaseRequest) -> Attempt<u64> {
     let VolumeReleaseRequest { node_id, alloc_id, namespace, volume_id, secret: _ } = request;
     server.barrier().await.map_err(retryable)?;
@@ -77,7 +77,7 @@ async fn join_or_start(
         .map_err(|_| retryable("waiting for the volume's plugin"))?;
     server.volumes().claims.lock().remove(&key);
     let answer = answer.unwrap_or_else(|| Err(retryable("the leader has changed")))?;
-    // The answer may have waited for the node, and the claim may have been released meanwhile.
+    // The result may have been cached for the node's retry, and the claim may have been released meanwhile.
     let state = server.state();
     let is_taken = |volume: &CSIVolume| {
         let claim = state.csi_volume(&volume.namespace, &volume.id).and_then(|stored| stored.claim(alloc_id));

@@ -1,4 +1,4 @@
-//! The operator's calls on CSI volumes: register, create, expand, deregister, delete and detach.
+//! CSI volume endpoints: register, create, expand, deregister, delete and detach.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::keyring::{self, Owner};
 use crate::operator::run_to_completion;
 use crate::server::Server;
 
-/// The most volumes in one request.
+/// The maximum number of volumes in one request.
 const MAX_VOLUMES: usize = 256;
 
 /// Where the storage of a new volume comes from.
@@ -37,7 +37,7 @@ pub async fn register(server: &Server, caller: &Caller, volumes: Vec<CSIVolume>)
     Ok(define_all(server, caller, volumes, Origin::Register).await?.0)
 }
 
-/// Has plugins create volumes, or updates them.
+/// Creates volumes through their plugins, or updates them.
 pub async fn create(
     server: &Server,
     caller: &Caller,
@@ -201,7 +201,7 @@ pub(super) async fn define(server: &Server, mut volume: CSIVolume, origin: Origi
     .await
 }
 
-/// An update keeps what the provider has said of the volume.
+/// An update keeps the fields that the provider has set.
 fn inherit(volume: &mut CSIVolume, old: &CSIVolume) -> Attempt<()> {
     if (1..old.capacity).contains(&volume.requested_capacity_max) {
         return Err(permanent(format!(
@@ -220,7 +220,7 @@ fn inherit(volume: &mut CSIVolume, old: &CSIVolume) -> Attempt<()> {
     Ok(())
 }
 
-/// The capacity of a registered volume is unknown, so its earlier minimum stands in.
+/// The capacity of a registered volume is unknown, so its earlier minimum is used instead.
 fn needs_expansion(old: &CSIVolume, new: &CSIVolume) -> bool {
     new.requested_capacity_min > if old.capacity > 0 { old.capacity } else { old.requested_capacity_min }
 }

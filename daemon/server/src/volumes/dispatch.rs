@@ -62,7 +62,8 @@ pub(crate) fn serve_relay(
     Ok(())
 }
 
-/// Takes the result of an authenticated node. A result that nobody waits for any more is dropped: the operation will be repeated.
+/// Accepts the result of an authenticated node. A result without a waiting caller is dropped, and the operation will be
+/// retried.
 pub(crate) async fn take_result(server: &Server, result: NodeVolumeResult) -> Result<(), RpcError> {
     let node = result.node_id;
     let outcome = result.error.clone().map_or_else(|| Ok(result.outcome.clone()), Err);

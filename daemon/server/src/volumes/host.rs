@@ -18,7 +18,7 @@ use crate::server::Server;
 /// The plugin that every client has.
 const DEFAULT_PLUGIN: &str = "mkdir";
 
-/// Has a plugin create a volume on a node that fits; with an ID, updates that volume.
+/// Creates a volume through its plugin on a feasible node; with an ID, updates that volume.
 pub async fn create(server: &Server, _caller: &Caller, volume: HostVolume) -> EndpointResult<(u64, HostVolume)> {
     define(server, to_create(volume)).await
 }
@@ -34,7 +34,7 @@ pub async fn register(server: &Server, _caller: &Caller, volume: HostVolume) -> 
     define(server, HostVolume { plugin_id: String::new(), ..volume }).await
 }
 
-/// Deletes a volume that no allocation uses. With `force` its record goes even if its node cannot delete it.
+/// Deletes a volume that no allocation uses. With `force`, its record is removed even if its node cannot delete it.
 pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, id: &str, force: Force) -> EndpointResult<u64> {
     let volume = find(&server.state(), namespace, id)?;
     let owned = server.clone();
@@ -56,7 +56,7 @@ pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, id: &str
     .await
 }
 
-/// Ends the bond between a group and its sticky volume.
+/// Deletes a group's claim on a sticky volume.
 pub async fn delete_claim(server: &Server, _caller: &Caller, namespace: &str, id: &str) -> EndpointResult<u64> {
     if !server.state().sticky_claims().any(|claim| claim.namespace == namespace && claim.id == id) {
         return Err(EndpointError::not_found(format!("task group volume claim not found: {id}")));
@@ -87,7 +87,7 @@ pub(super) async fn ensure(server: &Server, node: NodeId, volume: HostVolume) ->
     Ok(provision(server, volume).await?.1)
 }
 
-/// Finishes a deletion that was marked by an earlier leader; if the node fails, the volume stays and the operator can ask again.
+/// Finishes a deletion that an earlier leader marked. If the node fails, the volume stays and the operator can retry.
 pub(super) async fn resume_deletion(server: &Server, key: &JobKey) -> Attempt<()> {
     let marked = || server.state().host_volume(&key.namespace, &key.id).filter(|stored| stored.deleting).cloned();
     let Some(stored) = marked() else { return Ok(()) };
@@ -194,7 +194,7 @@ fn is_unfinished(stored: &HostVolume, request: &HostVolume) -> bool {
     stored.host_path.is_empty() && stored.namespace == request.namespace && stored.plugin_id == request.plugin_id
 }
 
-/// Stores a volume, has its node make it, and stores the result. The caller holds its lock.
+/// Stores a volume, creates it on its node, and stores the result. The caller holds its lock.
 async fn provision(server: &Server, mut volume: HostVolume) -> Attempt<(u64, HostVolume)> {
     let state = server.state();
     let node = node_of(&state, &volume)?;

@@ -1,4 +1,4 @@
-//! One asynchronous mutex per key, which exists only while somebody holds or waits for it.
+//! One asynchronous mutex per key, which exists only while a task holds or waits for it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};

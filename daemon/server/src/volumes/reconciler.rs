@@ -18,12 +18,12 @@ use crate::server::Server;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(15);
-/// Deadlines are times of day, and the clock may be set, so the loop looks at least this often.
+/// Deadlines use the wall clock, which may be stepped, so the loop wakes at least this often.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 /// Changes are gathered for this long, since each pass reads every claim.
 const DEBOUNCE: Duration = Duration::from_millis(20);
 
-/// Something that is unfinished.
+/// An unfinished volume operation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Work {
     Release(ClaimKey),
@@ -85,7 +85,7 @@ pub(crate) async fn run(server: Server) {
     }
 }
 
-/// Repeats a piece of work until nothing more can be done about it.
+/// Retries a piece of work with backoff until it succeeds or cannot proceed.
 async fn perform(server: Server, work: Work, finished: mpsc::Sender<Work>) {
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&server.runtime().seeds, 0.25);
     let mut logged = None;
@@ -105,7 +105,7 @@ async fn attempt(server: &Server, work: &Work) -> Attempt<()> {
         Work::DeleteCsiVolume(key) => {
             let _lock = server.volumes().csi_volumes.lock(key.clone()).await;
             match csi::finish_deletion(server, key, SecretMap::default()).await {
-                // The secrets of the request are gone with the earlier leader, so the operator has to ask again.
+                // The request's secrets were lost with the earlier leader, so the operator has to retry.
                 Err(error) if !error.retryable => {
                     tracing::warn!(volume = %key.id, %error, "an interrupted deletion failed; the volume stays");
                     csi::mark_deleting(server, key, false).await.map(drop)

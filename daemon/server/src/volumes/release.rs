@@ -64,7 +64,7 @@ pub(super) async fn advance(server: &Server, key: &ClaimKey) -> Attempt<Option<R
     Err(super::retryable("the release of the claim makes no progress"))
 }
 
-/// Releases a claim for `volume detach`, or says why it stays.
+/// Releases a claim for `volume detach`, or returns the reason why it cannot.
 pub(super) async fn on_request(server: &Server, key: &ClaimKey, force: Force) -> Attempt<()> {
     let alloc = key.alloc_id.short();
     let outcome = match advance(server, key).await {

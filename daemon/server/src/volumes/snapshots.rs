@@ -1,4 +1,5 @@
-//! What only a storage provider knows: its snapshots, and its own list of volumes. Nothing of it is stored.
+//! Endpoints that query a storage provider directly: its snapshots and its own list of volumes. Nothing of this is
+//! stored.
 
 use nomadd_model::{CSISnapshot, CSISnapshots, CSIVolumeListExternalResponse, SecretMap, VolumeOperation};
 
@@ -7,7 +8,7 @@ use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
-/// The most snapshots in one request.
+/// The maximum number of snapshots in one request.
 const MAX_SNAPSHOTS: usize = 256;
 
 /// Takes snapshots of volumes. The secrets of a request are added to those of its volume.

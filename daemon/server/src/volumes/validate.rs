@@ -7,7 +7,7 @@ use crate::error::{EndpointError, EndpointResult};
 
 /// The longest ID or name of a volume, in bytes; the CSI specification's limit for strings.
 const MAX_NAME: usize = 128;
-/// The most bytes of a volume's definition, secrets included.
+/// The maximum size of a volume's definition in bytes, secrets included.
 const MAX_DEFINITION: usize = 64 << 10;
 const ATTACHMENT_MODES: [&str; 2] = ["file-system", "block-device"];
 const CSI_ACCESS_MODES: [&str; 5] = [
@@ -20,7 +20,7 @@ const CSI_ACCESS_MODES: [&str; 5] = [
 const HOST_ACCESS_MODES: [&str; 4] =
     ["single-node-reader-only", "single-node-writer", "single-node-single-writer", "single-node-multi-writer"];
 
-/// Returns what the operator may define of a CSI volume; all that servers compute is reset.
+/// Returns the fields of a CSI volume that an operator may set, and resets those that servers compute.
 pub(super) fn csi(state: &State, request: CSIVolume) -> EndpointResult<CSIVolume> {
     let mut problems = Vec::new();
     size(&request, &mut problems)?;
@@ -111,7 +111,7 @@ fn or_default(namespace: String) -> String {
     if namespace.is_empty() { "default".to_owned() } else { namespace }
 }
 
-/// A definition that is too large is refused at once, so that no message repeats it.
+/// An oversized definition is rejected at once, so that no error message repeats it.
 fn size(definition: &impl serde::Serialize, problems: &mut Vec<String>) -> EndpointResult<()> {
     let size = rmp_serde::to_vec(definition).map_or(usize::MAX, |bytes| bytes.len());
     if size > MAX_DEFINITION {

@@ -1,4 +1,4 @@
-//! A failed deployment takes its job back to the stable version.
+//! A failed deployment reverts its job to the stable version.
 
 use nomadd_model::{DeploymentId, DeploymentStatus, JobRegisterRequest, JobSubmission};
 use nomadd_server::{Caller, deployments, jobs};

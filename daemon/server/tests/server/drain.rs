@@ -1,4 +1,4 @@
-//! Nodes that are drained: onto another node, alone, cancelled, and lost on the way.
+//! Node drains: with and without another node, cancelled, and with the node failing midway.
 
 use nomadd_model::{
     AllocationId, ClientStatus, DesiredStatus, DrainSpec, Duration, Eligibility, EvaluationStatus, Node, NodeId,
@@ -25,7 +25,7 @@ async fn cancel(host: &Host, id: NodeId, mark_eligible: bool) {
     nodes::drain(&host.server, &Caller::anonymous(), id, request).await.unwrap();
 }
 
-/// The node once its drain is over.
+/// Waits for a node's drain to complete, and returns the node.
 async fn drained(host: &Host, id: NodeId) -> Node {
     let over = |state: &State| {
         let node = state.node(id)?;
@@ -75,7 +75,7 @@ async fn allocations_of_a_drained_node_migrate_to_another_node() {
     let replaced = state.allocations_by_job("default", "web").filter(|found| found.previous_allocation.is_some());
     assert_eq!(replaced.count(), 5, "each replaces one");
     assert!(state.evaluations().any(|found| found.triggered_by == Trigger::NodeDrain));
-    // The system job leaves last, and is back when the node is.
+    // The system job stops last, and returns when the node is eligible again.
     host.until("the system job left", |state| {
         let mut all = state.allocations_by_node(first.id);
         all.all(|found| found.client_status.is_terminal()).then_some(())

@@ -1,4 +1,4 @@
-//! A node's data folder is copied to another host, and both agents say that they are the node.
+//! Cloned node identities: two agents register with the same node ID.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use nomadd_server::{Caller, Surface, operator};
 
 use crate::harness::{Behaviour, FakeNode, Host, job, node, running};
 
-/// How long a message may take to come.
+/// The timeout for one message.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const FIRST: &str = "10.0.0.1:4646";
 const SECOND: &str = "10.0.0.2:4646";
 
-/// The node on a host with this address and a network card of its own.
+/// The node on a host with this address and its own MAC address.
 fn at(address: &str) -> Node {
     let mut node = Node { http_addr: address.to_owned(), ..node(1) };
     let card = NodeNetworkResource { mac_address: format!("card of {address}"), ..NodeNetworkResource::default() };

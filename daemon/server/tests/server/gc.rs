@@ -1,4 +1,4 @@
-//! What is over goes, and what is not stays.
+//! Garbage collection removes terminal objects and keeps the others.
 
 use nomadd_model::{ClientStatus, DeploymentStatus, JobStatus};
 use nomadd_server::jobs::{self, StopOptions};

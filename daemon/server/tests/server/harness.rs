@@ -1,4 +1,4 @@
-//! A server in a temporary folder, and nodes that run nothing but report as if they did.
+//! The test harness: a server in a temporary directory, and fake nodes that report allocations without running them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -23,13 +23,13 @@ use nomadd_server::{Caller, Config, Server, Surface};
 use nomadd_state::{Command, JobRegister, PlanResults, State, Table, WatchKey};
 use tempfile::TempDir;
 
-/// How long a story may take to come true.
+/// The timeout for a condition to become true.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Host {
     pub server: Server,
     pub connection: Arc<dyn Connection>,
-    /// What the disk of its log does wrong.
+    /// The faults injected into the Raft log's disk.
     pub faults: Arc<Faults>,
     raft: Raft,
     runtime: Runtime,
@@ -79,7 +79,7 @@ impl Host {
         Self { server, connection, faults, raft, runtime, directory }
     }
 
-    /// Stops everything and leaves the folder.
+    /// Stops the server and returns its directory.
     pub async fn stop(self) -> TempDir {
         self.runtime.tasks.cancel();
         self.raft.shutdown().await;
@@ -90,17 +90,17 @@ impl Host {
         self.directory.path()
     }
 
-    /// Somebody sets the clock of a simulated host back by an hour, and right again after a while.
+    /// Steps a simulated host's clock back by an hour, and corrects it after `wrong_for`.
     pub async fn misset_clock(&self, wrong_for: Duration) {
         let (clock, hour) = (&self.runtime.clock, 3600);
-        // Whoever waits has looked at the clock by then.
+        // By then every loop has read the clock.
         tokio::time::sleep(Duration::from_secs(1)).await;
         clock.set(clock.now().plus(nomadd_model::Duration::from_secs(-hour)));
         tokio::time::sleep(wrong_for).await;
         clock.set(clock.now().plus(nomadd_model::Duration::from_secs(hour)));
     }
 
-    /// Waits for something to be so.
+    /// Waits for a condition on the state.
     pub async fn until<T>(&self, what: &str, condition: impl Fn(&State) -> Option<T>) -> T {
         let watcher = self.server.watch(Table::ALL.map(WatchKey::Table));
         let waiting = async {
@@ -149,7 +149,8 @@ impl Host {
         nomadd_server::jobs::register(&self.server, &Caller::anonymous(), request).await.unwrap().1
     }
 
-    /// Writes a job that nobody evaluates. Returns the command that places an allocation of it on a node, and its id.
+    /// Commits a job without an evaluation. Returns the command that places one allocation of it on a node, and the
+    /// allocation's ID.
     pub async fn planned(&self, job: &str, node: NodeId) -> (Command, AllocationId) {
         let tasks = vec![Task { name: "t".into(), ..Task::default() }];
         let group = TaskGroup { name: "g".into(), count: 1, tasks, ..TaskGroup::default() };
@@ -169,7 +170,7 @@ impl Host {
     }
 }
 
-/// Lets a manual clock go as fast as virtual time, for ever.
+/// Advances a manual clock in step with virtual time. Never returns.
 async fn pass_time(clock: nomadd_runtime::Clock) {
     let step = nomadd_model::Duration::from_millis(10);
     loop {
@@ -191,7 +192,7 @@ pub fn job(id: &str, change: impl FnOnce(&mut serde_json::Value)) -> spec::Job {
     serde_json::from_value(job).unwrap()
 }
 
-/// What a fake node does with its allocations.
+/// How a fake node reports its allocations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behaviour {
     /// Reports them as running and healthy, and as complete once they are to stop.
@@ -267,7 +268,7 @@ impl FakeNode {
         *self.behaviour.lock().unwrap() = behaviour;
     }
 
-    /// The node falls silent.
+    /// Stops the node's heartbeats and reports.
     pub fn stop(&self) {
         self.tasks.cancel();
     }
@@ -277,12 +278,12 @@ impl FakeNode {
         self.clone_parts().heartbeat().await.unwrap()
     }
 
-    /// A node that fell silent is heard of again, for as long as this is waited for.
+    /// Sends heartbeats for a stopped node until this future is dropped.
     pub async fn beat(&self) {
         self.clone_parts().beat().await;
     }
 
-    /// Says something of allocations.
+    /// Sends allocation updates.
     pub async fn report(&self, updates: Vec<AllocationUpdate>) {
         self.clone_parts().report(updates).await;
     }
@@ -335,7 +336,7 @@ impl Parts {
                     if found.desired_status != DesiredStatus::Run {
                         return done.insert(found.id).then(|| killed(found.id));
                     }
-                    // Clients judge whatever may have to migrate, also without a deployment.
+                    // Clients report health for any allocation that may migrate, even without a deployment.
                     let judged = found.deployment_id.is_some() || job.kind == JobType::Service;
                     let healthy = judged.then_some(behaviour == Behaviour::Run);
                     let status = match behaviour {
@@ -353,7 +354,7 @@ impl Parts {
     }
 }
 
-/// What a client says of an allocation whose task has just started, or ended.
+/// The client's update for an allocation whose task has just started or exited.
 pub fn update(id: AllocationId, client_status: ClientStatus, healthy: Option<bool>) -> AllocationUpdate {
     let clock = nomadd_runtime::Clock::system();
     let mut state = TaskState { state: TaskStatus::Running, started_at: clock.now(), ..TaskState::default() };
@@ -376,7 +377,7 @@ pub fn update(id: AllocationId, client_status: ClientStatus, healthy: Option<boo
     }
 }
 
-/// Its task was ended as servers wanted.
+/// The update for an allocation whose task was killed at the servers' request.
 fn killed(id: AllocationId) -> AllocationUpdate {
     let mut update = update(id, ClientStatus::Complete, None);
     for task in update.task_states.values_mut() {
@@ -385,7 +386,7 @@ fn killed(id: AllocationId) -> AllocationUpdate {
     update
 }
 
-/// The allocations of a job that are wanted and not over.
+/// The non-terminal allocations of a job whose desired status is `run`.
 pub fn live(state: &State, id: &str) -> Vec<Arc<nomadd_model::Allocation>> {
     state
         .allocations_by_job("default", id)
@@ -394,7 +395,7 @@ pub fn live(state: &State, id: &str) -> Vec<Arc<nomadd_model::Allocation>> {
         .collect()
 }
 
-/// Those of them that run.
+/// The number of a job's running allocations.
 pub fn running(state: &State, id: &str) -> usize {
     live(state, id).iter().filter(|found| found.client_status == ClientStatus::Running).count()
 }

@@ -1,4 +1,4 @@
-//! Workload identities, and the limits on what a node may ask for.
+//! Workload identities, and the limits on what a node may request.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

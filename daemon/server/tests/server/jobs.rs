@@ -1,4 +1,4 @@
-//! The way of a job: registered, placed, running, deployed, changed, stopped.
+//! The life cycle of a job: register, place, run, deploy, update and stop.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ async fn a_job_is_placed_runs_is_deployed_and_stops() {
         })
         .await;
     assert_eq!(deployment.task_groups["g"].healthy_allocs, 3);
-    // The worker says that it is done after what it has planned can run already.
+    // The evaluation completes after its allocations may already be running.
     host.until("the evaluation is over", |state| {
         (state.evaluation(response.eval_id)?.status == EvaluationStatus::Complete).then_some(())
     })
@@ -63,7 +63,8 @@ async fn a_job_whose_plan_exceeds_one_log_entry_is_placed() {
     large.node_resources.node_networks =
         vec![NodeNetworkResource { addresses: vec![address], ..NodeNetworkResource::default() }];
     fake.register(large).await;
-    // A port makes the resources of each allocation its own: with a hundred long names, twice each, that is 50 KB.
+    // A port keeps allocations from sharing their resources. With a hundred long names, each stored twice, that is 50
+    // KB each.
     let wide = job("wide", |job| {
         let group = &mut job["TaskGroups"][0];
         group["Count"] = COUNT.into();
@@ -102,7 +103,7 @@ async fn a_purged_job_is_reevaluated_when_its_evaluation_fails() {
     assert!(failed.next_eval.is_some(), "nobody else would stop what runs");
 }
 
-/// The next evaluation that is due. The leader lets nobody wait for longer than a few seconds.
+/// Dequeues the next evaluation. The leader limits each wait to a few seconds.
 async fn given(leader: &InProcess) -> EvaluationDequeueResponse {
     let request = EvaluationDequeueRequest { wait: Duration::from_secs(60), worker: 7, schedulers: Vec::new() };
     loop {
@@ -129,7 +130,7 @@ async fn the_result_of_a_stale_delivery_is_not_written() {
     assert!(late.is_err());
     let status = || host.server.state().evaluation(id).unwrap().status;
     assert_eq!(status(), EvaluationStatus::Pending);
-    // A worker that does not say which delivery it means is believed.
+    // A write without a delivery token is accepted.
     let _: Acknowledged = call(&leader, Method::EvaluationsWrite, &write(0)).await.unwrap();
     assert_eq!(status(), EvaluationStatus::Complete);
 }
@@ -172,7 +173,7 @@ async fn a_job_without_a_node_waits_until_one_comes() {
 async fn a_blocked_job_is_placed_when_preemption_is_enabled() {
     let host = Host::start(|_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    // The node has room for one.
+    // The node has capacity for one allocation.
     let large = |id: &str, priority: i64| {
         job(id, |job| {
             job["Priority"] = priority.into();
@@ -245,7 +246,7 @@ async fn an_unhealthy_allocation_that_may_not_be_placed_again_fails_the_deployme
 async fn a_deployment_without_progress_fails_soon_after_the_clock_is_corrected() {
     let host = Host::simulated().await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    // It is there and says nothing of its allocations.
+    // The node stays registered but reports no allocations.
     node.stop();
     let story = async {
         host.register(job("web", |_| ())).await;
@@ -418,7 +419,7 @@ async fn a_plan_reports_the_changes_and_writes_nothing() {
 #[tokio::test(start_paused = true)]
 async fn an_invalid_job_is_rejected_and_nothing_is_written() {
     let host = Host::simulated().await;
-    // A new leader has written all that it writes by itself.
+    // By then a new leader has finished its own initial writes.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     let before = host.server.state().index();
     let empty = JobRegisterRequest::default();

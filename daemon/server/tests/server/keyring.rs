@@ -1,4 +1,4 @@
-//! The root key: there from the beginning, public for everyone, private nowhere but in the keystore's wrapping.
+//! The root key: it exists from the start, its public part is published, and its private part is stored only wrapped.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use nomadd_server::{Caller, keyring, operator};
 
 use crate::harness::{Host, job};
 
-/// Whether any file below a folder holds these bytes. Those of a server that runs may go meanwhile.
+/// Whether any file below a directory contains these bytes. A running server may delete files meanwhile.
 pub fn holds(directory: &Path, secret: &[u8]) -> bool {
     std::fs::read_dir(directory).into_iter().flatten().flatten().any(|entry| {
         let path = entry.path();

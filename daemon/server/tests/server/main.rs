@@ -1,6 +1,6 @@
-//! Stories of a whole server: a real log on a real disk, fake nodes that speak over an in-process connection.
+//! Tests of a whole server, with a real Raft log on disk and fake nodes on an in-process connection.
 
-#![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod acl;
 mod auto_revert;

@@ -1,4 +1,4 @@
-//! Nodes that fall silent, come back, lie, and are taken out of service.
+//! Nodes that fail, reconnect, send invalid requests, and are taken out of service.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +19,7 @@ use nomadd_state::{Command, NodeStatusSet, State};
 
 use crate::harness::{Behaviour, FakeNode, Host, job, live, node, running, update};
 
-/// In nanoseconds, as jobs have it.
+/// In nanoseconds, as in job specifications.
 const HOUR: i64 = 3_600_000_000_000;
 
 #[tokio::test(start_paused = true)]
@@ -53,7 +53,7 @@ async fn batch_work_completed_on_a_disconnected_node_is_not_repeated() {
     end_out_of_contact(NodeStatus::Disconnected).await;
 }
 
-/// A batch job ends while servers have this status for its node, the only one.
+/// A batch job completes while its node, the only one, has this status.
 async fn end_out_of_contact(status: NodeStatus) {
     let host = Host::simulated().await;
     let only = FakeNode::start(&host, 1, Behaviour::Run).await;
@@ -127,7 +127,7 @@ async fn an_allocation_report_makes_a_node_ready_and_its_allocations_continue() 
 async fn a_node_whose_registration_cannot_be_committed_is_not_marked_down() {
     let host = Host::simulated().await;
     let only = FakeNode::start(&host, 1, Behaviour::Run).await;
-    // From now on it asks to be registered with what is new of it, as after a restart of its agent, and sends no heartbeats.
+    // From now on the node only re-registers with changes, as after an agent restart, and sends no heartbeats.
     only.stop();
     let mut node = node(1);
     node.attributes.insert("kernel.version".into(), "7".into());
@@ -138,7 +138,7 @@ async fn a_node_whose_registration_cannot_be_committed_is_not_marked_down() {
         call::<_, NodeRegisterResponse>(&*host.connection, Method::NodeRegister, &request).await.unwrap_err();
     }
     host.faults.free.store(u64::MAX, Ordering::SeqCst);
-    // By then the loss of a late node would be written, which was tried in vain before.
+    // By then the earlier failed attempt to mark the node down would have been retried.
     tokio::time::sleep(std::time::Duration::from_secs(15)).await;
     let state = host.server.state();
     let events = &state.node(only.id).unwrap().events;
@@ -153,7 +153,7 @@ async fn a_node_that_heartbeats_while_others_are_marked_down_stays_ready() {
         let _: NodeRegisterResponse = call(&*host.connection, Method::NodeRegister, &request).await.unwrap();
     }
     let host = Host::open(host.stop().await, |config| {
-        // All are late at the same moment, and who is heard of is not late again.
+        // All deadlines expire together, and a node that sends a heartbeat does not expire again.
         config.heartbeats.failover_ttl = Duration::from_millis(200);
         config.heartbeats.min_ttl = Duration::from_secs(3600);
     })
@@ -164,9 +164,9 @@ async fn a_node_that_heartbeats_while_others_are_marked_down_stays_ready() {
     let (node_id, secret) = (node(3).id, NodeSecret([3; 16]));
     let request = NodeHeartbeatRequest { node_id, secret, status: NodeStatus::Ready };
     let _: NodeHeartbeatResponse = call(&*host.connection, Method::NodeHeartbeat, &request).await.unwrap();
-    // No more than three go at once: then the third has had its turn.
+    // At most three nodes are marked down at once, so the third has been handled by then.
     host.until("the fourth is down", is_down(4)).await;
-    // On a slow machine it was down before it was heard of: then it comes back.
+    // On a slow machine the node was marked down before its heartbeat, and then it comes back.
     host.until("the third is there", |state| (state.node(node_id)?.status == NodeStatus::Ready).then_some(())).await;
 }
 
@@ -177,7 +177,7 @@ async fn an_allocation_placed_during_a_node_purge_is_evaluated() {
     only.stop();
     let (place, id) = host.planned("web", only.id).await;
     let caller = Caller::anonymous();
-    // The plan is on its way, and not applied yet, when the node is looked at for the last time.
+    // The plan is in flight, and not yet applied, when the node's allocations are last read.
     let purge = nomadd_server::nodes::purge(&host.server, &caller, only.id);
     let (placed, purged) = tokio::join!(host.server.raft().propose(place), purge);
     placed.unwrap();
@@ -199,7 +199,7 @@ async fn a_new_leader_evaluates_allocations_left_on_down_nodes() {
     host.until("it is lost", |state| (state.allocation(id)?.client_status == ClientStatus::Lost).then_some(())).await;
 }
 
-/// Something takes connections at every address.
+/// Accepts connections at every address.
 #[derive(Debug)]
 struct Answering;
 
@@ -218,7 +218,7 @@ async fn a_lost_node_is_down_although_another_agent_answers_at_its_address() {
     let host = Host::start(|config| {
         config.dial = Some(Arc::new(Answering));
         config.heartbeats.grace = Duration::from_millis(100);
-        // Missing heartbeats say nothing for as long as this test may take.
+        // Heartbeats must not expire during this test.
         config.heartbeats.min_ttl = Duration::from_secs(3600);
     })
     .await;
@@ -296,7 +296,7 @@ async fn a_node_can_update_only_its_own_allocations() {
 async fn the_reconcile_setting_picks_the_survivor_after_a_reconnect() {
     let host = Host::simulated().await;
     let first = FakeNode::start(&host, 1, Behaviour::Run).await;
-    // When the original started, in hours from now, and whether it is what goes on.
+    // When the original started, in hours from now, and whether it survives.
     let jobs = [
         ("original", "keep_original", 1_i64, true),
         ("replacement", "keep_replacement", -1, false),
@@ -423,7 +423,7 @@ async fn simultaneous_node_events_are_batched_and_none_is_lost() {
 async fn after_a_large_report_of_allocations_the_next_ones_are_written_together() {
     let host = Host::simulated().await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    // What no server knows is passed over, and counts all the same.
+    // Unknown allocations are skipped, but still count towards the batch size.
     let report = async |after: u64, count: usize| {
         tokio::time::sleep(std::time::Duration::from_millis(after)).await;
         let updates = vec![update(AllocationId([9; 16]), ClientStatus::Running, None); count];

@@ -1,4 +1,4 @@
-//! What a node is told of its allocations, when, and in which form.
+//! The allocation messages that a node receives: their content, timing and form.
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use nomadd_server::{Caller, operator, system};
 
 use crate::harness::{Behaviour, FakeNode, Host, job, node, running, update};
 
-/// How long a message may take to come.
+/// The timeout for one message.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn listen(host: &Host, node: &FakeNode) -> Updates {
     listen_with(host, node, Vec::new()).await
 }
 
-/// As a node that has these already.
+/// Subscribes as a node that already has these allocations.
 async fn listen_with(host: &Host, node: &FakeNode, known: Vec<KnownAllocation>) -> Updates {
     let (node_id, secret) = (node.id, node.secret);
     let request = NodeAllocationsRequest { node_id, secret, lean: true, address: "".into(), known };
@@ -77,7 +77,7 @@ async fn a_node_receives_server_changes_with_each_job_once_and_not_its_own_updat
     assert!(anew.full && anew.changed.len() == 1 && anew.jobs.len() == 1, "who subscribes anew gets all: {anew:?}");
 }
 
-/// What a node has when servers and it know the same.
+/// The allocations of a node that is in sync with the servers.
 fn known(host: &Host, node: &FakeNode) -> Vec<KnownAllocation> {
     let state = host.server.state();
     state.allocations_by_node(node.id).map(|found| KnownAllocation::of(found, found.client_status)).collect()
@@ -183,7 +183,7 @@ async fn an_allocation_without_deployment_health_is_resent() {
     let spared = next(&mut listen_with(&host, &fake, known(&host, &fake)).await).await;
     assert_eq!((spared.changed.len(), spared.same.len()), (0, 1));
 
-    // Nobody says how healthy anything is on this one.
+    // This node reports no health.
     let silent = Node { datacenter: "dc2".into(), ..node(2) };
     let (node_id, secret) = (silent.id, fake.secret);
     fake.register(silent).await;
@@ -201,7 +201,7 @@ async fn an_allocation_without_deployment_health_is_resent() {
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_restore_a_full_message_overrides_all_allocations_of_the_node() {
     let (caller, old) = (Caller::anonymous(), Host::start(|_| ()).await);
-    // It counts further than the new one will.
+    // The old cluster's index must exceed the new one's.
     for number in 0..30 {
         old.register(job(&format!("job-{number}"), |_| ())).await;
     }
@@ -213,7 +213,7 @@ async fn after_a_restore_a_full_message_overrides_all_allocations_of_the_node() 
     let waiting = next(&mut listen(&host, &fake).await).await;
     assert!(waiting.full && waiting.index <= host.server.state().index(), "{waiting:?}");
     operator::restore_snapshot(&host.server, &caller, std::fs::File::open(&path).unwrap()).await.unwrap();
-    // It came after the backup was made.
+    // The node registered after the backup was taken.
     fake.register(node(1)).await;
     let restored = next(&mut listen(&host, &fake).await).await;
     assert_eq!((restored.full, restored.index), (true, u64::MAX));

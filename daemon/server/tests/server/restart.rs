@@ -1,4 +1,4 @@
-//! A server that starts again knows what is open: pending, blocked and later evaluations.
+//! A restarted server recovers pending, blocked and delayed evaluations.
 
 use std::sync::atomic::Ordering;
 
@@ -10,7 +10,7 @@ use crate::harness::{Behaviour, FakeNode, Host, job, running};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn open_evaluations_are_processed_after_a_restart() {
-    // Nobody works on evaluations here.
+    // No worker processes evaluations.
     let host = Host::start(|config| config.schedulers = 0).await;
     let pending = host.register(job("pending", |_| ())).await;
     let directory = host.stop().await;
@@ -40,7 +40,7 @@ async fn a_new_leader_unblocks_evaluations_for_a_node_that_joined_earlier() {
     })
     .await;
     let directory = host.stop().await;
-    // The node comes while nobody works on evaluations.
+    // The node joins while no worker processes evaluations.
     let host = Host::open(directory, |config| config.schedulers = 0).await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let id = node.id;
@@ -89,7 +89,7 @@ async fn a_deployment_that_is_half_way_goes_on_after_a_restart() {
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(version(0)).await;
     host.until("both run", successful(0)).await;
-    // Nobody says that the first of the new version is healthy.
+    // The first allocation of the new version is never reported healthy.
     node.stop();
     host.register(version(1)).await;
     host.until("the first of two is placed", |state| {
@@ -127,7 +127,7 @@ async fn a_snapshot_restores_jobs_and_open_evaluations() {
     .await;
     let path = host.directory().join("snapshot");
     nomadd_server::operator::save_snapshot(&host.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
-    // The queue is made anew at the end of a restore.
+    // The queue is rebuilt at the end of a restore.
     let blocked = async |wanted: usize| {
         let waiting = async {
             while host.server.queue_stats().blocked.blocked != wanted {
@@ -147,7 +147,7 @@ async fn a_snapshot_restores_jobs_and_open_evaluations() {
         if waits_for_it {
             restoring.await.unwrap();
         } else {
-            // Whoever asked for it goes away at once.
+            // The caller is cancelled at once.
             drop(tokio::time::timeout(std::time::Duration::ZERO, restoring).await);
         }
         host.until("it is back", |state| state.job("default", "kept").map(|_| ())).await;
@@ -172,11 +172,11 @@ async fn open_evaluations_of_a_snapshot_are_queued_even_if_writes_fail_after_the
     .await;
     let path = old.directory().join("snapshot");
     nomadd_server::operator::save_snapshot(&old.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
-    // This one cannot open the root key of the other, and has to write a new one.
+    // This server cannot decrypt the other's root key, and has to commit a new one.
     let host = Host::start(|_| ()).await;
     host.until("a root key", |state| state.root_keys().next().map(|_| ())).await;
     host.faults.free.store(0, Ordering::SeqCst);
-    // The last answer of the file system counts for a moment.
+    // The result of the free space check is cached briefly.
     while host.server.raft().propose(Command::Noop).await.is_ok() {}
     let snapshot = std::fs::File::open(&path).unwrap();
     let error = nomadd_server::operator::restore_snapshot(&host.server, &caller, snapshot).await.unwrap_err();

@@ -135,7 +135,7 @@ async fn a_volume_is_created_expanded_and_deleted_and_a_failed_deletion_keeps_it
     );
     assert!(!server.state().csi_volume("default", "v").unwrap().deleting);
     node.fail(None);
-    // This is what a leader leaves behind that stops in the middle of a deletion.
+    // This is the state that a leader leaves if it fails during a deletion.
     let mark = CsiVolumeDeleting { namespace: "default".into(), id: "v".into(), deleting: true };
     server.raft().propose(Command::CsiVolumeDeleting(mark)).await.unwrap();
     host.until("the deletion", |state| state.csi_volume("default", "v").is_none().then_some(())).await;

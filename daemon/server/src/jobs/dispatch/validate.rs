@@ -12,7 +12,7 @@ const MAX_META_BYTES: usize = 120 << 10;
 const MAX_PREFIX_BYTES: usize = 128;
 const MAX_TOKEN_BYTES: usize = 1024;
 
-/// Why a dispatch is refused.
+/// The reason why a dispatch is rejected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Invalid {
     #[error("Specified job {0:?} is not a parameterized job")]

@@ -1,4 +1,4 @@
-//! Stories of deployments, decision by decision.
+//! Tests of the deployment watcher's decisions.
 
 use std::sync::Arc;
 
@@ -25,12 +25,12 @@ fn at(seconds: i64) -> Time {
 }
 
 impl Fixture {
-    /// A job with so many allocations in a deployment with a deadline of a minute, placed at second 100.
+    /// A job with `count` allocations in a deployment, placed at second 100.
     fn new(count: u8, policy: ReschedulePolicy, deadline: Duration) -> Self {
         Self::disconnecting(None, count, policy, deadline)
     }
 
-    /// The same, whose allocations are lost after so long out of contact.
+    /// The same, with a `disconnect` block.
     fn disconnecting(lost_after: Option<Duration>, count: u8, policy: ReschedulePolicy, deadline: Duration) -> Self {
         let mut fixture = Self { state: State::new(), index: 1 };
         let mut node = Node { id: NODE, status: NodeStatus::Ready, ..Node::default() };
@@ -101,7 +101,7 @@ impl Fixture {
         self.apply(second, Command::AllocationClientUpdate(updates));
     }
 
-    /// The scheduler notes that an allocation is out of contact, or back.
+    /// Records that an allocation disconnected or reconnected, as the scheduler does.
     fn note(&mut self, second: i64, number: u8, client_status: ClientStatus) {
         let job = self.state.job("default", "j").unwrap().clone();
         let (id, client_status) = (AllocationId([number; 16]), Some(client_status));
@@ -167,7 +167,7 @@ fn a_replaced_healthy_allocation_does_not_mask_an_unhealthy_one() {
     let mut fixture = Fixture::new(2, unlimited(), minute());
     fixture.report(110, 1, ClientStatus::Running, true);
     let mut deployment = Deployment::clone(fixture.state.deployment(DEPLOYMENT).unwrap());
-    // The first took the place of another one that had been healthy, too.
+    // The first allocation replaced one that had also been healthy.
     deployment.task_groups.get_mut("g").unwrap().healthy_allocs = 2;
     let at_second = |second| decide(&fixture.state, &deployment, 0, at(0), at(second));
     let (decisions, _, next) = at_second(110);
@@ -180,7 +180,7 @@ fn a_replacement_in_a_complete_group_does_not_fail_another_groups_update() {
     let mut fixture = Fixture::new(2, unlimited(), minute());
     fixture.report(110, 1, ClientStatus::Running, true);
     let mut deployment = Deployment::clone(fixture.state.deployment(DEPLOYMENT).unwrap());
-    // The second took the place of one that had been healthy, too, and whose node is drained.
+    // The second allocation replaced a healthy one whose node is draining.
     deployment.task_groups.get_mut("g").unwrap().healthy_allocs = 2;
     let slow = DeploymentState { desired_total: 9, require_progress_by: at(1000), ..Default::default() };
     deployment.task_groups.insert("slow".into(), slow);

@@ -1,4 +1,4 @@
-//! Drains, decision by decision; a small world that plays scheduler and clients shows what follows from many of them.
+//! Tests of the drainer's decisions, with a simulated scheduler and clients for sequences of them.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ fn within(seconds: i64) -> DrainStrategy {
 }
 
 impl World {
-    /// So many nodes with room for everything.
+    /// A cluster of `nodes` nodes with ample capacity.
     fn new(nodes: u8) -> Self {
         let mut world = Self { state: State::new(), index: 1, placed: 0 };
         for number in 1..=nodes {
@@ -114,7 +114,7 @@ impl World {
         decide(&self.state, &drained, at(seconds))
     }
 
-    /// Writes what was decided, as the loop does.
+    /// Applies a decision, as the loop does.
     fn write(&mut self, decision: &Decision) {
         let transition = DesiredTransition { migrate: Some(true), ..DesiredTransition::default() };
         let transitions =
@@ -195,7 +195,8 @@ fn a_disconnected_and_replaced_allocation_adds_no_migration_budget() {
     assert_eq!(world.decide(101).migrate, [here].into(), "nothing would be left that anybody hears of");
 }
 
-/// A database on three nodes of which the first is drained and the third is out of contact; what is on these two.
+/// A database on three nodes, of which the first is draining and the third is disconnected. Returns the allocations on
+/// those two.
 fn one_away(lost_after: Option<Duration>) -> (World, [AllocationId; 2]) {
     let mut world = World::new(4);
     world.job("db", JobType::Service, 3, 1);
@@ -281,7 +282,7 @@ fn two_drained_nodes_share_what_a_group_allows() {
     world.drain(1, within(60));
     world.drain(2, within(50));
     assert_eq!(world.decide(101), Decision { next: Some(at(150)), ..marks([ids[0]]) });
-    // The deadline of one node takes its allocations, and the other node's then have to stay.
+    // One node's deadline stops its allocations, so those on the other node must stay.
     let late = world.decide(150);
     assert_eq!(late.migrate, [ids[2], ids[3]].into());
     assert_eq!(late.over, [(node(2), Completion::Deadline)]);
@@ -343,7 +344,7 @@ fn a_drain_waits_for_ephemeral_disk_migration() {
     world.apply(Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
     let old = world.run("db", 1);
     world.drain(1, within(60));
-    // The first that is to take over is stopped before it has them.
+    // The first successor is stopped before it receives the disk.
     let mut previous = old;
     for number in [8, 9] {
         let id = AllocationId([number; 16]);
@@ -361,7 +362,7 @@ fn a_drain_waits_for_ephemeral_disk_migration() {
     assert_eq!(world.decide(160).over, [(node(1), Completion::Deadline)]);
     world.report(previous, ClientStatus::Running, None);
     assert_eq!(world.decide(101).over, [(node(1), Completion::Empty)]);
-    // It has run for so long that no event tells of its start any more.
+    // It has run for so long that its start event was dropped.
     let task = TaskState { started_at: at(100), ..TaskState::default() };
     let (client_status, task_states) = (ClientStatus::Unknown, [("t".into(), task)].into());
     let update = AllocationClientUpdate { id: previous, client_status, task_states, ..Default::default() };
@@ -420,11 +421,11 @@ fn node_evaluations_include_purged_jobs_with_allocations_there() {
     assert_eq!(found.iter().map(|one| one.job_id.as_str()).collect::<Vec<_>>(), ["web"]);
 }
 
-/// What may happen next in a small world.
+/// A possible next step of the simulation.
 #[derive(Clone, Debug)]
 enum Step {
     Drainer,
-    /// The scheduler replaces one that is marked, as far as it has a node for it.
+    /// The scheduler replaces a marked allocation, if it has a node for it.
     Scheduler(usize),
     Healthy(usize),
     Stopped(usize),
@@ -446,13 +447,13 @@ fn pick(found: Vec<AllocationId>, number: usize) -> Option<AllocationId> {
 }
 
 proptest! {
-    /// Before the deadline a group never has fewer healthy allocations than its block says, whatever the order in which
-    /// drainer, scheduler and clients come to act; and when they all go on, the drained nodes become empty.
+    /// Before the deadline, a group never has fewer healthy allocations than its `migrate` block allows, in whatever
+    /// order drainer, scheduler and clients act. If they all continue, the draining nodes become empty.
     #[test]
     fn enough_stay_healthy_in_any_order_and_the_nodes_become_empty(
         count in 1..6_i64,
         parallel in 1..4_i64,
-        steps in prop::gc::vec(step(), 0..60),
+        steps in prop::collection::vec(step(), 0..60),
     ) {
         let mut world = World::new(4);
         world.job("web", JobType::Service, count, parallel);

@@ -1,4 +1,4 @@
-//! Deployments that are finished and whose allocations are over.
+//! Collects terminal deployments whose allocations are terminal.
 
 use nomadd_model::{Deployment, DeploymentStatus};
 use nomadd_scheduler::reconcile::classify::is_terminal;
@@ -17,8 +17,8 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
     ids.chunks(CHUNK).map(|chunk| Command::DeploymentDelete(DeploymentDelete { ids: chunk.to_vec() })).collect()
 }
 
-/// Whether its failure keeps allocations of earlier versions from being replaced: were it forgotten, the next look at the job would go
-/// on with the version that has failed.
+/// Whether a failed deployment keeps allocations of earlier versions from being replaced. If it were deleted, the job's
+/// next evaluation would resume rolling out the failed version.
 fn blocks_replacement(state: &State, deployment: &Deployment) -> bool {
     let (namespace, job_id) = (&deployment.namespace, &deployment.job_id);
     let Some(job) = state.job(namespace, job_id).filter(|job| deployment.is_of(job)) else { return false };
@@ -83,7 +83,7 @@ mod tests {
         let fails = Plan { deployment: Some(deployment), ..plan };
         apply(&mut state, Command::PlanResults(PlanResults { plans: vec![fails], ..PlanResults::default() }));
         assert!(state.deployment(id).is_some() && state.allocations().count() == 1);
-        // The clock was set back since.
+        // The clock has been stepped back since.
         let cutoffs = Cutoffs::new(&GcConfig::default(), AgePolicy::Any, Time(0));
         assert_eq!(find(&state, &cutoffs), [], "else the version that has failed would replace it");
         let (job, namespace) = ("web".into(), "default".into());

@@ -1,4 +1,4 @@
-//! Evaluations that are over, with their allocations; and allocations that are over for good.
+//! Collects terminal evaluations and their terminal allocations.
 
 use nomadd_model::{
     Allocation, AllocationId, ClientStatus, DesiredStatus, Duration, Evaluation, EvaluationId, Job, JobType, Time,
@@ -10,10 +10,10 @@ use nomadd_state::{Command, EvaluationDelete, State};
 use super::{CHUNK, Cutoffs};
 use crate::reschedule;
 
-/// Over how many allocations that never began files are found again.
+/// The longest chain of successors that never started through which an ephemeral disk is still inherited.
 const MAX_SUCCESSOR_CHAIN: usize = 16;
-/// For how long after it was done the work of a sysbatch job is known though its node was removed: the machine may only
-/// be off, and would do it again.
+/// How long the result of a sysbatch job is retained after it finished, if its node was removed. The host may only be
+/// powered off, and would run the job again.
 const SYSBATCH_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
 pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
@@ -37,7 +37,7 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
                 all = false;
             }
         }
-        // One that has placed nothing has nothing to remember.
+        // An evaluation that placed nothing is collected too.
         if all {
             found.evaluations.push(evaluation.id);
         }
@@ -45,22 +45,22 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
     found.commands()
 }
 
-/// Whether an allocation tells what a batch job has done. Were it forgotten before the job, the next look at that would have it done
-/// again: when a node comes, or somebody registers it once more. What earlier versions did does not count, nor what was tried anew,
-/// unless it was done after all: then the other try was stopped.
+/// Whether an allocation records the result of a batch job. If it were deleted before the job, the next evaluation
+/// would run the work again, for example when a node joins. Allocations of earlier versions do not count. Neither does
+/// a replaced one, unless it completed after all, in which case its replacement was stopped.
 fn records_batch_result(job: &Job, allocation: &Allocation) -> bool {
     job.kind.is_batch() && !job.stop && allocation.is_of(job) && (is_done(allocation) || !is_succeeded(allocation))
 }
 
-/// Whether work could be done again were it forgotten. That of a sysbatch job belongs to its node: this has to be
-/// there, or to come back under its old id.
+/// Whether deleting a result could make the work run again. A sysbatch result belongs to its node, which must exist or
+/// be able to return with the same ID.
 fn may_return(state: &State, job: &Job, allocation: &Allocation, now: Time) -> bool {
     job.kind != JobType::SystemBatch
         || state.node(allocation.node_id).is_some()
         || now.since(Time(allocation.modify_time)) < SYSBATCH_RETENTION
 }
 
-/// What is to be removed.
+/// The objects to delete.
 #[derive(Default)]
 pub(super) struct Garbage {
     pub(super) evaluations: Vec<EvaluationId>,
@@ -68,7 +68,7 @@ pub(super) struct Garbage {
 }
 
 impl Garbage {
-    /// Allocations first: an evaluation outlives what it made.
+    /// Allocations are deleted first, so that an evaluation outlives its allocations.
     pub(super) fn commands(self) -> Vec<Command> {
         let allocations = self
             .allocations
@@ -86,7 +86,7 @@ pub(super) fn is_collectable(evaluation: &Evaluation, cutoff: Time) -> bool {
     evaluation.status.is_terminal() && evaluation.modify_time <= cutoff.0
 }
 
-/// Whether nobody needs an allocation any more, not even to decide about its replacement.
+/// Whether an allocation is no longer needed, not even to decide about its replacement.
 pub(super) fn is_allocation_collectable(
     state: &State,
     allocation: &Allocation,
@@ -98,7 +98,7 @@ pub(super) fn is_allocation_collectable(
         return false;
     }
     let Some(job) = job.filter(|job| !job.stop && !nomadd_state::job_is_over(job)) else { return true };
-    // What takes its place may wait until its client has stopped it, and would not know of it any more.
+    // Its replacement may have to wait until the client has stopped it, and needs this record for that.
     let is_followed_up =
         state.evaluation(allocation.followup_eval_id).is_some_and(|followup| !followup.status.is_terminal());
     if is_followed_up || has_disk_for_successor(state, job, allocation) {
@@ -121,8 +121,8 @@ pub(super) fn is_allocation_collectable(
     }
 }
 
-/// Whether another allocation takes over the files of this one as soon as there is room. Its node removes them when servers
-/// forget it. Those after it may have ended before they had them.
+/// Whether a successor will take over this allocation's ephemeral disk once it is placed. The client deletes the disk
+/// when servers delete the allocation. Intermediate successors may have ended before they received the disk.
 fn has_disk_for_successor(state: &State, job: &Job, allocation: &Allocation) -> bool {
     let inherits = job.group(&allocation.task_group).is_some_and(|group| {
         let is_wanted = i64::try_from(index_of(allocation)).is_ok_and(|index| index < group.count);
@@ -130,18 +130,19 @@ fn has_disk_for_successor(state: &State, job: &Job, allocation: &Allocation) -> 
     });
     let next = |one: &&Allocation| state.allocation(one.next_allocation).map(AsRef::as_ref);
     let mut line = std::iter::successors(Some(allocation), next).take(MAX_SUCCESSOR_CHAIN);
-    // One that has yet to begin may wait for room on its disk, or be away, and still be replaced by another one.
+    // A successor that has not started may be waiting for disk space, or be disconnected, and can still be replaced.
     let waits = |one: &Allocation| {
         matches!(one.client_status, ClientStatus::Pending | ClientStatus::Unknown)
             || is_left_behind(job, one)
             || has_failed_permanently(job, one)
     };
-    // The next one of a system job finds them on the same node only.
+    // The successor in a system job finds the disk only on the same node.
     let may_come = !job.kind.is_system() || state.node(allocation.node_id).is_some();
     inherits && may_come && line.any(waits)
 }
 
-/// Whether nothing replaces a failed allocation before somebody changes its job. A batch begins anew with that.
+/// Whether a failed allocation is not replaced until its job changes. Batch jobs are excluded, because a new version
+/// starts from scratch.
 fn has_failed_permanently(job: &Job, allocation: &Allocation) -> bool {
     !job.kind.is_batch()
         && allocation.client_status == ClientStatus::Failed
@@ -197,7 +198,7 @@ mod tests {
         apply(state, hour, Command::AllocationClientUpdate(updates));
     }
 
-    /// A job, with allocations that have yet to begin.
+    /// A job with pending allocations.
     fn placed(kind: JobType, ids: &[AllocationId]) -> State {
         let mut state = State::new();
         let node = Arc::new(Node { id: NODE, status: NodeStatus::Ready, ..Node::default() });

@@ -1,4 +1,4 @@
-//! Jobs that are over, with their evaluations and allocations.
+//! Collects dead jobs with their evaluations and allocations.
 
 use nomadd_model::Job;
 use nomadd_state::{Command, JobDelete, JobDeletion, JobKey, State, is_parent, job_is_over};
@@ -17,14 +17,14 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
         }
         jobs.push(JobDeletion { key: JobKey::new(&job.namespace, &job.id), modify_index: job.modify_index });
     }
-    // Chunk by chunk, or a cluster that forgets ten thousand jobs writes one enormous entry.
+    // Delete in chunks, or collecting ten thousand jobs would write one enormous log entry.
     let deletions = jobs.chunks(CHUNK).map(|chunk| Command::JobDelete(JobDelete { jobs: chunk.to_vec() }));
-    // Jobs first: whoever looks at one whose work is forgotten would have it done again.
+    // Delete jobs first: evaluating a job whose results are gone would run its work again.
     deletions.chain(found.commands()).collect()
 }
 
-/// Leaves out what is of jobs that are still there when its turn comes: somebody has looked at them since they were found, and
-/// what they have done would be done again if it were forgotten.
+/// Removes from a deletion the objects of jobs that still exist. Such a job was modified after the scan, and deleting
+/// its results would run its work again.
 pub(super) fn retain_deleted_jobs(state: &State, mut command: Command) -> Command {
     if let Command::EvaluationDelete(delete) = &mut command {
         let is_gone = |namespace: &str, id: &str| state.job(namespace, id).is_none();
@@ -40,7 +40,7 @@ fn is_expired(job: &Job, cutoffs: &Cutoffs) -> bool {
     job_is_over(job) && (!is_parent(job) || job.stop) && job.submit_time <= cutoffs.jobs.0
 }
 
-/// Everything of a job; false when something of it is not over.
+/// Adds all evaluations and allocations of a job. Returns false if any of them is not collectable.
 fn collect(state: &State, job: &Job, cutoffs: &Cutoffs, found: &mut Garbage) -> bool {
     for evaluation in state.evaluations_by_job(&job.namespace, &job.id) {
         if !is_collectable(evaluation, cutoffs.jobs) {

@@ -1,4 +1,4 @@
-//! Nodes that are down for long and have nothing on them.
+//! Collects nodes that have been down for long enough and have no live allocations.
 
 use nomadd_model::NodeStatus;
 use nomadd_state::{Command, NodeDeregister, State};
@@ -6,7 +6,7 @@ use nomadd_state::{Command, NodeDeregister, State};
 use super::{CHUNK, Cutoffs};
 
 pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
-    // Nodes keep the time of their status in seconds.
+    // A node's status timestamp is in seconds.
     let cutoff = cutoffs.nodes.0 / 1_000_000_000;
     let over = state.nodes().filter(|node| {
         node.status == NodeStatus::Down

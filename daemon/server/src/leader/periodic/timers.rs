@@ -1,4 +1,4 @@
-//! When each periodic job launches next, and what becomes of launches that were missed. It does no I/O.
+//! The next launch time of each periodic job, and the handling of missed launches. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,7 +82,7 @@ mod tests {
         Time(seconds * NANOS_PER_SECOND)
     }
 
-    /// The seconds that are launched by a leader which finds the job with this last launch.
+    /// The launch times, in seconds, of a leader that finds the job with this last launch.
     fn launches(job: &Job, last: Time, now: Time) -> Vec<i64> {
         let (mut timers, mut launched) = (Timers::default(), Vec::new());
         timers.set(job, last);
