@@ -181,12 +181,12 @@ impl Client {
 
     /// Announces that the agent is stopping, so that tasks which still start, as during a drain, do not wait for its
     /// exit.
-    pub fn agent_ends(&self) {
-        self.0.context.supervisor.agent_ends();
+    pub fn begin_shutdown(&self) {
+        self.0.context.supervisor.begin_shutdown();
     }
 
     /// Stops all tasks without their shutdown delay and removes all files, for a `-dev` agent that exits.
-    pub async fn end_everything(&self) {
+    pub async fn destroy_allocations(&self) {
         // The servers would otherwise place the allocations here again.
         self.0.host_shutdown.store(true, Ordering::Release);
         for wave in self.0.shutdown_waves() {

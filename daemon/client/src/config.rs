@@ -136,13 +136,13 @@ pub struct NetworkConfig {
     /// The bridge that groups share.
     pub bridge: Bridge,
     /// The host addresses on which mapped ports are bound.
-    pub reach: Reach,
+    pub port_bind_scope: PortBindScope,
 }
 
 /// The host addresses on which the ports of a bridge network are bound. A port of a named host network always uses only
 /// that network's address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Reach {
+pub enum PortBindScope {
     /// All addresses of the host.
     #[default]
     EveryAddress,
@@ -154,7 +154,7 @@ impl Default for NetworkConfig {
     fn default() -> Self {
         let nomadd_network::Config { plugins, configurations, bridge, .. } =
             nomadd_network::Config::new(PathBuf::new(), PathBuf::new());
-        Self { plugins, configurations, bridge, reach: Reach::default() }
+        Self { plugins, configurations, bridge, port_bind_scope: PortBindScope::default() }
     }
 }
 

@@ -17,7 +17,7 @@ use crate::client::{Client, Inner};
 use crate::context::Context;
 
 /// Serves the agent's HTTP API over a byte stream.
-pub type ServeTunnel = Arc<dyn Fn(Tunnel) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
+pub type TunnelHandler = Arc<dyn Fn(Tunnel) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
 /// The delay before the stream is reopened.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
@@ -32,14 +32,14 @@ impl Client {
     }
 
     /// Keeps the control stream open for as long as the client runs.
-    pub fn offer(&self, connection: Arc<dyn Connection>, serve: ServeTunnel) {
+    pub fn offer(&self, connection: Arc<dyn Connection>, serve: TunnelHandler) {
         let inner = Arc::clone(&self.0);
         let tasks = inner.context.runtime.tasks.clone();
         tasks.spawn(TaskKind::ClientStream, control_loop(inner, connection, serve));
     }
 }
 
-async fn control_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>, serve: ServeTunnel) {
+async fn control_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>, serve: TunnelHandler) {
     let mut registered = inner.registered.subscribe();
     let (node_id, secret) = (inner.context.identity.id, inner.context.identity.secret);
     let Ok(request) = encode(&NodeControlRequest { node_id, secret }) else { return };

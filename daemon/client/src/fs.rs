@@ -167,7 +167,7 @@ impl Client {
 
     /// The allocation's ephemeral disk as a tar stream, which ends with an error if it is interrupted. Waits until no
     /// task runs, because a failed allocation can have tasks that still write.
-    pub async fn legacy(&self, id: AllocationId) -> Result<mpsc::Receiver<io::Result<bytes::Bytes>>, FsError> {
+    pub async fn snapshot(&self, id: AllocationId) -> Result<mpsc::Receiver<io::Result<bytes::Bytes>>, FsError> {
         let files = self.files(id)?;
         let line = client::predecessors(&self.0.lock(), id);
         files.shared.runner.closed().await;
@@ -183,7 +183,7 @@ impl Client {
 
 impl Client {
     /// Waits until no disk migration from this node is running or expected, because they need this agent.
-    pub async fn handed_over(&self) {
+    pub async fn wait_for_migrations(&self) {
         let is_left = |shared: &Arc<SharedAlloc>| {
             let now = self.0.context.runtime.clock.now();
             !shared.is_held() && !shared.lock().leaves(|disk| disk.migrate, MIGRATION_GRACE, now)

@@ -65,13 +65,13 @@ fn is_awaited(view: &View, now: Time) -> bool {
     let policy = view.group().and_then(|(_, group)| group.reschedule_policy.as_ref());
     let policy = policy.filter(|_| view.client_state.client_status == ClientStatus::Failed);
     let due = policy.map_or(Duration(0), |policy| policy.delay.max(policy.max_delay));
-    view.leaves(EphemeralDisk::is_kept, Duration(REPLACEMENT_GRACE.0.saturating_add(due.0)), now)
+    view.leaves(EphemeralDisk::is_sticky_or_migrated, Duration(REPLACEMENT_GRACE.0.saturating_add(due.0)), now)
 }
 
 /// The same before the servers know that the allocation is terminal. Until then no replacement can be placed, so there
 /// is no time limit.
 fn will_be_awaited(view: &View) -> bool {
-    view.group().is_some_and(|(_, group)| group.ephemeral_disk.is_kept())
+    view.group().is_some_and(|(_, group)| group.ephemeral_disk.is_sticky_or_migrated())
 }
 
 /// Runs garbage collection at its interval.

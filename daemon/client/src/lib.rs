@@ -45,12 +45,14 @@ mod volumes;
 
 pub use allocation::shared::RequestError;
 pub use client::Client;
-pub use config::{ClientConfig, Family, GcConfig, HostNetwork, HostVolume, Loopback, NetworkConfig, Reach, Reserved};
+pub use config::{
+    ClientConfig, Family, GcConfig, HostNetwork, HostVolume, Loopback, NetworkConfig, PortBindScope, Reserved,
+};
 pub use context::TaskApiHandler;
-pub use control::ServeTunnel;
+pub use control::TunnelHandler;
 pub use metadata::{Metadata, MetadataError};
 pub use nomadd_network::{Bridge, Hairpin};
-pub use nomadd_supervisor::{Choice as SupervisorChoice, Journal, Rlimit, open_more_files};
+pub use nomadd_supervisor::{Choice as SupervisorChoice, Journal, Rlimit, raise_nofile_limit};
 pub use start::StartError;
 pub use vault::VaultConfig;
 pub use volumes::VolumeDiff;

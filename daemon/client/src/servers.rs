@@ -10,7 +10,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    Connection, Dial, Method, Reach, RpcError, ServerHelloRequest, ServerHelloResponse, Tunnel, TunnelHello, Updates,
+    Connection, Dial, Method, Reachability, RpcError, ServerHelloRequest, ServerHelloResponse, Tunnel, TunnelHello,
+    Updates,
 };
 use nomadd_runtime::{Runtime, TaskKind};
 use tokio::sync::{mpsc, watch};
@@ -124,7 +125,7 @@ impl Servers {
     }
 
     /// Uses only the server in the same process until other servers are set, and never after that.
-    pub fn keep_to(&self, local: &str) {
+    pub fn pin_to_local(&self, local: &str) {
         self.list().local = Some(local.to_owned());
         self.set(vec![local.to_owned()]);
     }
@@ -217,7 +218,12 @@ impl Servers {
                 }
             }
             Err(RpcError::Busy | RpcError::Refused(_) | RpcError::Codec(_)) => {}
-            Err(error) if matches!(error.reach(), Reach::Answers | Reach::Refuses | Reach::Silent | Reach::Unknown) => {
+            Err(error)
+                if matches!(
+                    error.reach(),
+                    Reachability::Answers | Reachability::Refuses | Reachability::Silent | Reachability::Unknown
+                ) =>
+            {
                 self.failed(address);
             }
             Err(_) => {}
@@ -274,20 +280,20 @@ impl Servers {
         let answer = answer.inspect_err(|error| {
             tracing::debug!(%address, %error, "cannot get the server list from a server");
         })?;
-        let told: Vec<String> =
+        let reported: Vec<String> =
             answer.members.iter().map(|member| member.rpc.to_string()).filter(|rpc| !rpc.is_empty()).collect();
         let mut list = self.list();
         if list.uses_local_server() {
             return Ok(());
         }
-        if told.is_empty() {
+        if reported.is_empty() {
             return Err(RpcError::NoLeader);
         }
         let current = list.known.first().cloned();
         // The server in use may be listed under another name; keep it while it responds.
         let mut known: Vec<String> = current.into_iter().collect();
         let is_other = |rpc: &String| !known.contains(rpc) && list.local.as_ref() != Some(rpc);
-        let mut others: Vec<String> = told.into_iter().filter(is_other).collect();
+        let mut others: Vec<String> = reported.into_iter().filter(is_other).collect();
         shuffle(&mut others, &self.0.runtime);
         known.extend(others);
         known.truncate(MAX_SERVERS);
@@ -312,8 +318,7 @@ impl Connection for Servers {
             self.record_result(&address, &answer);
             tries -= 1;
             // A call that was not executed can be retried on the next server at once.
-            let next =
-                matches!(&answer, Err(error) if error.reach() == Reach::Refuses || error.reach() == Reach::Silent);
+            let next = matches!(&answer, Err(error) if error.reach() == Reachability::Refuses || error.reach() == Reachability::Silent);
             if tries == 0 || !next {
                 return answer;
             }
@@ -461,7 +466,7 @@ mod tests {
         let fake = Arc::new(Fake::default());
         let dial = Arc::new(FakeDial(Arc::clone(&fake)));
         let servers = Servers::start(Vec::new(), "global", dial, Runtime::simulated(7));
-        servers.keep_to("a:1");
+        servers.pin_to_local("a:1");
         let mut updates = servers.subscribe(Method::NodeAllocations, Vec::new()).await.unwrap();
         tokio::time::sleep(2 * REBALANCE_INTERVAL).await;
         fake.down.lock().unwrap().push("a:1".into());
@@ -475,7 +480,7 @@ mod tests {
         let mut known = servers.addresses();
         known.sort();
         assert_eq!(known, ["b:1", "c:1"]);
-        servers.keep_to("a:1");
+        servers.pin_to_local("a:1");
         assert_eq!(servers.call(Method::NodeHeartbeat, Vec::new()).await.unwrap(), b"a:1");
     }
 

@@ -138,14 +138,14 @@ impl Client {
         for stored in stored {
             inner.restore(stored).await;
         }
-        inner.context.supervisor.remove_strangers(&inner.context.identity.id.to_string(), &known).await;
+        inner.context.supervisor.remove_orphans(&inner.context.identity.id.to_string(), &known).await;
         let tasks = &inner.context.runtime.tasks;
         // List the networks before new ones exist, and tear them down in the background, because plugins can hang.
-        let mut unused = inner.context.networks.beginning_with("");
+        let mut unused = inner.context.networks.ids_with_prefix("");
         unused.retain(|id| !known.contains(network::owner(id)));
         let sweeping = Arc::clone(&inner.context);
         tasks.spawn(TaskKind::Background, async move {
-            sweeping.networks.admit_kept().await;
+            sweeping.networks.restore_firewall_rules().await;
             sweeping.networks.sweep(unused).await;
         });
         tasks.spawn(TaskKind::Background, fingerprint::plugins(Arc::clone(&inner.context)));
@@ -178,7 +178,7 @@ impl Inner {
                     self.context.supervisor.remove_leftovers(&task, &directory).await;
                     let ending = Arc::clone(&self.context);
                     // If a shutdown interrupts this, the next agent finishes it.
-                    drop(self.context.cleanup_pool.run(move || ending.drivers.ended(&task)).await);
+                    drop(self.context.cleanup_pool.run(move || ending.drivers.destroy_task(&task)).await);
                 }
                 if let Err(error) = self.context.store.remove(id) {
                     tracing::error!(%id, %error, "cannot remove the state of an allocation");

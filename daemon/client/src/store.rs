@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nomadd_fs::{Durability, write_atomic};
-use nomadd_model::{AllocationId, Duration, Job, Text, noun};
+use nomadd_model::{AllocationId, Duration, Job, Text, api_struct};
 use nomadd_rpc::AssignedAllocation;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -30,7 +30,7 @@ const HOOKS: &str = "hooks";
 const BOOT: &str = "boot";
 const CONTACT: &str = "contact";
 
-noun! {
+api_struct! {
     /// When a server last responded.
     pub struct StoredContact {
         pub boot: String = "Boot",

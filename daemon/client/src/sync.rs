@@ -202,16 +202,16 @@ pub async fn persist_contact_loop(inner: Arc<Inner>) {
     let mut noted = Duration::ZERO;
     loop {
         tokio::time::sleep(CONTACT_CHECK_INTERVAL).await;
-        let (limits, heard) = (inner.with_disconnect_limit(), inner.contact.last());
+        let (limits, received) = (inner.with_disconnect_limit(), inner.contact.last());
         let Some(shortest) = limits.into_iter().map(|(_, limit)| limit).min() else { continue };
-        if heard.saturating_sub(noted) <= shortest / 10 {
+        if received.saturating_sub(noted) <= shortest / 10 {
             continue;
         }
         let store = inner.context.store.clone();
-        if let Ok(Err(error)) = inner.context.pool.run(move || store.put_contact(heard)).await {
+        if let Ok(Err(error)) = inner.context.pool.run(move || store.put_contact(received)).await {
             tracing::warn!(error = error_chain(&error), "cannot persist the time of the last server contact");
         }
-        noted = heard;
+        noted = received;
     }
 }
 

@@ -94,23 +94,23 @@ impl Updates {
 
     /// Waits until there is something to send.
     pub async fn next(&self) -> Batch {
-        let mut patience = None;
+        let mut timeout = None;
         loop {
             let changed = self.changed.notified();
             let (waiting, urgent) = {
                 let waiting = self.lock();
                 (!waiting.order.is_empty(), waiting.urgent)
             };
-            if waiting && !urgent && patience.is_none() {
-                patience = Some(tokio::time::Instant::now() + BATCH_DELAY);
+            if waiting && !urgent && timeout.is_none() {
+                timeout = Some(tokio::time::Instant::now() + BATCH_DELAY);
             }
-            let over = patience.is_some_and(|end| end <= tokio::time::Instant::now());
+            let over = timeout.is_some_and(|end| end <= tokio::time::Instant::now());
             if (urgent || over)
                 && let Some(batch) = self.batch()
             {
                 return batch;
             }
-            match patience {
+            match timeout {
                 Some(end) => tokio::select! {
                     () = changed => {}
                     () = tokio::time::sleep_until(end) => {}

@@ -8,7 +8,7 @@ use nomadd_runtime::TaskKind;
 
 use crate::client::{Client, Inner};
 use crate::config::HostVolume;
-use crate::fingerprint::{self, FingerprintError, PendingVolume, Volumes};
+use crate::fingerprint::{self, PendingVolume, Volumes};
 
 /// The names of the volumes that a reload changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,14 +50,6 @@ impl Client {
         }
         self.0.offer_pending_volumes(pending, reading);
         diff
-    }
-
-    /// See [`Self::reload_host_volumes`].
-    pub async fn set_host_volumes(
-        &self,
-        volumes: BTreeMap<String, HostVolume>,
-    ) -> Result<VolumeDiff, FingerprintError> {
-        Ok(self.reload_host_volumes(volumes).await)
     }
 }
 

@@ -10,7 +10,8 @@ use crate::fingerprint::parse_list;
 
 /// The signal that stops a task: the job's, or its driver's default.
 pub fn kill_signal(task: &Task) -> Result<i32, StartFailure> {
-    let name = if task.kill_signal.is_empty() { Registry::usual_signal(&task.driver) } else { &task.kill_signal };
+    let name =
+        if task.kill_signal.is_empty() { Registry::default_kill_signal(&task.driver) } else { &task.kill_signal };
     signals::number(name).ok_or_else(|| {
         let message = format!("unknown kill_signal {name:?}; a name such as SIGTERM is expected");
         StartFailure::new(Step::Validation, message, Recoverability::Fatal)

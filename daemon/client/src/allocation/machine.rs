@@ -8,8 +8,8 @@ mod restart_order;
 use std::collections::BTreeMap;
 
 use nomadd_model::{
-    AllocDeploymentStatus, ClientStatus, Duration, OVERRUN, SmallMap, TaskEvent, TaskEventKind as Kind, TaskState,
-    TaskStatus, Text, Time, detail, noun, words,
+    AllocDeploymentStatus, ClientStatus, Duration, MAX_RUN_DURATION_EXCEEDED, SmallMap, TaskEvent,
+    TaskEventKind as Kind, TaskState, TaskStatus, Text, Time, api_struct, detail, string_enum,
 };
 
 use self::force_stop::Force;
@@ -17,7 +17,7 @@ use crate::allocation::health::{self, ChecksHealth, Health, HealthRules};
 use crate::allocation::rules::{GroupRules, HealthPurpose, Role, Rules};
 use crate::allocation::task::{Action, Input, KillMode, Phase, RestartMode, StoredTask, TaskMachine, shift};
 
-words! {
+string_enum! {
     /// Why the tasks of an allocation are being stopped.
     pub enum Cause {
         /// The allocation is not stopping.
@@ -53,7 +53,7 @@ words! {
     }
 }
 
-noun! {
+api_struct! {
     /// The state of an allocation that is persisted across agent restarts.
     pub struct StoredProgress {
         pub tasks: BTreeMap<Text, StoredTask> = "Tasks",
@@ -285,7 +285,7 @@ impl AllocationMachine {
             // This precedes the `max_run_duration` case, because only a failed allocation is rescheduled.
             (ClientStatus::Failed, "Failed tasks")
         } else if self.cause == Cause::Overrun && !any(TaskStatus::Running) && !any(TaskStatus::Pending) {
-            (ClientStatus::Complete, OVERRUN)
+            (ClientStatus::Complete, MAX_RUN_DURATION_EXCEEDED)
         } else if any(TaskStatus::Running) {
             (ClientStatus::Running, "Tasks are running")
         } else if any(TaskStatus::Pending) {
@@ -541,7 +541,7 @@ impl AllocationMachine {
     fn advance_stop(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
         loop {
             let reason = match self.cause {
-                Cause::Overrun => OVERRUN,
+                Cause::Overrun => MAX_RUN_DURATION_EXCEEDED,
                 Cause::HostShutdown => "the host is shutting down",
                 _ => "",
             };

@@ -12,7 +12,7 @@ use nomadd_driver::TaskNetwork;
 use nomadd_model::spec::DNSConfig;
 use nomadd_model::{AllocNetworkStatus, AllocatedResources, Job, NetworkResource, Node, Task, TaskGroup};
 use nomadd_network::ports::{Holder, Listeners, Protocol};
-use nomadd_network::{Attachment, Kept, Mode, PortMapping, Request, chain};
+use nomadd_network::{Attachment, Mode, PortMapping, Request, RestoredNetwork, chain};
 use nomadd_rpc::AssignedAllocation;
 use nomadd_runtime::TaskKind;
 use nomadd_supervisor::cgroup;
@@ -21,7 +21,7 @@ use serde_json::Value;
 
 pub use self::addresses::present;
 use crate::allocation::shared::group_of;
-use crate::config::Reach;
+use crate::config::PortBindScope;
 use crate::context::Context;
 use crate::environment::{Environment, has_own_network, port_map};
 
@@ -55,7 +55,7 @@ fn request(context: &Context, assigned: &AssignedAllocation, environment: &Envir
     let id = allocation.id.to_string();
     let arguments = arguments(context, job, group, network, environment, &id);
     Some(Request {
-        ports: mappings(&present(context, assigned), context.config.network.reach),
+        ports: mappings(&present(context, assigned), context.config.network.port_bind_scope),
         dns: network.dns.as_ref().map(|dns| interpolated(dns, environment)),
         id,
         mode,
@@ -98,7 +98,7 @@ fn interpolated(dns: &DNSConfig, environment: &Environment) -> DNSConfig {
 }
 
 /// The TCP and UDP mappings of host ports into the namespace.
-fn mappings(resources: &AllocatedResources, reach: Reach) -> Vec<PortMapping> {
+fn mappings(resources: &AllocatedResources, port_bind_scope: PortBindScope) -> Vec<PortMapping> {
     let networks = &resources.shared.networks;
     let named = |label: &str| {
         let mut ports = networks.iter().flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports));
@@ -108,7 +108,7 @@ fn mappings(resources: &AllocatedResources, reach: Reach) -> Vec<PortMapping> {
     for port in &resources.shared.ports {
         let inside = if port.to > 0 { port.to } else { port.value };
         let (Ok(host_port), Ok(container_port)) = (u16::try_from(port.value), u16::try_from(inside)) else { continue };
-        let everywhere = reach == Reach::EveryAddress && !named(&port.label);
+        let everywhere = port_bind_scope == PortBindScope::EveryAddress && !named(&port.label);
         let host_ip = if everywhere { String::new() } else { port.host_ip.to_string() };
         for protocol in ["tcp", "udp"] {
             let (protocol, host_ip) = (protocol.to_owned(), host_ip.clone());
@@ -164,11 +164,11 @@ async fn attach(
     // A starting container is alone in its network, so the network can be recreated.
     let is_outdated = matches!(scope, Scope::Container)
         && addresses::is_outdated(&networks.ports(&request.id), &request.ports, &context.node());
-    match networks.kept(&request.id) {
-        Kept::Whole(attached) if !is_outdated => return Ok(attached),
-        Kept::Nothing => {}
+    match networks.restore(&request.id) {
+        RestoredNetwork::Intact(attached) if !is_outdated => return Ok(attached),
+        RestoredNetwork::Nothing => {}
         // The host rebooted or changed its address, or the agent exited during the setup.
-        Kept::Whole(_) | Kept::Broken => networks.detach(&request.id).await?,
+        RestoredNetwork::Intact(_) | RestoredNetwork::Broken => networks.detach(&request.id).await?,
     }
     let resources = present(context, assigned);
     release_agent_ports(context, &resources).await;
@@ -179,8 +179,8 @@ async fn attach(
     if request.mode != Mode::Host {
         let (allocation, node) = (assigned.allocation.id.to_string(), context.node());
         // Both protocols are mapped.
-        let look = move || taken(&held, &allocation, &node, &[Protocol::Tcp, Protocol::Udp]);
-        if let Ok(Some(taken)) = pool.run(look).await {
+        let probe = move || taken(&held, &allocation, &node, &[Protocol::Tcp, Protocol::Udp]);
+        if let Ok(Some(taken)) = pool.run(probe).await {
             return Err(taken);
         }
     }
@@ -215,7 +215,7 @@ pub async fn release_agent_ports(context: &Context, resources: &AllocatedResourc
 /// Tears down leftover networks that still map these ports.
 async fn clear(context: &Context, ports: &[PortMapping]) -> Result<(), String> {
     let numbers: BTreeSet<u16> = ports.iter().map(|port| port.host_port).collect();
-    for (id, port) in context.networks.left_with_port(&numbers) {
+    for (id, port) in context.networks.leftovers_with_port(&numbers) {
         context.networks.detach(&id).await.map_err(|reason| {
             format!(
                 "port {port} is still mapped to the network of allocation {}, which cannot be torn down: {reason}",
@@ -234,7 +234,7 @@ pub fn owner(id: &str) -> &str {
 /// Tears down the networks of an allocation and its tasks. Failures are retried in the background, because leftover
 /// rules would misroute the next allocation's packets.
 pub async fn tear_down(context: &Arc<Context>, allocation: &str) {
-    for id in context.networks.beginning_with(allocation) {
+    for id in context.networks.ids_with_prefix(allocation) {
         if let Err(reason) = context.networks.detach(&id).await {
             tracing::error!(id, reason, "cannot tear down an allocation's network; retrying");
             let sweeping = Arc::clone(context);
@@ -267,9 +267,9 @@ pub async fn of_container(
 
 /// The network that a task's container has for itself, if it is set up.
 pub fn current_of_container(context: &Context, assigned: &AssignedAllocation, task: &str) -> Option<Arc<Attachment>> {
-    match context.networks.kept(&container_network_id(assigned, group_of(assigned)?.1, task)) {
-        Kept::Whole(attached) => Some(attached),
-        Kept::Nothing | Kept::Broken => None,
+    match context.networks.restore(&container_network_id(assigned, group_of(assigned)?.1, task)) {
+        RestoredNetwork::Intact(attached) => Some(attached),
+        RestoredNetwork::Nothing | RestoredNetwork::Broken => None,
     }
 }
 
@@ -439,8 +439,8 @@ mod tests {
         let given =
             |label: &str, host_ip: &str, to| Given { label: label.into(), host_ip: host_ip.into(), to, value: 80 };
         resources.shared.ports = vec![given("http", "10.0.0.1", 8080), given("admin", "192.168.0.1", 0)];
-        let texts = |reach| {
-            let mappings = mappings(&resources, reach);
+        let texts = |port_bind_scope| {
+            let mappings = mappings(&resources, port_bind_scope);
             let text = |port: &PortMapping| {
                 format!("{}:{}->{}/{}", port.host_ip, port.host_port, port.container_port, port.protocol)
             };
@@ -448,9 +448,9 @@ mod tests {
         };
         let private = ["192.168.0.1:80->80/tcp", "192.168.0.1:80->80/udp"];
         let everywhere = [":80->8080/tcp", ":80->8080/udp"];
-        assert_eq!(texts(Reach::EveryAddress), [everywhere, private].concat());
+        assert_eq!(texts(PortBindScope::EveryAddress), [everywhere, private].concat());
         let own = ["10.0.0.1:80->8080/tcp", "10.0.0.1:80->8080/udp"];
-        assert_eq!(texts(Reach::OwnAddress), [own, private].concat());
+        assert_eq!(texts(PortBindScope::OwnAddress), [own, private].concat());
     }
 
     #[test]

@@ -131,7 +131,7 @@ impl Runner {
             Origin::Fresh(_) => (AllocationMachine::new(group_rules, rules, now), None, Host::Up),
             Origin::Restored(progress) => {
                 let machine = AllocationMachine::restored(group_rules, rules, progress.clone(), now);
-                (machine, Some(progress.clone()), Host::Back)
+                (machine, Some(progress.clone()), Host::Unconfirmed)
             }
         };
         let (sender, inbox) = mpsc::channel(INBOX);
@@ -392,18 +392,18 @@ impl Runner {
             // Servers may have been restored from a snapshot, and nothing else would correct their registry.
             self.services.resend();
         }
-        let believed = self.server_status();
+        let server_status = self.server_status();
         // Health that the servers already have is not sent again, because an operator may have overridden it.
         let health = self.assigned.allocation.deployment_status.as_ref().and_then(|status| status.healthy);
         let is_lost = server_status != self.machine.status().0 || health.is_none() && self.machine.health().is_some();
         if update_kind == UpdateKind::Resync && is_lost {
             self.reported = None;
         }
-        if believed == ClientStatus::Unknown {
+        if server_status == ClientStatus::Unknown {
             self.input(AllocationInput::Reconnected);
             self.reported = None;
         }
-        if self.machine.is_suspended() && believed.is_terminal() {
+        if self.machine.is_suspended() && server_status.is_terminal() {
             // A power loss erased the local record of its exit.
             self.abandon();
         } else if self.assigned.allocation.desired_status.is_terminal() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nomadd_driver::docker::Notice;
+use nomadd_driver::docker::DriverEvent;
 use nomadd_model::{
     AllocationId, DesiredStatus, Duration, EphemeralDisk, Job, SmallMap, Task, TaskEvent, TaskEventKind, TaskGroup,
     TaskStatus, Text, Time, detail,
@@ -105,7 +105,7 @@ pub enum Message {
     /// A task's process exited.
     Exited(Text, Exit),
     /// A driver message for a task.
-    DriverEvent(Text, Notice),
+    DriverEvent(Text, DriverEvent),
     /// The start of a task was cancelled.
     Cancelled(Text),
     /// A hook records an event on one task, or on all.
@@ -334,7 +334,8 @@ impl View {
     }
     /// Whether all its processes were killed but are blocked in the kernel.
     pub fn hangs(&self) -> bool {
-        !self.running.is_empty() && self.running.values().all(|running| running.handle.trouble().borrow().remains)
+        !self.running.is_empty()
+            && self.running.values().all(|running| running.handle.conditions().borrow().has_stuck_processes)
     }
     /// Whether the allocation runs a CSI plugin and is not stopping.
     pub fn is_active_plugin(&self) -> bool {

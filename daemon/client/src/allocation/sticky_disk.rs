@@ -54,7 +54,7 @@ mod tests {
     use nomadd_model::{AllocationId, Task};
 
     use super::*;
-    use crate::directory::Reach;
+    use crate::directory::DirAccess;
     use crate::testing::TempDir;
 
     #[test]
@@ -62,8 +62,8 @@ mod tests {
         let test_dir = TempDir::new("previous");
         let of = |id: u8| AllocationDirectory::new(test_dir.path(), AllocationId::from_random([id; 16]));
         let (old, new) = (of(1), of(2));
-        old.build(Reach::Host).unwrap();
-        new.build(Reach::Host).unwrap();
+        old.build(DirAccess::Host).unwrap();
+        new.build(DirAccess::Host).unwrap();
         fs::write(old.shared().join("data/kept"), "kept").unwrap();
         for task in ["a", "b"] {
             old.build_task_root(task).unwrap();
@@ -91,8 +91,8 @@ mod tests {
         let test_dir = TempDir::new("previous");
         let of = |id: u8| AllocationDirectory::new(test_dir.path(), AllocationId::from_random([id; 16]));
         let (old, new) = (of(1), of(2));
-        old.build(Reach::Host).unwrap();
-        new.build(Reach::Host).unwrap();
+        old.build(DirAccess::Host).unwrap();
+        new.build(DirAccess::Host).unwrap();
         fs::write(old.shared().join("data/kept"), "kept").unwrap();
         fs::create_dir_all(old.task("a").local).unwrap();
         fs::write(new.task("a").root, "").unwrap();

@@ -4,7 +4,9 @@
 //! `allocation/machine.rs` decides when a task may start and when it must stop.
 
 use nomadd_driver::PrepareError;
-use nomadd_model::{Duration, TaskEvent, TaskEventKind as Kind, TaskState, TaskStatus, Time, detail, noun, words};
+use nomadd_model::{
+    Duration, TaskEvent, TaskEventKind as Kind, TaskState, TaskStatus, Time, api_struct, detail, string_enum,
+};
 use nomadd_text::without_errno;
 
 use crate::allocation::restart::{Outcome, RestartTracker, Verdict};
@@ -16,7 +18,7 @@ const MAX_EVENTS: usize = 10;
 /// image, and the servers reject oversized messages.
 const MAX_DETAIL_BYTES: usize = 2000;
 
-words! {
+string_enum! {
     /// The phase of a task.
     pub enum Phase {
         /// The lifecycle does not let it start yet.
@@ -48,7 +50,7 @@ words! {
     }
 }
 
-noun! {
+api_struct! {
     /// The state of a task that is persisted across agent restarts.
     pub struct StoredTask {
         pub state: TaskState = "State",
@@ -107,7 +109,7 @@ impl StartFailure {
         Self::new(
             Step::Driver,
             error,
-            if error.is_passing() { Recoverability::Recoverable } else { Recoverability::Fatal },
+            if error.is_recoverable() { Recoverability::Recoverable } else { Recoverability::Fatal },
         )
     }
 }

@@ -195,7 +195,7 @@ impl Inner {
         let replaces = previous.is_some() && previous != new.id;
         // A local predecessor is already in `stopping`.
         let is_elsewhere = replaces && has_volumes && !all.contains_key(&previous);
-        let keeps = disk.is_kept() && replaces;
+        let keeps = disk.is_sticky_or_migrated() && replaces;
         let files = keeps.then(|| {
             let here = predecessors(&all, previous);
             if here.is_empty() { Previous::Elsewhere(previous) } else { Previous::Here(here) }

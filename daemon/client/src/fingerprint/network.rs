@@ -85,7 +85,7 @@ pub async fn follow(context: Arc<Context>, registered: watch::Sender<u64>) {
 fn renew(context: &Context) -> bool {
     let interfaces = interfaces(&context.config);
     let routed = context.uplink.find(&interfaces);
-    let look = |node: &mut Node| {
+    let check = |node: &mut Node| {
         let is_chosen =
             routed.is_some() || context.config.network_interface.as_ref().is_some_and(|name| !name.is_empty());
         if !is_chosen || addresses(node, &context.config, &interfaces, routed).is_err() {
@@ -94,11 +94,11 @@ fn renew(context: &Context) -> bool {
     };
     let known = context.node();
     let mut found = Node::clone(&known);
-    look(&mut found);
+    check(&mut found);
     let is_new = found != *known;
     if is_new {
         // Apply it again under the lock, so that concurrent changes to the node are kept.
-        context.change_node(look);
+        context.change_node(check);
     }
     is_new
 }
@@ -395,7 +395,7 @@ mod tests {
     fn a_later_poll_replaces_the_earlier_addresses() {
         let config = ClientConfig::dev(std::env::temp_dir());
         let mut node = Node::default();
-        fingerprint(&mut node, &config).unwrap();
+        fingerprint(&mut node, &config);
         let first = node.clone();
         set(&mut node, "unique.network.ip-address", "10.0.0.9");
         for network in node.node_resources.networks.iter_mut().filter(|network| network.mode == HOST) {
@@ -492,7 +492,7 @@ mod tests {
             config.host_networks.insert(name.to_owned(), network);
         }
         let mut node = Node::default();
-        fingerprint(&mut node, &config).unwrap();
+        fingerprint(&mut node, &config);
         let mut addresses = node.node_resources.node_networks.iter().flat_map(|network| &network.addresses);
         assert!(addresses.clone().any(|address| address.alias == "inner"));
         assert!(!addresses.any(|address| address.alias == "vpn") && node.host_networks.contains_key("vpn"));

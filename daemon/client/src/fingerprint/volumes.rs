@@ -126,8 +126,8 @@ fn path_exists(path: &Path) -> Option<bool> {
 /// Probes a path on a new thread. If the thread cannot be started, the channel closes.
 fn spawn_probe(path: PathBuf, path_exists: fn(&Path) -> Option<bool>) -> oneshot::Receiver<bool> {
     let (answer, answered) = oneshot::channel();
-    let look = move || probe_until_known(&path, path_exists, answer);
-    drop(std::thread::Builder::new().name("host-volume".into()).spawn(look));
+    let check = move || probe_until_known(&path, path_exists, answer);
+    drop(std::thread::Builder::new().name("host-volume".into()).spawn(check));
     answered
 }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use nomadd_driver::docker::Notice;
+use nomadd_driver::docker::DriverEvent;
 use nomadd_model::{AllocationId, Node, Redacted, SecretMap, Task, TaskEvent, TaskEventKind, Text, detail};
 use nomadd_network::Attachment;
 use nomadd_rpc::{AssignedAllocation, RpcError};
@@ -311,7 +311,7 @@ impl TaskHandle {
         self.alloc.send(Message::Event(Some(self.name.clone()), event)).await;
     }
     /// Records a message of the task's driver. It is dropped if the runner is too busy to take it.
-    pub fn emit_driver_message(&self, notice: Notice) {
+    pub fn emit_driver_message(&self, notice: DriverEvent) {
         drop(self.alloc.shared.runner.try_send(Message::DriverEvent(self.name.clone(), notice)));
     }
     /// Restarts the task if it is running. Returns without waiting for the restart.

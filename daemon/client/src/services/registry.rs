@@ -5,13 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nomadd_model::{
-    AllocCheckStatus, CheckState, InstanceCheck, MAX_REPORTED_CHECK_OUTPUT, Provider, ServiceInstance, Text, Time, noun,
+    AllocCheckStatus, CheckState, InstanceCheck, MAX_REPORTED_CHECK_OUTPUT, Provider, ServiceInstance, Text, Time,
+    api_struct,
 };
 
 use crate::checks::spec::{CheckResult, CheckSpec, OnUpdate};
 use crate::services::spec::{Owner, ServiceSpec};
 
-noun! {
+api_struct! {
     /// The checks of an allocation as they are saved, so that a restart of the agent does not change their health.
     pub struct SavedChecks {
         pub states: BTreeMap<String, SavedCheck> = "States",

@@ -273,7 +273,7 @@ async fn files_that_are_being_migrated_or_are_awaited_are_not_collected() {
     let sticky = server.assign(assigned(JobType::Batch, vec![leaves], |group, _| group.ephemeral_disk.sticky = true));
     server.wait_status(fetched, ClientStatus::Complete).await;
     server.wait_status(sticky, ClientStatus::Complete).await;
-    let mut pieces = agent.client.legacy(fetched).await.unwrap();
+    let mut pieces = agent.client.snapshot(fetched).await.unwrap();
     let other = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
     server.wait_status(other, ClientStatus::Complete).await;
     let exists = |id| dir.path().join(format!("alloc/{id}")).exists();
@@ -286,13 +286,16 @@ async fn files_that_are_being_migrated_or_are_awaited_are_not_collected() {
     gone(other).await;
     assert!(exists(fetched) && exists(sticky));
     let soon = std::time::Duration::from_millis(50);
-    assert!(tokio::time::timeout(soon, agent.client.handed_over()).await.is_err(), "an agent that leaves waits");
+    assert!(
+        tokio::time::timeout(soon, agent.client.wait_for_migrations()).await.is_err(),
+        "an agent that leaves waits"
+    );
     let mut bytes = 0;
     while let Some(piece) = pieces.recv().await {
         bytes += piece.unwrap().len();
     }
     assert!(bytes > 3_000_000);
-    agent.client.handed_over().await;
+    agent.client.wait_for_migrations().await;
     gone(fetched).await;
     assert!(exists(sticky));
     agent.crash().await;
@@ -348,13 +351,13 @@ async fn a_migration_follows_the_redirect_to_an_earlier_allocation() {
     let first = server.assign(successor_of(before));
     server.stop(first);
     server.wait_status(first, ClientStatus::Complete).await;
-    let left = agent.client.legacy(first).await;
+    let left = agent.client.snapshot(first).await;
     assert!(matches!(left, Err(FsError::LeftWith(found)) if found == before), "{left:?}");
     // The other node redirects too. The response is queued twice, because the first allocation's request may still
     // consume one.
     let place = format!("/v1/client/allocation/{before}/snapshot");
-    let told = format!("HTTP/1.1 307 Temporary Redirect\r\nlocation: {place}\r\ncontent-length: 0\r\n\r\n");
-    server.set_peer_responses(vec![told.clone().into_bytes(), told.into_bytes(), sent()]);
+    let reported = format!("HTTP/1.1 307 Temporary Redirect\r\nlocation: {place}\r\ncontent-length: 0\r\n\r\n");
+    server.set_peer_responses(vec![reported.clone().into_bytes(), reported.into_bytes(), sent()]);
     let second = server.assign(successor_of(AllocationId([8; 16])));
     server.wait_status(second, ClientStatus::Complete).await;
     agent.crash().await;

@@ -102,7 +102,7 @@ async fn health_is_resent_only_to_servers_that_lost_it() {
     let later = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
     server.wait_status(later, ClientStatus::Complete).await;
     assert_eq!(server.updates(id).len(), reported);
-    agent.client.end_everything().await;
+    agent.client.destroy_allocations().await;
     agent.crash().await;
 }
 
@@ -181,7 +181,7 @@ async fn an_agents_own_control_stream_does_not_block_its_registration() {
     until("it is heard", || server.has_control_stream()).await;
     let before = server.registrations();
     let volume = HostVolume { path: "/".into(), read_only: true };
-    agent.client.set_host_volumes([("root".to_owned(), volume)].into()).await.unwrap();
+    agent.client.reload_host_volumes([("root".to_owned(), volume)].into()).await;
     until("it is registered anew", || server.registrations() > before).await;
     until("it is heard again", || server.has_control_stream()).await;
     agent.crash().await;
@@ -220,7 +220,7 @@ async fn a_new_cluster_stops_no_older_allocation() {
     let agent = Agent::start(&server, &dir).await;
     server.wait_status(later, ClientStatus::Complete).await;
     until("it is found again", || agent.client.allocation_status(id).unwrap() == ClientStatus::Running).await;
-    agent.client.end_everything().await;
+    agent.client.destroy_allocations().await;
     assert!(!dir.path().join(format!("alloc/{id}")).exists());
     agent.crash().await;
 }
@@ -243,7 +243,7 @@ async fn a_new_cluster_awaiting_a_restore_stops_nothing() {
     let later = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
     server.wait_status(later, ClientStatus::Complete).await;
     until("it is found again", || agent.client.allocation_status(id).unwrap() == ClientStatus::Running).await;
-    agent.client.end_everything().await;
+    agent.client.destroy_allocations().await;
     agent.crash().await;
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use nomadd_client::{Client, ClientConfig, ServeTunnel, StartError};
+use nomadd_client::{Client, ClientConfig, StartError, TunnelHandler};
 use nomadd_model::{
     AllocatedResources, AllocatedTaskResources, Allocation, AllocationId, Bytes, ClientStatus, DesiredStatus, Job,
     JobType, RestartPolicy, Task, TaskGroup, Text, Time,
@@ -177,7 +177,7 @@ impl Server {
         condition: impl Fn(&AllocationUpdate) -> bool,
     ) -> AllocationUpdate {
         let mut changed = self.changed.subscribe();
-        let look = async {
+        let check = async {
             loop {
                 if let Some(update) = self.updates(id).last().filter(|update| condition(update)) {
                     return update.clone();
@@ -185,7 +185,7 @@ impl Server {
                 changed.changed().await.unwrap();
             }
         };
-        match tokio::time::timeout(Duration::from_secs(60), look).await {
+        match tokio::time::timeout(Duration::from_secs(60), check).await {
             Ok(update) => update,
             Err(_) => panic!("waited in vain for {what}: {:#?}", self.updates(id).last()),
         }
@@ -319,7 +319,7 @@ pub fn http(body: &[u8]) -> Vec<u8> {
 
 /// Converts a message to the lean form, which has each job once.
 fn lean(mut message: NodeAllocations) -> NodeAllocations {
-    for job in message.changed.iter_mut().filter_map(|told| told.job.take()) {
+    for job in message.changed.iter_mut().filter_map(|received| received.job.take()) {
         let encoded = Bytes(encode(&*job).unwrap());
         if !message.jobs.contains(&encoded) {
             message.jobs.push(encoded);
@@ -363,7 +363,7 @@ impl Agent {
     /// Opens the control stream.
     pub fn offer(&self, server: &Arc<Server>) {
         let service: Arc<dyn Service> = Arc::clone(server) as Arc<dyn Service>;
-        let serve: ServeTunnel = Arc::new(|_| Box::pin(async {}));
+        let serve: TunnelHandler = Arc::new(|_| Box::pin(async {}));
         self.client.offer(Arc::new(InProcess::new(service)), serve);
     }
     /// Stops the agent like SIGKILL: nothing more is sent or written.

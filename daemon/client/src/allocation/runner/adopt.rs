@@ -117,7 +117,7 @@ impl Runner {
         // A stopping task already got its signal from the earlier agent, unless the executor hung even then. Some
         // programs, such as redis, exit without saving on a second signal.
         let signal = (stored.phase != Phase::Stopping).then_some(signal);
-        self.unless(|_| false, supervisor.end_in_order(directory, signal, timeout)).await;
+        self.unless(|_| false, supervisor.stop_without_executor(directory, signal, timeout)).await;
         Err("its executor does not respond".to_owned())
     }
 

@@ -155,7 +155,7 @@ impl Runner {
         self.publish_state();
         self.report();
         let is_shutting_down =
-            |runner: &Self| runner.host == Host::Stops || runner.agent_exits || runner.is_agent_stopping();
+            |runner: &Self| runner.host == Host::ShuttingDown || runner.agent_exits || runner.is_agent_stopping();
         if self.unless(is_shutting_down, &mut step).await.is_none() {
             self.unless(|_| false, tokio::time::timeout(SHUTDOWN_GRACE, step)).await;
         }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use nomadd_driver::docker::Notice;
-use nomadd_driver::{Launch, Registry, SignalOf, TaskContext};
+use nomadd_driver::docker::DriverEvent;
+use nomadd_driver::{Launch, Registry, SignalSource, TaskContext};
 use nomadd_model::{Text, Time};
 use nomadd_rpc::AssignedAllocation;
 use nomadd_supervisor::{Handle, Labels, LogSpec, TaskHandleId, users};
@@ -132,7 +132,7 @@ fn task_context(
         },
         state_directory: context.store.executor(shared.id, name),
         kill_signal: kill_signal(task)?,
-        signal_of: if task.kill_signal.is_empty() { SignalOf::Driver } else { SignalOf::Job },
+        signal_source: if task.kill_signal.is_empty() { SignalSource::Driver } else { SignalSource::Job },
         kill_timeout: task.kill_timeout.min(context.config.max_kill_timeout).to_std(),
     })
 }
@@ -156,7 +156,7 @@ fn owner(launch: &Launch) -> Option<Owner> {
 pub fn recover_task(context: &Context, shared: &SharedAlloc, name: &str, handle: Handle) -> Handle {
     let assigned = shared.assigned();
     let id = handle_id(&assigned, name);
-    context.drivers.again(driver_of(&assigned, name), &id, handle, &shared.directory.task(name).root)
+    context.drivers.recover_task(driver_of(&assigned, name), &id, handle, &shared.directory.task(name).root)
 }
 
 /// Waits for a task to exit, while its driver monitors it.
@@ -165,7 +165,7 @@ pub async fn wait_exit(
     shared: &SharedAlloc,
     name: &str,
     handle: &Handle,
-    emit: impl Fn(Notice),
+    emit: impl Fn(DriverEvent),
 ) -> Exit {
     let (driver, id) = {
         let assigned = shared.assigned();
@@ -174,7 +174,7 @@ pub async fn wait_exit(
     let variables = || task_env::of_task(context, shared, name).unwrap_or_default().variables().clone();
     tokio::select! {
         exit = process::wait_exit(handle, &emit) => exit,
-        () = context.drivers.attend(&driver, &id, handle, variables, &emit) => process::wait_exit(handle, &emit).await,
+        () = context.drivers.monitor(&driver, &id, handle, variables, &emit) => process::wait_exit(handle, &emit).await,
     }
 }
 
@@ -197,10 +197,10 @@ pub async fn explain_exit(context: &Context, directory: &AllocationDirectory, ex
 
 /// Removes what the driver created for a task whose process has exited.
 pub async fn destroy_task(context: &Arc<Context>, assigned: &AssignedAllocation, name: &str) {
-    if task_of(assigned, name).is_some_and(|task| Registry::leaves(&task.driver)) {
+    if task_of(assigned, name).is_some_and(|task| Registry::needs_cleanup(&task.driver)) {
         let (cleaning, id) = (Arc::clone(context), handle_id(assigned, name));
         // The pool ends with the agent, and the next agent removes what is left.
-        drop(context.cleanup_pool.run(move || cleaning.drivers.ended(&id)).await);
+        drop(context.cleanup_pool.run(move || cleaning.drivers.destroy_task(&id)).await);
     }
 }
 

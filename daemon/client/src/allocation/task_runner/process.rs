@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use nomadd_driver::docker::Notice;
+use nomadd_driver::docker::DriverEvent;
 use nomadd_runtime::Backoff;
-use nomadd_supervisor::{ExitStatus, Handle, SignalError, Trouble};
+use nomadd_supervisor::{ExitStatus, Handle, SignalError, TaskConditions};
 
 use crate::allocation::task::Exit;
 
@@ -12,7 +12,7 @@ use crate::allocation::task::Exit;
 const KILL_GRACE: Duration = Duration::from_secs(15);
 
 /// Stops a process, and emits a task event if it has not exited after its kill timeout.
-pub async fn stop(handle: &Handle, signal: i32, timeout: Duration, emit: impl Fn(Notice)) {
+pub async fn stop(handle: &Handle, signal: i32, timeout: Duration, emit: impl Fn(DriverEvent)) {
     let left = request_stop(handle, signal, timeout).await;
     if tokio::time::timeout(left + KILL_GRACE, handle.wait()).await.is_err() {
         // A hung executor does not enforce the timeout.
@@ -22,7 +22,7 @@ pub async fn stop(handle: &Handle, signal: i32, timeout: Duration, emit: impl Fn
             "Task did not exit after kill_timeout and SIGKILL: {process} or its executor is blocked in the kernel, \
              for example on an unresponsive disk; it exits when the disk recovers or the host reboots"
         );
-        emit(Notice { message, image: String::new() });
+        emit(DriverEvent { message, image: String::new() });
     }
 }
 
@@ -57,32 +57,32 @@ async fn request_stop(handle: &Handle, signal: i32, timeout: Duration) -> Durati
 }
 
 /// Waits for a process to exit, and emits events for its problems meanwhile.
-pub async fn wait_exit(handle: &Handle, emit: impl Fn(Notice)) -> Exit {
-    let mut receiver = handle.trouble();
-    let mut before = Trouble::default();
+pub async fn wait_exit(handle: &Handle, emit: impl Fn(DriverEvent)) -> Exit {
+    let mut receiver = handle.conditions();
+    let mut before = TaskConditions::default();
     loop {
         tokio::select! {
             status = handle.wait() => return exit(status),
             Ok(()) = receiver.changed() => {
-                let trouble = *receiver.borrow_and_update();
-                let hangs = (trouble.remains && !before.remains).then(|| {
+                let conditions = *receiver.borrow_and_update();
+                let hangs = (conditions.has_stuck_processes && !before.has_stuck_processes).then(|| {
                     "The main process has exited, but other processes are blocked in the kernel, for example on an \
                      unresponsive disk; the task stops when they exit or the host reboots"
                         .to_owned()
                 });
-                let lost = trouble.log_loss;
+                let lost = conditions.log_loss;
                 let lost = (lost != before.log_loss).then(|| {
                     format!(
                         "{lost} of output could not be written to the log files so far: the disk is full, or the \
                          log directory is missing"
                     )
                 });
-                let crowded = (trouble.is_crowded && !before.is_crowded).then(|| {
+                let crowded = (conditions.pids_exhausted && !before.pids_exhausted).then(|| {
                     "The task has reached its limit of processes and threads: see pids_limit in its config block"
                         .to_owned()
                 });
-                before = trouble;
-                hangs.into_iter().chain(crowded).chain(lost).for_each(|message| emit(Notice { message, image: String::new() }));
+                before = conditions;
+                hangs.into_iter().chain(crowded).chain(lost).for_each(|message| emit(DriverEvent { message, image: String::new() }));
             }
         }
     }
@@ -136,8 +136,8 @@ mod tests {
         fn pid(&self) -> Option<i32> {
             Some(7)
         }
-        fn trouble(&self) -> watch::Receiver<Trouble> {
-            watch::channel(Trouble::default()).1
+        fn conditions(&self) -> watch::Receiver<TaskConditions> {
+            watch::channel(TaskConditions::default()).1
         }
         async fn destroy(&self) {}
     }

@@ -26,7 +26,8 @@ impl TaskHook for ImageHook {
             return Ok(());
         }
         let (driver, config, directory) = (task.definition().driver, task.driver_config(), task.directory().root);
-        let image = self.0.drivers.bring(&driver, &config, &directory, |notice| task.emit_driver_message(notice)).await;
+        let image =
+            self.0.drivers.ensure_image(&driver, &config, &directory, |notice| task.emit_driver_message(notice)).await;
         start.image = image.map_err(|error| StartFailure::of_driver(&error))?;
         Ok(())
     }
