@@ -60,8 +60,8 @@ impl Failure {
         }
     }
     /// A usage error, followed by a pointer to the command's help.
-    pub fn usage(sentence: &str, command: &str) -> Self {
-        Self::new(format!("{sentence}\nFor additional help try '{} {command} -help'", program()))
+    pub fn usage(expected_message: &str, command: &str) -> Self {
+        Self::new(format!("{expected_message}\nFor additional help try '{} {command} -help'", program()))
     }
 }
 

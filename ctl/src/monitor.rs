@@ -57,7 +57,7 @@ pub async fn watch(context: &Context, id: &str, length: IdLength) -> Result<Moni
         if !evaluation.waiting_groups.is_empty() || !evaluation.failed_groups.is_empty() {
             let client = &find::within(context, &evaluation.namespace).client;
             let unmet = dependencies::unmet(&job::read::dependencies(client, &evaluation.job_id).await?);
-            unmet.iter().for_each(|sentence| detail(sentence));
+            unmet.iter().for_each(|message| detail(message));
         }
         if evaluation.next_eval.is_some() {
             if evaluation.wait.0 > 0 {

@@ -6,7 +6,7 @@ mod file;
 
 use std::collections::BTreeMap;
 
-use nomadd_hcl::data::{self, Entry, Node, Numbers, Place};
+use nomadd_hcl::data::{self, Entry, Node, Numbers, Position};
 
 use crate::failure::Failure;
 pub use file::{Syntax, read, read_spec, write_private};
@@ -14,7 +14,7 @@ pub use file::{Syntax, read, read_spec, write_private};
 /// The keys of a block that have not been consumed yet.
 pub struct Fields {
     /// The location of the block.
-    place: Place,
+    position: Position,
     numbers: Numbers,
     entries: BTreeMap<String, Entry>,
     known: Vec<&'static str>,
@@ -36,8 +36,8 @@ pub fn parse_api_json<T: serde::de::DeserializeOwned>(name: &str, text: &str, kn
     serde_json::from_str(text).map_err(failed)
 }
 
-fn parse_failure(place: &Place, sentence: impl std::fmt::Display) -> Failure {
-    Failure::new(format!("Error parsing {place}: {sentence}"))
+fn parse_failure(position: &Position, message: impl std::fmt::Display) -> Failure {
+    Failure::new(format!("Error parsing {position}: {message}"))
 }
 
 impl Fields {
@@ -52,9 +52,14 @@ impl Fields {
     }
 
     fn parse_with(name: &str, text: &str, numbers: Numbers) -> Result<Self, Failure> {
-        let entries =
-            data::parse_with(name, text, numbers).map_err(|problem| parse_failure(&problem.place, problem.sentence))?;
-        Ok(Self { place: Place { file: name.to_owned(), ..Place::default() }, numbers, entries, known: Vec::new() })
+        let entries = data::parse_with(name, text, numbers)
+            .map_err(|problem| parse_failure(&problem.position, problem.message))?;
+        Ok(Self {
+            position: Position { file: name.to_owned(), ..Position::default() },
+            numbers,
+            entries,
+            known: Vec::new(),
+        })
     }
 
     /// Also accepts the API's spelling of keys, such as `ModifyIndex` for `modify_index`.
@@ -71,8 +76,8 @@ impl Fields {
         self
     }
 
-    fn inner(&self, (place, entries): (Place, BTreeMap<String, Entry>)) -> Self {
-        Self { place, numbers: self.numbers, entries, known: Vec::new() }
+    fn inner(&self, (position, entries): (Position, BTreeMap<String, Entry>)) -> Self {
+        Self { position, numbers: self.numbers, entries, known: Vec::new() }
     }
 
     fn take(&mut self, key: &'static str) -> Option<Entry> {
@@ -85,7 +90,7 @@ impl Fields {
         let Some(entry) = self.take(key) else { return Ok(None) };
         match entry.node {
             Node::Text(text) => Ok(Some(text)),
-            other => Err(parse_failure(&entry.place, format!("{key} must be a string, not {}", other.word()))),
+            other => Err(parse_failure(&entry.position, format!("{key} must be a string, not {}", other.word()))),
         }
     }
 
@@ -106,9 +111,9 @@ impl Fields {
     ) -> Result<Option<T>, Failure> {
         let Some(entry) = self.take(key) else { return Ok(None) };
         let value = if let Node::Text(text) = &entry.node { parse(text) } else { None };
-        value
-            .map(Some)
-            .ok_or_else(|| parse_failure(&entry.place, format!("{key} must be {expected}, not {}", entry.node.shown())))
+        value.map(Some).ok_or_else(|| {
+            parse_failure(&entry.position, format!("{key} must be {expected}, not {}", entry.node.shown()))
+        })
     }
 
     /// Takes a string that must be one of `words`.
@@ -121,7 +126,7 @@ impl Fields {
         let Some(entry) = self.take(key) else { return Ok(None) };
         match entry.node {
             Node::Bool(flag) => Ok(Some(flag)),
-            other => Err(parse_failure(&entry.place, format!("{key} must be true or false, not {}", other.word()))),
+            other => Err(parse_failure(&entry.position, format!("{key} must be true or false, not {}", other.word()))),
         }
     }
 
@@ -136,7 +141,7 @@ impl Fields {
         match parsed {
             Some(span) => Ok(Some(span)),
             None => Err(parse_failure(
-                &entry.place,
+                &entry.position,
                 format!("{key} must be a duration such as \"24h\", not {}", entry.node.shown()),
             )),
         }
@@ -145,8 +150,9 @@ impl Fields {
     /// Takes a list of strings.
     pub fn texts(&mut self, key: &'static str) -> Result<Option<Vec<String>>, Failure> {
         let Some(entry) = self.take(key) else { return Ok(None) };
-        let refuse =
-            |node: &Node| parse_failure(&entry.place, format!("{key} must be a list of strings, not {}", node.word()));
+        let refuse = |node: &Node| {
+            parse_failure(&entry.position, format!("{key} must be a list of strings, not {}", node.word()))
+        };
         let Node::List(items) = &entry.node else { return Err(refuse(&entry.node)) };
         let text = |item: &Entry| match &item.node {
             Node::Text(text) => Ok(text.clone()),
@@ -158,21 +164,24 @@ impl Fields {
     /// Takes a map of strings, such as `meta`.
     pub fn map(&mut self, key: &'static str) -> Result<Option<BTreeMap<String, String>>, Failure> {
         let Some(entry) = self.take(key) else { return Ok(None) };
-        let (place, block) = one_block(key, entry)?;
+        let (position, block) = one_block(key, entry)?;
         let mut map = BTreeMap::new();
         for (name, value) in block {
             let text = match value.node {
                 Node::Text(text) => text,
                 Node::Number(_) if self.numbers == Numbers::AsWritten => {
                     return Err(parse_failure(
-                        &place,
+                        &position,
                         format!("{key}.{name} must be in quotes, or it may lose digits"),
                     ));
                 }
                 Node::Number(number) => number.to_string(),
                 Node::Bool(flag) => flag.to_string(),
                 other => {
-                    return Err(parse_failure(&place, format!("{key}.{name} must be a string, not {}", other.word())));
+                    return Err(parse_failure(
+                        &position,
+                        format!("{key}.{name} must be a string, not {}", other.word()),
+                    ));
                 }
             };
             map.insert(name, text);
@@ -198,11 +207,11 @@ impl Fields {
     /// Takes a block with one label, and returns the label and the keys.
     pub fn labelled(&mut self, key: &'static str) -> Result<Option<(String, Self)>, Failure> {
         let Some(entry) = self.take(key) else { return Ok(None) };
-        let (place, mut block) = one_block(key, entry)?;
+        let (position, mut block) = one_block(key, entry)?;
         match (block.pop_first(), block.is_empty()) {
             (Some((label, inner)), true) => Ok(Some((label, self.inner(one_block(key, inner)?)))),
-            (None, _) => Err(parse_failure(&place, format!("{key} needs a name: {key} \"NAME\" {{ … }}"))),
-            (_, false) => Err(parse_failure(&place, format!("only one {key} is allowed per file"))),
+            (None, _) => Err(parse_failure(&position, format!("{key} needs a name: {key} \"NAME\" {{ … }}"))),
+            (_, false) => Err(parse_failure(&position, format!("only one {key} is allowed per file"))),
         }
     }
 
@@ -210,9 +219,9 @@ impl Fields {
     pub fn missing(&self, key: &str, hint: &str) -> Failure {
         match self.entries.iter().find(|(typed, _)| nomadd_text::nearest(typed, [key]).is_some()) {
             Some((typed, entry)) => {
-                parse_failure(&entry.place, format!("{typed:?} is not known here; did you mean {key:?}?"))
+                parse_failure(&entry.position, format!("{typed:?} is not known here; did you mean {key:?}?"))
             }
-            None => parse_failure(&self.place, format!("{key} is missing: {hint}")),
+            None => parse_failure(&self.position, format!("{key} is missing: {hint}")),
         }
     }
 
@@ -226,7 +235,7 @@ impl Fields {
             Some(known) => format!("; did you mean {known:?}?"),
             None => format!("; the keys are {}", self.known.join(", ")),
         };
-        Err(parse_failure(&entry.place, format!("{key:?} is not known here{hint}")))
+        Err(parse_failure(&entry.position, format!("{key:?} is not known here{hint}")))
     }
 }
 
@@ -244,14 +253,14 @@ fn snake_case(key: &str) -> String {
     out
 }
 
-fn one_block(key: &str, entry: Entry) -> Result<(Place, BTreeMap<String, Entry>), Failure> {
+fn one_block(key: &str, entry: Entry) -> Result<(Position, BTreeMap<String, Entry>), Failure> {
     match entry.node {
-        Node::Block(block) => Ok((entry.place, block)),
+        Node::Block(block) => Ok((entry.position, block)),
         Node::List(mut items) if items.len() == 1 && matches!(items[0].node, Node::Block(_)) => {
             one_block(key, items.remove(0))
         }
-        Node::List(_) => Err(parse_failure(&entry.place, format!("only one {key} is allowed here"))),
-        other => Err(parse_failure(&entry.place, format!("{key} must be a block, not {}", other.word()))),
+        Node::List(_) => Err(parse_failure(&entry.position, format!("only one {key} is allowed here"))),
+        other => Err(parse_failure(&entry.position, format!("{key} must be a block, not {}", other.word()))),
     }
 }
 

@@ -145,9 +145,9 @@ fn the_last_lines_are_whole_however_long_they_are() {
 fn logs_that_cannot_be_read_are_a_failure() {
     let address = agent(|| "running", |_| &["running"], |_| Answer::Refused);
     let (ended, lines) = logs(&address, &["-grep", "ERROR"]);
-    let told = String::from_utf8(ended.stderr).unwrap();
-    assert_eq!((ended.status.code(), lines.len()), (Some(1), 0), "{told}");
-    assert!(told.contains("No path to node") && told.contains("1 of 1 logs could not be read"), "{told}");
+    let reported = String::from_utf8(ended.stderr).unwrap();
+    assert_eq!((ended.status.code(), lines.len()), (Some(1), 0), "{reported}");
+    assert!(reported.contains("No path to node") && reported.contains("1 of 1 logs could not be read"), "{reported}");
 }
 
 #[test]
@@ -184,8 +184,11 @@ fn journals_have_the_lines_of_garbage_collected_allocations() {
     );
     for arguments in [&["-since=1h"][..], &["-since=1h", "-f"]] {
         let (ended, lines) = logs(&address, arguments);
-        let told = String::from_utf8(ended.stderr).unwrap();
-        assert_eq!((ended.status.code(), lines), (Some(0), vec!["crashed on 2".to_owned()]), "{told}");
-        assert!(told.starts_with("3: ") && told.lines().count() == 1, "who has no journal is no news: {told}");
+        let reported = String::from_utf8(ended.stderr).unwrap();
+        assert_eq!((ended.status.code(), lines), (Some(0), vec!["crashed on 2".to_owned()]), "{reported}");
+        assert!(
+            reported.starts_with("3: ") && reported.lines().count() == 1,
+            "who has no journal is no news: {reported}"
+        );
     }
 }

@@ -166,7 +166,7 @@ fn a_request_reads_only_what_is_meant_for_it() {
         reader
     };
     let not_read = "The piped input was not read: add -d - to send it.\n";
-    for (words, input, told) in [
+    for (words, input, reported) in [
         // The file has been partly read.
         (&["operator", "api", "jobs"][..], Stdio::from(file), ""),
         (&["operator", "api", "jobs"], endless("the ids of a loop\n"), not_read),
@@ -175,7 +175,7 @@ fn a_request_reads_only_what_is_meant_for_it() {
     ] {
         let (asked, error) = heard(words, "", input);
         assert!(asked.starts_with("GET /v1/jobs HTTP/1.1") && asked.ends_with("\r\n\r\n"), "{asked}");
-        assert_eq!(error, told, "{words:?}");
+        assert_eq!(error, reported, "{words:?}");
     }
 }
 
@@ -192,8 +192,11 @@ fn output_that_is_cut_off_is_never_a_success() {
         };
         // A full disk.
         let full = std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
-        let (code, told) = ended(full.into());
-        assert!(code == Some(1) && told.starts_with("Error writing the output: No space left"), "{code:?} {told}");
+        let (code, reported) = ended(full.into());
+        assert!(
+            code == Some(1) && reported.starts_with("Error writing the output: No space left"),
+            "{code:?} {reported}"
+        );
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         assert_eq!(ended(writer.into()), (Some(141), String::new()), "{words:?}");
@@ -266,8 +269,8 @@ fn registering_a_finished_batch_job_unchanged_runs_nothing() {
         ];
         let address = serve(answers.into());
         let (out, err, code) = run(&address, &["job", "run", "-wait", &format!("{address}/jobs/far.nomad.hcl")]);
-        let told = format!("Nothing ran: job \"far\" was registered without a change, and had {fate} before\n");
-        assert!(code == 125 && err.contains(&told) && !out.contains(fate), "{code}\n{out}\n{err}");
+        let reported = format!("Nothing ran: job \"far\" was registered without a change, and had {fate} before\n");
+        assert!(code == 125 && err.contains(&reported) && !out.contains(fate), "{code}\n{out}\n{err}");
     }
 }
 
@@ -287,8 +290,12 @@ fn the_monitor_survives_an_agent_restart() {
     let (out, err, code) = run(&address, &["job", "run", "-wait", &format!("{address}/jobs/far.nomad.hcl")]);
     assert!(code == 0 && out.contains("Job \"far\" succeeded"), "{code}\n{out}\n{err}");
     // Two retries while the evaluation is monitored, and two while waiting for the outcome.
-    let told = |text: &str| err.matches(text).count();
-    assert_eq!((told("; retrying for up to 10 minutes\n"), told("The agent is responding again\n")), (4, 4), "{err}");
+    let reported = |text: &str| err.matches(text).count();
+    assert_eq!(
+        (reported("; retrying for up to 10 minutes\n"), reported("The agent is responding again\n")),
+        (4, 4),
+        "{err}"
+    );
 }
 
 /// The only allocation, `0ccb9ee9`, with its only task.
@@ -316,8 +323,8 @@ fn a_command_whose_output_goes_into_a_pipe_has_no_terminal() {
     let terminal = std::fs::OpenOptions::new().read(true).write(true).open("/dev/ptmx").unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
     command.args(["alloc", "exec", "0ccb9ee9", "id"]).env_clear().env("NOMAD_ADDR", serve(answers)).stdin(terminal);
-    let told = String::from_utf8(command.output().unwrap().stderr).unwrap();
-    assert!(told.contains("response code: 409"), "{told}");
+    let reported = String::from_utf8(command.output().unwrap().stderr).unwrap();
+    assert!(reported.contains("response code: 409"), "{reported}");
 }
 
 #[test]

@@ -14,10 +14,10 @@ struct Ran {
     code: i32,
 }
 
-fn run(folder: &std::path::Path, words: &[&str], input: &str) -> Ran {
+fn run(dir: &std::path::Path, words: &[&str], input: &str) -> Ran {
     let mut child = Command::new(env!("CARGO_BIN_EXE_nomadctl"))
         .args(words)
-        .current_dir(folder)
+        .current_dir(dir)
         .env_clear()
         // Nothing listens on port 9 (discard).
         .env("NOMAD_ADDR", "http://127.0.0.1:9")
@@ -37,36 +37,36 @@ const JOB: &str = "variable \"n\" {\n  default = 1\n}\njob \"x\" {\n  group \"g\
 
 #[test]
 fn an_agent_that_does_not_answer_is_named_with_what_to_do() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("x.nomad.hcl"), JOB).unwrap();
-    let status = run(folder.path(), &["job", "status"], "");
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("x.nomad.hcl"), JOB).unwrap();
+    let status = run(dir.path(), &["job", "status"], "");
     assert_eq!(status.code, 1);
     let first =
         "Error querying jobs: Get \"http://127.0.0.1:9/v1/jobs\": dial tcp 127.0.0.1:9: connect: connection refused";
     assert_eq!(status.err.lines().next(), Some(first));
     assert!(status.err.contains("nomadd agent -dev") && status.out.is_empty(), "{}", status.err);
-    let ran = run(folder.path(), &["job", "run", "x.nomad.hcl"], "");
+    let ran = run(dir.path(), &["job", "run", "x.nomad.hcl"], "");
     assert!(ran.err.starts_with("Error submitting job: Put \"http://127.0.0.1:9/v1/jobs\": dial tcp"), "{}", ran.err);
-    assert_eq!(run(folder.path(), &["job", "plan", "x.nomad.hcl"], "").code, 255);
+    assert_eq!(run(dir.path(), &["job", "plan", "x.nomad.hcl"], "").code, 255);
 }
 
 #[test]
 fn a_job_file_is_validated_without_an_agent() {
-    let folder = tempfile::tempdir().unwrap();
-    let valid = run(folder.path(), &["job", "validate", "-"], JOB);
+    let dir = tempfile::tempdir().unwrap();
+    let valid = run(dir.path(), &["job", "validate", "-"], JOB);
     let expected = "No agent is available: the job was validated locally, without the checks that depend on the cluster.\n\nJob validation successful\n";
     assert_eq!((valid.out.as_str(), valid.err.as_str(), valid.code), (expected, "", 0));
-    let wrong = run(folder.path(), &["job", "validate", "-"], "job \"x\" {\n  namespace = \"any\"\n}\n");
+    let wrong = run(dir.path(), &["job", "validate", "-"], "job \"x\" {\n  namespace = \"any\"\n}\n");
     assert!(wrong.code == 1 && wrong.err.contains("1 error occurred:\n\t* Missing job task groups"), "{}", wrong.err);
-    let misspelt = run(folder.path(), &["job", "validate", "-"], &JOB.replace("command", "comand"));
+    let misspelt = run(dir.path(), &["job", "validate", "-"], &JOB.replace("command", "comand"));
     assert!(misspelt.code == 1 && misspelt.err.contains("did you mean \"command\"?"), "{}", misspelt.err);
     assert!(misspelt.err.contains("stdin:10,9"), "{}", misspelt.err);
 }
 
 #[test]
 fn files_that_cannot_be_read_are_named() {
-    let folder = tempfile::tempdir().unwrap();
-    let whole = folder.path().canonicalize().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let whole = dir.path().canonicalize().unwrap();
     let missing = run(&whole, &["run", "nope.nomad.hcl"], "");
     assert_eq!(
         missing.err.trim_end(),
@@ -91,40 +91,40 @@ fn files_that_cannot_be_read_are_named() {
 
 #[test]
 fn the_job_that_would_be_sent_is_printed_with_its_variables() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for words in [&["job", "run", "-output", "-var", "n=4", "-"][..], &["run", "--output", "--var=n=4", "-"]] {
-        let ran = run(folder.path(), words, JOB);
+        let ran = run(dir.path(), words, JOB);
         assert_eq!(ran.code, 0, "{}", ran.err);
         let sent: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
         assert_eq!(sent["Job"]["TaskGroups"][0]["Count"], 4);
         assert!(sent["Job"]["Priority"].is_null(), "it is not canonicalised");
     }
-    let unknown = run(folder.path(), &["run", "-output", "-var", "m=4", "-"], JOB);
+    let unknown = run(dir.path(), &["run", "-output", "-var", "m=4", "-"], JOB);
     assert_eq!(unknown.code, 1);
-    assert_eq!(run(folder.path(), &["run", "-output", "-hcl2-strict=false", "-var", "m=4", "-"], JOB).code, 0);
+    assert_eq!(run(dir.path(), &["run", "-output", "-hcl2-strict=false", "-var", "m=4", "-"], JOB).code, 0);
 }
 
 #[test]
 fn variables_do_not_go_with_json() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for (flag, value) in [("-var", "n=4"), ("-var-file", "n.hcl")] {
-        let ran = run(folder.path(), &["run", "-output", "-json", flag, value, "-"], "{\"ID\": \"x\"}");
-        let told = "Invalid job options: cannot use variables with JSON files.\n";
-        assert_eq!((ran.err.as_str(), ran.code), (told, 1), "{flag}");
+        let ran = run(dir.path(), &["run", "-output", "-json", flag, value, "-"], "{\"ID\": \"x\"}");
+        let reported = "Invalid job options: cannot use variables with JSON files.\n";
+        assert_eq!((ran.err.as_str(), ran.code), (reported, 1), "{flag}");
     }
 }
 
 #[test]
 fn file_functions_resolve_paths_from_the_current_directory() {
-    let folder = tempfile::tempdir().unwrap();
-    let whole = folder.path().canonicalize().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let whole = dir.path().canonicalize().unwrap();
     let job = "job \"x\" {\n  meta {\n    a = file(\"a.txt\")\n  }\n}\n";
     std::fs::create_dir(whole.join("jobs")).unwrap();
     std::fs::write(whole.join("jobs/x.nomad.hcl"), job).unwrap();
     std::fs::write(whole.join("jobs/a.txt"), "beside the job file").unwrap();
     let missing = run(&whole, &["run", "-output", "jobs/x.nomad.hcl"], "");
-    let told = format!("no file exists at {}/a.txt", whole.display());
-    assert!(missing.code == 1 && missing.err.contains(&told), "{}", missing.err);
+    let reported = format!("no file exists at {}/a.txt", whole.display());
+    assert!(missing.code == 1 && missing.err.contains(&reported), "{}", missing.err);
     std::fs::write(whole.join("a.txt"), "here").unwrap();
     let ran = run(&whole, &["run", "-output", "jobs/x.nomad.hcl"], "");
     assert_eq!(ran.code, 0, "{}", ran.err);
@@ -134,11 +134,11 @@ fn file_functions_resolve_paths_from_the_current_directory() {
 
 #[test]
 fn a_job_file_is_read_whatever_the_environment_holds() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("x.nomad.hcl"), JOB).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("x.nomad.hcl"), JOB).unwrap();
     let ended = Command::new(env!("CARGO_BIN_EXE_nomadctl"))
         .args(["run", "-output", "x.nomad.hcl"])
-        .current_dir(folder.path())
+        .current_dir(dir.path())
         .env_clear()
         .env("COMMIT_AUTHOR", OsStr::from_bytes(b"J\xfcrgen"))
         .output()
@@ -148,79 +148,79 @@ fn a_job_file_is_read_whatever_the_environment_holds() {
 
 #[test]
 fn the_ui_flag_without_a_page_is_not_an_error() {
-    let folder = tempfile::tempdir().unwrap();
-    let plain = run(folder.path(), &["run", "-output", "-"], JOB);
-    let with = run(folder.path(), &["run", "-ui", "-output", "-"], JOB);
+    let dir = tempfile::tempdir().unwrap();
+    let plain = run(dir.path(), &["run", "-output", "-"], JOB);
+    let with = run(dir.path(), &["run", "-ui", "-output", "-"], JOB);
     assert_eq!((with.out, with.code), (plain.out, 0));
     assert_eq!(with.err, "-ui opened nothing: this output has no page in the web UI\n");
 }
 
 #[test]
 fn usage_errors_have_nomads_exit_codes() {
-    let folder = tempfile::tempdir().unwrap();
-    let code = |words: &[&str]| run(folder.path(), words, "").code;
+    let dir = tempfile::tempdir().unwrap();
+    let code = |words: &[&str]| run(dir.path(), words, "").code;
     assert_eq!(code(&[]), 127);
     assert_eq!(code(&["frobnicate"]), 127);
     assert_eq!(code(&["job", "frobnicate"]), 1);
     assert_eq!(code(&["job", "status", "-frob"]), 1);
     assert_eq!(code(&["job", "run", "-help"]), 0);
-    let format = run(folder.path(), &["fmt", "-check", "-list=true", "web.nomad.hcl"], "");
+    let format = run(dir.path(), &["fmt", "-check", "-list=true", "web.nomad.hcl"], "");
     assert!(format.code == 1 && format.err.contains("Error reading web.nomad.hcl: no such file"), "{}", format.err);
     for words in [&["quota", "inspect", "-t", "key", "app"][..], &["-namespace=a", "quota", "-help"]] {
-        let lacking = run(folder.path(), words, "");
-        let told = "nomadctl quota is not supported: nomadd has no quotas\n";
-        assert_eq!((lacking.err.as_str(), lacking.code), (told, 1), "{words:?}");
+        let lacking = run(dir.path(), words, "");
+        let reported = "nomadctl quota is not supported: nomadd has no quotas\n";
+        assert_eq!((lacking.err.as_str(), lacking.code), (reported, 1), "{words:?}");
     }
-    let check = run(folder.path(), &["check"], "");
+    let check = run(dir.path(), &["check"], "");
     assert!(check.code == 2 && check.out.starts_with("unable to query agent info: Get"), "{}", check.out);
-    let none = run(folder.path(), &["job", "run"], "");
+    let none = run(dir.path(), &["job", "run"], "");
     assert_eq!(none.err, "This command takes one argument: <path>\nFor additional help try 'nomadctl job run -help'\n");
     assert_eq!((none.code, code(&["job", "plan"])), (1, 255));
-    let misspelt = run(folder.path(), &["job", "statsu"], "");
+    let misspelt = run(dir.path(), &["job", "statsu"], "");
     assert!(misspelt.err.contains("status"), "{}", misspelt.err);
 }
 
 #[test]
 fn an_example_is_written_once_even_without_an_agent() {
-    let folder = tempfile::tempdir().unwrap();
-    let first = run(folder.path(), &["job", "init", "-short"], "");
+    let dir = tempfile::tempdir().unwrap();
+    let first = run(dir.path(), &["job", "init", "-short"], "");
     assert_eq!((first.out.as_str(), first.code), ("Example job file written to example.nomad.hcl\n", 0));
-    let again = run(folder.path(), &["init", "-short"], "");
+    let again = run(dir.path(), &["init", "-short"], "");
     assert_eq!((again.err.as_str(), again.code), ("Job 'example.nomad.hcl' already exists\n", 1));
-    assert_eq!(run(folder.path(), &["run", "-output", "example.nomad.hcl"], "").code, 0);
+    assert_eq!(run(dir.path(), &["run", "-output", "example.nomad.hcl"], "").code, 0);
 }
 
 #[test]
 fn the_build_can_make_completions_and_pages() {
-    let folder = tempfile::tempdir().unwrap();
-    let completions = run(folder.path(), &["completions", "bash"], "");
+    let dir = tempfile::tempdir().unwrap();
+    let completions = run(dir.path(), &["completions", "bash"], "");
     assert!(completions.code == 0 && completions.out.contains("nomadctl"));
-    assert_eq!(run(folder.path(), &["man", "."], "").code, 0);
-    assert!(folder.path().join("nomadctl-job-run.1").is_file());
+    assert_eq!(run(dir.path(), &["man", "."], "").code, 0);
+    assert!(dir.path().join("nomadctl-job-run.1").is_file());
 }
 
 #[test]
 fn dependencies_reach_the_job_and_its_json_is_read_without_a_flag() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let job = JOB.replace(
         "  group \"g\" {\n",
         "  depends_on \"db\" {}\n  group \"g\" {\n    depends_on \"a\" { condition = \"complete\" }\n",
     );
-    let json = run(folder.path(), &["run", "-output", "-"], &job).out;
+    let json = run(dir.path(), &["run", "-output", "-"], &job).out;
     let sent: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(sent["Job"]["DependsOn"][0]["Name"], "db");
     assert_eq!(sent["Job"]["TaskGroups"][0]["DependsOn"][0]["Condition"], "complete");
-    assert_eq!(run(folder.path(), &["run", "-output", "-"], &json).out, json);
-    assert!(!run(folder.path(), &["run", "-output", "-"], JOB).out.contains("DependsOn"));
+    assert_eq!(run(dir.path(), &["run", "-output", "-"], &json).out, json);
+    assert!(!run(dir.path(), &["run", "-output", "-"], JOB).out.contains("DependsOn"));
 }
 
 #[test]
 fn fmt_checks_lists_and_rewrites_files() {
     use std::os::unix::fs::PermissionsExt as _;
-    let folder = tempfile::tempdir().unwrap();
-    let path = |name: &str| folder.path().join(name);
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name);
     let fmt = |words: &[&str]| {
-        let ran = run(folder.path(), &[&["fmt"], words].concat(), "a=1\n");
+        let ran = run(dir.path(), &[&["fmt"], words].concat(), "a=1\n");
         (ran.out, ran.code)
     };
     std::fs::create_dir(path("sub")).unwrap();
@@ -238,7 +238,7 @@ fn fmt_checks_lists_and_rewrites_files() {
     assert_eq!(path("a.hcl").metadata().unwrap().permissions().mode() & 0o777, 0o640);
 
     std::fs::write(path("broken.hcl"), "a {\n").unwrap();
-    let ran = run(folder.path(), &["fmt", "-recursive"], "");
+    let ran = run(dir.path(), &["fmt", "-recursive"], "");
     assert!(ran.code == 1 && ran.err.starts_with("broken.hcl:1,3-4: "), "{}", ran.err);
     assert_eq!(std::fs::read_to_string(path("broken.hcl")).unwrap(), "a {\n");
     assert_eq!(std::fs::read_to_string(path("sub/b.nomad")).unwrap(), "a = 1 # one\n");
@@ -246,10 +246,10 @@ fn fmt_checks_lists_and_rewrites_files() {
 
 #[test]
 fn the_ui_is_opened_by_the_browser_that_is_configured() {
-    let folder = tempfile::tempdir().unwrap();
-    let shown = run(folder.path(), &["ui", "-show-url", "-namespace=a", "x/y"], "");
+    let dir = tempfile::tempdir().unwrap();
+    let shown = run(dir.path(), &["ui", "-show-url", "-namespace=a", "x/y"], "");
     assert_eq!(shown.out, "URL for web UI: http://127.0.0.1:9/ui/jobs/x%2Fy@a?namespace=a\n");
-    let (script, opened) = (folder.path().join("browser"), folder.path().join("opened"));
+    let (script, opened) = (dir.path().join("browser"), dir.path().join("opened"));
     std::fs::write(&script, format!("echo \"$1 $NOMAD_TOKEN\" > {}\n", opened.display())).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
     command.arg("ui").env_clear().env("NOMAD_ADDR", "http://127.0.0.1:9").env("NOMAD_TOKEN", "secret");
@@ -265,7 +265,7 @@ fn the_ui_is_opened_by_the_browser_that_is_configured() {
 
 #[test]
 fn what_cannot_be_seen_in_a_job_file_is_named() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let heredoc = JOB.replace("\"/bin/true\"", "<<EOT\n/bin/true\nEOT");
     for (job, code, named) in [
         (JOB.replace("    count", "\u{a0}   count"), 1, "U+00A0"),
@@ -279,7 +279,7 @@ fn what_cannot_be_seen_in_a_job_file_is_named() {
             "HCL1, its error is: stdin:5,3",
         ),
     ] {
-        let ran = run(folder.path(), &["run", "-output", "-"], &job);
+        let ran = run(dir.path(), &["run", "-output", "-"], &job);
         assert!(ran.code == code && ran.err.contains(named), "{named}: {}", ran.err);
     }
 }

@@ -72,13 +72,13 @@ fn resolved_or_saved(name: &str, found: Result<Option<SocketAddr>, String>, save
             let text = nomadd_fs::read_text(saved, MAX_STATE_FILE_BYTES).unwrap_or_default();
             let last = text.trim_end().split_once(' ').filter(|(of, _)| *of == name);
             let last = last.and_then(|(_, address)| address.parse::<SocketAddr>().ok()).filter(is_local);
-            let told = last.map_or_else(|| name.to_owned(), |address| address.to_string());
+            let reported = last.map_or_else(|| name.to_owned(), |address| address.to_string());
             tracing::warn!(
                 %reason,
-                "cannot resolve the name {name:?} in advertise.rpc, so {told} is advertised; if peers cannot reach \
+                "cannot resolve the name {name:?} in advertise.rpc, so {reported} is advertised; if peers cannot reach \
                  this server there, restart the agent once the name resolves"
             );
-            told
+            reported
         }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use nomadd_client::{Client, ServeTunnel};
+use nomadd_client::{Client, TunnelHandler};
 use nomadd_config::{Config, Interfaces, Loaded, Mode};
 use nomadd_gossip::hosts::ADDRESS_ATTRIBUTE;
 use nomadd_http::{AgentInfo, App, Forwarder, Limits, Listener};
@@ -128,7 +128,7 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
     let mut signals = Signals::listen().context("cannot listen for signals")?;
     let runtime = Runtime::real(threads);
     // Each task and each connection needs at least one file descriptor.
-    let files = nomadd_client::open_more_files();
+    let files = nomadd_client::raise_nofile_limit();
     allocator::start_reclaimer(&runtime);
     let recorder = MetricsRecorder::install();
     let listeners = bind(&config).await?;
@@ -195,7 +195,7 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
         role.client
             .serve_task_api(Arc::new(move |stream| Box::pin(nomadd_http::serve_task_api(for_tasks.clone(), stream))));
         let app = app.clone();
-        let serve: ServeTunnel = Arc::new(move |tunnel| Box::pin(nomadd_http::serve_stream(app.clone(), tunnel)));
+        let serve: TunnelHandler = Arc::new(move |tunnel| Box::pin(nomadd_http::serve_stream(app.clone(), tunnel)));
         role.client.offer(Arc::clone(&role.connection), serve);
     }
     let limits = Limits {
@@ -218,7 +218,7 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
     let (code, gracefully) = wait(&reload, &mut signals, &runtime).await;
     sd_notify::notify("STOPPING=1");
     if let Some(role) = &client {
-        role.client.agent_ends();
+        role.client.begin_shutdown();
     }
     // An agent that is being restarted, as by a package upgrade, neither drains nor leaves.
     let leaves = gracefully && !stop_reason::is_restart().await;
@@ -243,7 +243,7 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
     let stop = async {
         discovery.stop().await;
         match &client {
-            Some(role) if is_development => role.client.end_everything().await,
+            Some(role) if is_development => role.client.destroy_allocations().await,
             Some(role) if !machine_goes => role.client.announce_stop(&*role.connection).await,
             _ => {}
         }

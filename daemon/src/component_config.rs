@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use nomadd_client::{
-    Bridge, ClientConfig, Family, GcConfig, Hairpin, HostNetwork, HostVolume, Journal, Loopback, NetworkConfig, Reach,
-    Reserved, SupervisorChoice,
+    Bridge, ClientConfig, Family, GcConfig, Hairpin, HostNetwork, HostVolume, Journal, Loopback, NetworkConfig,
+    PortBindScope, Reserved, SupervisorChoice,
 };
 use nomadd_config::{Config, Mode};
 use nomadd_model::{PreemptionConfig, SchedulerConfiguration, Text};
@@ -46,12 +46,12 @@ pub fn server(config: &Config, name: &str, id: &str, directory: PathBuf) -> noma
     server.heartbeats.min_ttl = of.min_heartbeat_ttl;
     server.heartbeats.max_per_second = of.max_heartbeats_per_second;
     server.heartbeats.failover_ttl = of.failover_heartbeat_ttl;
-    server.collection.job_interval = of.gc.job_interval;
-    server.collection.evaluation_age = of.gc.evaluation;
-    server.collection.batch_evaluation_age = of.gc.batch_evaluation;
-    server.collection.job_age = of.gc.job;
-    server.collection.deployment_age = of.gc.deployment;
-    server.collection.node_age = of.gc.node;
+    server.gc.job_interval = of.gc.job_interval;
+    server.gc.evaluation_age = of.gc.evaluation;
+    server.gc.batch_evaluation_age = of.gc.batch_evaluation;
+    server.gc.job_age = of.gc.job;
+    server.gc.deployment_age = of.gc.deployment;
+    server.gc.node_age = of.gc.node;
     server.job_max_count = of.job_max_count;
     server.enabled_schedulers.clone_from(&of.enabled_schedulers);
     let nomadd_config::Search { fuzzy_enabled, limit_query, limit_results, min_term_length } = of.search;
@@ -187,7 +187,11 @@ pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<Cl
             ..Bridge::default()
         },
         // As in Nomad, named host networks are kept apart: servers can assign the same port once on each.
-        reach: if network.wildcard && of.host_networks.is_empty() { Reach::EveryAddress } else { Reach::OwnAddress },
+        port_bind_scope: if network.wildcard && of.host_networks.is_empty() {
+            PortBindScope::EveryAddress
+        } else {
+            PortBindScope::OwnAddress
+        },
     };
     client.min_dynamic_port = of.min_dynamic_port;
     client.max_dynamic_port = of.max_dynamic_port;
@@ -240,14 +244,14 @@ pub mod tests {
     fn ports_are_mapped_on_all_addresses_only_without_host_networks() {
         let directory = tempfile::tempdir().unwrap();
         for (line, expected) in [
-            ("", Reach::EveryAddress),
-            ("bind_wildcard_default_host_network = false", Reach::OwnAddress),
-            ("host_network \"vpn\" {\n    cidr = \"10.8.0.0/16\"\n  }", Reach::OwnAddress),
+            ("", PortBindScope::EveryAddress),
+            ("bind_wildcard_default_host_network = false", PortBindScope::OwnAddress),
+            ("host_network \"vpn\" {\n    cidr = \"10.8.0.0/16\"\n  }", PortBindScope::OwnAddress),
         ] {
             let config = loaded(&format!("client {{\n  {line}\n}}\n")).config;
             let config = Config { data_dir: Some(directory.path().to_owned()), ..config };
             let client = client(&config, &DataDirs::prepare(&config).unwrap(), "n").unwrap();
-            assert_eq!(client.network.reach, expected, "{line}");
+            assert_eq!(client.network.port_bind_scope, expected, "{line}");
         }
     }
 

@@ -21,11 +21,11 @@ fn foreign_plugins(config: &Config) -> Vec<String> {
     let is_program = |entry: &std::fs::DirEntry| {
         entry.metadata().is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
     };
-    let sentence = |entry: std::fs::DirEntry| {
+    let message = |entry: std::fs::DirEntry| {
         let path = entry.path();
         format!("{} is a Nomad plugin, which this agent cannot load; it is ignored", path.display())
     };
-    entries.filter(is_program).map(sentence).collect()
+    entries.filter(is_program).map(message).collect()
 }
 
 /// Checks the driver blocks and the gossip key, which the configuration loader cannot check. Returns all warnings.
@@ -119,20 +119,20 @@ mod tests {
     #[test]
     fn a_drain_that_no_signal_triggers_draws_a_warning() {
         let drains = "client {\n  drain_on_shutdown {\n    deadline = \"5m\"\n  }\n}\n";
-        let is_told = |text: &str| {
+        let is_reported = |text: &str| {
             let warnings = check(&loaded(text)).unwrap();
             warnings.iter().any(|warning| warning.contains("client.drain_on_shutdown has no effect"))
         };
-        assert!(is_told(drains) && !is_told(""));
-        assert!(!is_told(&format!("leave_on_interrupt = true\n{drains}")));
-        assert!(is_told(&format!("leave_on_terminate = true\n{drains}")), "systemd sends the other signal");
+        assert!(is_reported(drains) && !is_reported(""));
+        assert!(!is_reported(&format!("leave_on_interrupt = true\n{drains}")));
+        assert!(is_reported(&format!("leave_on_terminate = true\n{drains}")), "systemd sends the other signal");
     }
 
     #[test]
     fn an_invalid_gossip_key_is_rejected_without_being_shown() {
         let of = |key: &str| check(&loaded(&format!("server {{\n  enabled = true\n  encrypt = \"{key}\"\n}}\n")));
-        let told = of("c2hvcnQ=").unwrap_err();
-        assert!(told.contains("`encrypt`) has 5 bytes") && !told.contains("c2hvcnQ"), "{told}");
+        let reported = of("c2hvcnQ=").unwrap_err();
+        assert!(reported.contains("`encrypt`) has 5 bytes") && !reported.contains("c2hvcnQ"), "{reported}");
         of("cg8StVXbQJ0gPvMd9o7yrg==").unwrap();
     }
 

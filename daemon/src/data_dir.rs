@@ -164,8 +164,8 @@ mod tests {
         config.client.alloc_dir = Some(disk.join("alloc"));
         DataDirs::prepare(&config).unwrap();
         std::fs::create_dir(before.join("db")).unwrap();
-        let told = DataDirs::prepare(&config).err().unwrap().to_string();
-        assert!(told.contains(before.to_str().unwrap()) && told.contains(now.to_str().unwrap()), "{told}");
+        let reported = DataDirs::prepare(&config).err().unwrap().to_string();
+        assert!(reported.contains(before.to_str().unwrap()) && reported.contains(now.to_str().unwrap()), "{reported}");
         std::fs::create_dir(disk.join("images")).unwrap();
         std::fs::rename(before, now).unwrap();
         DataDirs::prepare(&config).unwrap();

@@ -10,7 +10,7 @@ use nomadd_model::NodeId;
 use nomadd_rpc::{Class, Network, RpcError, Tunnel, TunnelHello};
 use nomadd_runtime::Runtime;
 use nomadd_server::Server;
-use nomadd_server::peers::Company;
+use nomadd_server::peers::ClusterMode;
 
 /// The forwarder of an agent with a server.
 pub struct ServerForwarder {
@@ -29,9 +29,9 @@ impl ServerForwarder {
 #[async_trait]
 impl Forwarder for ServerForwarder {
     fn role(&self) -> AgentRole {
-        match (self.server.leads(), self.server.company()) {
-            (true, Company::Alone) => AgentRole::Alone,
-            (true, Company::Others) => AgentRole::Leader,
+        match (self.server.leads(), self.server.cluster_mode()) {
+            (true, ClusterMode::Alone) => AgentRole::Alone,
+            (true, ClusterMode::Others) => AgentRole::Leader,
             (false, _) => AgentRole::Follower,
         }
     }
@@ -53,10 +53,11 @@ impl Forwarder for ServerForwarder {
             return Ok(Peer::Here);
         }
         let full = format!("{name}.{}", config.region);
-        let told = self.server.cluster().map(nomadd_server::cluster::Cluster::servers).unwrap_or_default();
-        let found =
-            told.into_iter().find(|told| *told.name == *name || *told.name == *full || told.id.to_string() == name);
-        found.map(|told| self.address_of(told.rpc)).ok_or_else(|| ForwardError::UnknownServer(name.to_owned()))
+        let reported = self.server.cluster().map(nomadd_server::cluster::Cluster::servers).unwrap_or_default();
+        let found = reported
+            .into_iter()
+            .find(|reported| *reported.name == *name || *reported.name == *full || reported.id.to_string() == name);
+        found.map(|reported| self.address_of(reported.rpc)).ok_or_else(|| ForwardError::UnknownServer(name.to_owned()))
     }
     fn region(&self, name: &str) -> Result<Peer, ForwardError> {
         let mut there = self.server.cluster().map(|cluster| cluster.alive_in(name)).unwrap_or_default();
@@ -70,13 +71,13 @@ impl Forwarder for ServerForwarder {
         if self.node == Some(id) {
             return Ok(Peer::Here);
         }
-        if self.server.streams().holds(id) {
+        if self.server.streams().is_connected(id) {
             return Ok(Peer::Node(id));
         }
         if self.server.state().node(id).is_none() {
             return Err(ForwardError::NoNode(format!("Unknown node {id}")));
         }
-        match self.server.who_holds(id).await {
+        match self.server.find_server_for_node(id).await {
             Some(other) => Ok(Peer::Server(other.address)),
             None => {
                 Err(ForwardError::NoNode(format!("no server has a connection with node {id}; is its agent running?")))
@@ -95,7 +96,7 @@ impl Forwarder for ServerForwarder {
                 connection.tunnel(TunnelHello::Http).await.map_err(unreachable)
             }
             Peer::Node(id) => {
-                let order = self.server.streams().order(*id, self.runtime.seeds.id());
+                let order = self.server.streams().open_tunnel(*id, self.runtime.seeds.id());
                 order.await.map_err(|error| ForwardError::NoNode(format!("node {id}: {error}")))
             }
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use nomadd_config::{Config, Mode};
 use nomadd_gossip::hosts::{Credentials, HostPool, LocalHost, PoolCredentials};
-use nomadd_gossip::{Pace, Sockets};
+use nomadd_gossip::{Sockets, Timing};
 use nomadd_model::Host;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{Connection, Method, Network};
@@ -146,7 +146,7 @@ impl Hosts {
         let Some(HostPort { sockets, advertise, store }) = port else {
             return Self { local, pool: None, server, node };
         };
-        let pool = HostPool::new(local.clone(), sockets, advertise, Pace::hosts(), runtime.clone());
+        let pool = HostPool::new(local.clone(), sockets, advertise, Timing::hosts(), runtime.clone());
         let seeds = watch::Sender::default();
         let member = Arc::new(Membership { pool: pool.clone(), store, seeds, runtime: runtime.clone() });
         runtime.tasks.spawn(TaskKind::Gossip, Arc::clone(&member).keep_joining());

@@ -96,11 +96,11 @@ pub async fn once(gossip: &Gossip, written: &[String], port: u16) -> anyhow::Res
 /// Describes why no server was joined.
 fn reasons(report: &JoinReport) -> String {
     if report.errors.is_empty() {
-        let told = match report.own {
+        let reported = match report.own {
             true => "the list names only this server; add the addresses of the others",
             false => "the list has no addresses",
         };
-        return told.to_owned();
+        return reported.to_owned();
     }
     let reasons: Vec<String> = report.errors.iter().map(|(_, error)| error.to_string()).collect();
     reasons.join("; ")

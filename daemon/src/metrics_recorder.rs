@@ -164,10 +164,10 @@ impl MetricsRecorder {
         for (key, all) in self.distributions() {
             let name = flat(key.name());
             head(&mut text, &name, "summary");
-            for (part, told) in QUANTILES {
+            for (part, reported) in QUANTILES {
                 // Prometheus' client libraries report NaN if there are no recent samples.
                 let value = all.newest(running).map_or(f64::NAN, |newest| newest.quantile(part));
-                let labels = braces(of_key(&key).chain([("quantile", told)]));
+                let labels = braces(of_key(&key).chain([("quantile", reported)]));
                 let _infallible = writeln!(text, "{name}{labels} {value}");
             }
             let _infallible = writeln!(text, "{name}_sum{} {}", braces(of_key(&key)), all.sum);

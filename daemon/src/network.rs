@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use nomadd_config::{Config, Tls, TlsVersion};
 use nomadd_http::Encryption;
 use nomadd_rpc::{
-    Class, Connection, Dial, Https, HttpsClients, Limits, Network, NetworkConfig, Oldest, Reach, Role, TlsFiles,
-    TlsRules, Upgrade,
+    Class, Connection, Dial, Https, HttpsClients, Limits, MinTlsVersion, Network, NetworkConfig, Reachability, Role,
+    TlsFiles, TlsRules, Upgrade,
 };
 use nomadd_runtime::Runtime;
 
@@ -30,7 +30,7 @@ impl Dial for Dialer {
     fn dial_region(&self, address: &str, region: &nomadd_model::Text) -> Arc<dyn Connection> {
         self.0.to_region(address, Class::Calls, region)
     }
-    async fn probe(&self, address: &str) -> Reach {
+    async fn probe(&self, address: &str) -> Reachability {
         self.0.probe(address).await
     }
 }
@@ -50,13 +50,13 @@ pub struct Security {
 }
 
 fn files(tls: &Tls) -> Option<TlsFiles> {
-    let oldest = match tls.min_version {
-        TlsVersion::V12 => Oldest::Tls12,
-        TlsVersion::V13 => Oldest::Tls13,
+    let min_version = match tls.min_version {
+        TlsVersion::V12 => MinTlsVersion::Tls12,
+        TlsVersion::V13 => MinTlsVersion::Tls13,
     };
     let suites = tls.cipher_suites.iter().map(|name| (*name).to_owned()).collect();
     let (ca, cert, key) = (tls.ca_file.clone()?, tls.cert_file.clone()?, tls.key_file.clone()?);
-    Some(TlsFiles { ca, cert, key, rules: TlsRules { oldest, suites } })
+    Some(TlsFiles { ca, cert, key, rules: TlsRules { min_version, suites } })
 }
 
 impl Security {

@@ -2,7 +2,7 @@
 //! Other changed keys are logged, because they need a restart.
 
 use nomadd_client::Client;
-use nomadd_config::{Config, Tls, Written};
+use nomadd_config::{Config, RawConfig, Tls};
 use nomadd_runtime::log::{Level, Log};
 
 use crate::agent;
@@ -26,7 +26,7 @@ pub struct Reload {
     /// The files and flags to load.
     pub options: Options,
     /// The raw configuration at start-up.
-    pub written: Written,
+    pub written: RawConfig,
     /// The configuration in use.
     pub config: Config,
     /// The agent's log.

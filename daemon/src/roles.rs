@@ -11,13 +11,13 @@ use nomadd_client::servers::Servers;
 use nomadd_client::{Client, ClientConfig};
 use nomadd_config::{Config, Mode};
 use nomadd_gossip::hosts::ADDRESS_TAG;
-use nomadd_gossip::{Gossip, Keyring, Pace};
+use nomadd_gossip::{Gossip, Keyring, Timing};
 use nomadd_model::Text;
 use nomadd_raft::{Bootstrap, Durability, Raft, Recovered};
 use nomadd_rpc::{Connection, Dial, InProcess, Network, RpcListener};
 use nomadd_runtime::{Runtime, TaskKind};
 use nomadd_server::cluster::Cluster;
-use nomadd_server::{Server, Surface};
+use nomadd_server::{RpcService, Server};
 use nomadd_state::CommandSet;
 use tokio::time::Instant;
 
@@ -46,7 +46,7 @@ pub struct ServerRole {
     pub raft: Raft,
     pub recovered: Recovered,
     /// The RPC service for other agents.
-    pub surface: Surface,
+    pub surface: RpcService,
     pub gossip: Option<Gossip>,
     pub encrypted: bool,
 }
@@ -81,7 +81,7 @@ impl ServerRole {
         let mut server_config = component_config::server(config, name, &id, dirs.server.clone());
         server_config.dial = Some(dialer);
         let server = Server::start(server_config, raft.clone(), runtime.clone()).context("cannot start the server")?;
-        let surface = Surface::new(server.clone());
+        let surface = RpcService::new(server.clone());
         for listener in listeners {
             listener.serve(network, Arc::new(surface.clone()), runtime);
         }
@@ -108,7 +108,7 @@ impl ServerRole {
 
     /// Leaves gracefully: transfers leadership and announces the departure.
     pub async fn leave(&self) {
-        if self.server.leads() && !self.server.others().is_empty() {
+        if self.server.leads() && !self.server.peer_servers().is_empty() {
             match tokio::time::timeout(TRANSFER_TIMEOUT, self.raft.transfer(None)).await {
                 Ok(Ok(())) => tracing::info!("transferred leadership"),
                 Ok(Err(error)) => tracing::warn!(%error, "leadership transfer failed"),
@@ -119,7 +119,7 @@ impl ServerRole {
             gossip.leave().await;
             // Keep serving until removed: with two voters, both are needed to commit the removal.
             let removed = tokio::time::timeout(REMOVAL_TIMEOUT, self.raft.until_removed());
-            if !self.server.others().is_empty() && removed.await.is_err() {
+            if !self.server.peer_servers().is_empty() && removed.await.is_err() {
                 tracing::warn!(
                     "timed out waiting for the other servers to remove this one; check nomadctl operator raft \
                      list-peers on one of them"
@@ -130,7 +130,7 @@ impl ServerRole {
 
     /// Stops without leaving. A leader transfers leadership first, which avoids an election timeout.
     pub async fn stop(&self) {
-        if self.server.leads() && !self.server.others().is_empty() {
+        if self.server.leads() && !self.server.peer_servers().is_empty() {
             // If the transfer fails, the other servers hold an election.
             let _either = tokio::time::timeout(TRANSFER_TIMEOUT, self.raft.transfer(None)).await;
         }
@@ -167,9 +167,9 @@ async fn listen(config: &Config) -> anyhow::Result<Vec<RpcListener>> {
     Ok(listeners)
 }
 
-fn keyring(config: &Config, folder: &Path) -> anyhow::Result<Option<Keyring>> {
+fn keyring(config: &Config, directory: &Path) -> anyhow::Result<Option<Keyring>> {
     let first = Some(config.server.encrypt.0.as_str()).filter(|key| !key.is_empty());
-    Keyring::load(&folder.join("serf.keyring"), first).context("cannot use the gossip keys (server.encrypt)")
+    Keyring::load(&directory.join("serf.keyring"), first).context("cannot use the gossip keys (server.encrypt)")
 }
 
 async fn gossip(
@@ -192,8 +192,8 @@ async fn gossip(
         advertise,
         tags,
         keyring,
-        folder: Some(dirs.server.join("serf")),
-        pace: Pace::default(),
+        directory: Some(dirs.server.join("serf")),
+        timing: Timing::default(),
         runtime: runtime.clone(),
     };
     Gossip::start(settings).await.context("cannot start gossip")
@@ -218,7 +218,7 @@ fn local_server_list(role: &ServerRole, config: &Config, network: &Network, runt
     let own = InProcess::new(Arc::new(role.surface.clone()));
     let dial = LocalFirstDialer { address: config.advertise_rpc.clone(), own, others: Dialer(network.clone()) };
     let servers = Servers::start(Vec::new(), &config.region, Arc::new(dial), runtime.clone());
-    servers.keep_to(&config.advertise_rpc);
+    servers.pin_to_local(&config.advertise_rpc);
     if role.gossip.is_some() {
         runtime.tasks.spawn(TaskKind::Background, failover_loop(servers.clone(), role.server.clone()));
     }
@@ -235,10 +235,10 @@ async fn failover_loop(servers: Servers, server: Server) {
             last_healthy = Instant::now();
             if std::mem::take(&mut failed_over) {
                 tracing::info!("the local server is up to date again; the client has switched back to it");
-                servers.keep_to(&server.config().rpc_address);
+                servers.pin_to_local(&server.config().rpc_address);
             }
         } else if !failed_over && last_healthy.elapsed() > FAILOVER_DELAY {
-            let others = others(&server);
+            let others = peer_servers(&server);
             if !others.is_empty() {
                 tracing::warn!("the local server is not up to date; the client is using other servers");
                 servers.set(others);
@@ -250,12 +250,12 @@ async fn failover_loop(servers: Servers, server: Server) {
 
 /// The RPC addresses of the cluster's other servers. Gossip may include servers of another cluster, so it is used only
 /// by a server without a log.
-fn others(server: &Server) -> Vec<String> {
+fn peer_servers(server: &Server) -> Vec<String> {
     let members = server.raft().configuration().members.into_iter();
     let mut known: Vec<String> = members.map(|member| member.server.address).collect();
     if known.is_empty() {
-        let told = server.cluster().map(|cluster| cluster.alive_in(&server.config().region)).unwrap_or_default();
-        known.extend(told.into_iter().map(|told| told.rpc));
+        let reported = server.cluster().map(|cluster| cluster.alive_in(&server.config().region)).unwrap_or_default();
+        known.extend(reported.into_iter().map(|reported| reported.rpc));
     }
     known.retain(|address| *address != *server.config().rpc_address);
     known

@@ -64,7 +64,7 @@ pub async fn drain(app: &App, client: &Client, drain: Drain) {
         Ok::<_, String>(())
     };
     match tokio::time::timeout_at(end, empty).await {
-        Ok(Ok(())) => match tokio::time::timeout_at(end, client.handed_over()).await {
+        Ok(Ok(())) => match tokio::time::timeout_at(end, client.wait_for_migrations()).await {
             Ok(()) => print_line(format_args!("==> Drained")),
             Err(_) => tracing::warn!("this node was drained, but the files of some allocations were not migrated"),
         },
@@ -112,8 +112,8 @@ async fn ended(app: &App, node: NodeId) {
 
 /// Whether an allocation, in its API form, must stop on this node and has not yet.
 fn is_leaving(allocation: &Value) -> bool {
-    let told = allocation["DesiredTransition"]["Migrate"] == true || allocation["DesiredStatus"] != "run";
-    told && !["complete", "failed", "lost"].iter().any(|status| allocation["ClientStatus"] == *status)
+    let reported = allocation["DesiredTransition"]["Migrate"] == true || allocation["DesiredStatus"] != "run";
+    reported && !["complete", "failed", "lost"].iter().any(|status| allocation["ClientStatus"] == *status)
 }
 
 #[cfg(test)]

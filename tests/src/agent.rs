@@ -31,7 +31,7 @@ pub struct Agent {
     /// The gossip port.
     pub serf: u16,
     /// The directory with its configuration, data and log.
-    pub folder: TempDir,
+    pub directory: TempDir,
     /// The network namespace that it runs in, or `None` for this machine's.
     pub namespace: Option<String>,
     /// The binary that it is started from.
@@ -41,10 +41,10 @@ pub struct Agent {
 
 /// The path of a binary of this build.
 pub fn binary(name: &str) -> PathBuf {
-    let mut folder = std::env::current_exe().expect("the test has a path");
+    let mut directory = std::env::current_exe().expect("the test has a path");
     // target/release/deps/test-123 → target/release
-    while folder.pop() {
-        let candidate = folder.join(name);
+    while directory.pop() {
+        let candidate = directory.join(name);
         if candidate.is_file() {
             return candidate;
         }
@@ -60,13 +60,13 @@ const PORTS: std::ops::Range<u16> = 10_000..19_000;
 /// test processes.
 pub fn free_port() -> u16 {
     static HELD: Mutex<Vec<File>> = Mutex::new(Vec::new());
-    let folder = std::env::temp_dir().join("nomadd-test-ports");
-    std::fs::create_dir_all(&folder).expect("a folder for the locks of ports");
+    let directory = std::env::temp_dir().join("nomadd-test-ports");
+    std::fs::create_dir_all(&directory).expect("a directory for the locks of ports");
     let mut held = HELD.lock().unwrap_or_else(PoisonError::into_inner);
     // Test processes start at different offsets, so that they seldom try the same ports.
     let begin = (std::process::id() as usize * 37 + held.len()) % PORTS.len();
     for port in PORTS.skip(begin).chain(PORTS) {
-        let lock = File::options().create(true).truncate(false).write(true).open(folder.join(port.to_string()));
+        let lock = File::options().create(true).truncate(false).write(true).open(directory.join(port.to_string()));
         let Ok(lock) = lock else { continue };
         if lock.try_lock().is_ok() && TcpListener::bind(("127.0.0.1", port)).is_ok() {
             held.push(lock);
@@ -105,20 +105,20 @@ impl Agent {
 
     /// The same on another address of this host.
     pub fn prepare_at(host: &str, flags: &[&str], configuration: &str) -> Self {
-        let folder = tempfile::Builder::new().prefix("nomadd-test-").tempdir().expect("a temporary folder");
+        let directory = tempfile::Builder::new().prefix("nomadd-test-").tempdir().expect("a temporary directory");
         let (port, rpc, serf) = (free_port(), free_port(), free_port());
         let data = if flags.contains(&"-dev") {
             String::new()
         } else {
-            format!("data_dir = \"{}\"\n", folder.path().join("data").display())
+            format!("data_dir = \"{}\"\n", directory.path().join("data").display())
         };
         let text = format!("{data}ports {{\n  http = {port}\n  rpc = {rpc}\n  serf = {serf}\n}}\n{configuration}");
-        let file = folder.path().join("agent.hcl");
+        let file = directory.path().join("agent.hcl");
         std::fs::write(&file, text).expect("the configuration is written");
         let mut arguments = vec!["agent".to_owned(), format!("-config={}", file.display())];
         if !configuration.contains("discovery {") {
             // A separate file, because tests append to the main one and assert its line numbers.
-            let file = folder.path().join("no-discovery.hcl");
+            let file = directory.path().join("no-discovery.hcl");
             std::fs::write(&file, NO_DISCOVERY).expect("the configuration is written");
             arguments.push(format!("-config={}", file.display()));
         }
@@ -129,7 +129,7 @@ impl Agent {
             port,
             rpc,
             serf,
-            folder,
+            directory,
             namespace: None,
             program: binary("nomadd"),
             arguments,
@@ -250,13 +250,13 @@ impl Agent {
     }
     /// Runs nomadctl against it.
     pub async fn ctl(&self, arguments: &[&str]) -> Finished {
-        ctl(&self.address(), arguments, self.folder.path()).await
+        ctl(&self.address(), arguments, self.directory.path()).await
     }
     /// Runs nomadctl until it succeeds, since requests fail during a leader change. Returns its output.
-    pub async fn order(&self, arguments: &[&str]) -> String {
+    pub async fn ctl_with_retry(&self, arguments: &[&str]) -> String {
         until("the order is taken", || async {
-            let said = self.ctl(arguments).await;
-            if said.code == 0 { Ok(said.out) } else { Err(said) }
+            let output = self.ctl(arguments).await;
+            if output.code == 0 { Ok(output.out) } else { Err(output) }
         })
         .await
     }
@@ -265,17 +265,17 @@ impl Agent {
         std::fs::read_to_string(self.log_path()).unwrap_or_default()
     }
     fn log_path(&self) -> PathBuf {
-        self.folder.path().join("agent.log")
+        self.directory.path().join("agent.log")
     }
     /// Writes a file into the agent's directory.
     pub fn file(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.folder.path().join(name);
+        let path = self.directory.path().join(name);
         std::fs::write(&path, text).expect("the file is written");
         path
     }
     /// The agent's directory.
     pub fn path(&self) -> &Path {
-        self.folder.path()
+        self.directory.path()
     }
 
     /// Waits until the node is ready for allocations.
@@ -297,7 +297,7 @@ impl Drop for Agent {
             let _ended = child.wait();
         }
         // A durable agent's tasks outlive it, so kill those whose allocation is in this directory.
-        for pid in crate::process::with_environment(&self.folder.path().display().to_string()) {
+        for pid in crate::process::with_environment(&self.directory.path().display().to_string()) {
             let _gone = Command::new("kill").args(["-KILL", &pid.to_string()]).status();
         }
         // Mounts of remaining allocations would prevent the removal of the directory.
@@ -305,7 +305,7 @@ impl Drop for Agent {
         let below = mounts
             .lines()
             .filter_map(|line| line.split(' ').nth(1))
-            .filter(|place| Path::new(place).starts_with(self.folder.path()));
+            .filter(|place| Path::new(place).starts_with(self.directory.path()));
         for place in below {
             let _gone = Command::new("umount").args(["-l", place]).status();
         }

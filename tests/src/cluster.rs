@@ -27,7 +27,7 @@ pub struct Cluster {
 
 /// Additions to the agents' configurations.
 #[derive(Clone, Debug, Default)]
-pub struct More {
+pub struct ExtraConfig {
     /// Inserted into the `server` block.
     pub server: String,
     /// Prepended to each server's file.
@@ -57,8 +57,8 @@ pub fn client(name: &str, servers: &[Agent]) -> Agent {
 }
 
 /// The `tls` block for a role, `server` or `client`, with the certificates that `nomadctl tls` created in a directory.
-pub fn tls(folder: &Path, role: &str) -> String {
-    let path = |name: &str| folder.join(name).display().to_string();
+pub fn tls(directory: &Path, role: &str) -> String {
+    let path = |name: &str| directory.join(name).display().to_string();
     format!(
         "tls {{\n  rpc = true\n  verify_server_hostname = true\n  ca_file = \"{}\"\n  cert_file = \"{}\"\n  key_file = \"{}\"\n}}\n",
         path("nomad-agent-ca.pem"),
@@ -70,11 +70,11 @@ pub fn tls(folder: &Path, role: &str) -> String {
 impl Cluster {
     /// Starts servers, joined by `retry_join`, and clients. Waits for a leader and for all nodes to be ready.
     pub async fn form(servers: usize, clients: usize) -> Self {
-        Self::form_with(servers, clients, &More::default()).await
+        Self::form_with(servers, clients, &ExtraConfig::default()).await
     }
 
     /// The same with more configuration.
-    pub async fn form_with(servers: usize, clients: usize, more: &More) -> Self {
+    pub async fn form_with(servers: usize, clients: usize, more: &ExtraConfig) -> Self {
         let mut all: Vec<Agent> =
             (1..=servers).map(|number| server(&format!("s{number}"), servers, &more.server)).collect();
         let join: Vec<String> = all.iter().map(|server| format!("\"{}\"", server.serf_address())).collect();
@@ -108,7 +108,7 @@ impl Cluster {
     /// Waits until an agent reports `count` ready nodes.
     pub async fn ready(&self, agent: &Agent, count: usize) {
         until("all nodes are ready", || async {
-            let nodes = asked(agent, "/v1/nodes").await?;
+            let nodes = try_get(agent, "/v1/nodes").await?;
             let ready = nodes.as_array().into_iter().flatten().filter(|node| node["Status"] == "ready").count();
             if ready == count { Ok(()) } else { Err(nodes.to_string()) }
         })
@@ -120,7 +120,7 @@ impl Cluster {
         until("the servers agree on a leader", || async {
             let mut found = Vec::new();
             for server in self.servers.iter().filter(|server| server.is_running()) {
-                let leader = asked(server, "/v1/status/leader").await?;
+                let leader = try_get(server, "/v1/status/leader").await?;
                 found.push(leader.as_str().unwrap_or_default().to_owned());
             }
             let first = found.first().cloned().unwrap_or_default();
@@ -135,7 +135,7 @@ impl Cluster {
 }
 
 /// The JSON response to a GET, or the error.
-pub async fn asked(agent: &Agent, path: &str) -> Result<Value, String> {
+pub async fn try_get(agent: &Agent, path: &str) -> Result<Value, String> {
     let answer = agent.api().call::<Value>(nomadd_api::Request::get(path)).await;
     answer.map(|answer| answer.value).map_err(|error| format!("{error:?} at {}", agent.address()))
 }

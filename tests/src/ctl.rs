@@ -55,12 +55,12 @@ impl Finished {
 }
 
 /// Runs nomadctl with an agent's address, without the environment's own settings.
-pub async fn ctl(address: &str, arguments: &[&str], folder: &Path) -> Finished {
-    with_input(address, arguments, folder, "").await
+pub async fn ctl(address: &str, arguments: &[&str], directory: &Path) -> Finished {
+    with_input(address, arguments, directory, "").await
 }
 
 /// The same with text on standard input.
-pub async fn with_input(address: &str, arguments: &[&str], folder: &Path, input: &str) -> Finished {
+pub async fn with_input(address: &str, arguments: &[&str], directory: &Path, input: &str) -> Finished {
     let mut command = tokio::process::Command::new(binary("nomadctl"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("NOMAD_")) {
         command.env_remove(name);
@@ -68,7 +68,7 @@ pub async fn with_input(address: &str, arguments: &[&str], folder: &Path, input:
     let mut child = command
         .args(arguments)
         .env("NOMAD_ADDR", address)
-        .current_dir(folder)
+        .current_dir(directory)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -89,16 +89,16 @@ pub struct Following {
 }
 
 impl Following {
-    pub(crate) fn start(address: &str, arguments: &[&str], folder: &Path, name: &str) -> Self {
-        let out = folder.join(format!("{name}.out"));
+    pub(crate) fn start(address: &str, arguments: &[&str], directory: &Path, name: &str) -> Self {
+        let out = directory.join(format!("{name}.out"));
         let file = |path: &Path| std::fs::File::create(path).expect("a file for its output");
         let child = std::process::Command::new(binary("nomadctl"))
             .args(arguments)
             .env("NOMAD_ADDR", address)
-            .current_dir(folder)
+            .current_dir(directory)
             .stdin(Stdio::null())
             .stdout(file(&out))
-            .stderr(file(&folder.join(format!("{name}.err"))))
+            .stderr(file(&directory.join(format!("{name}.err"))))
             .spawn()
             .expect("nomadctl starts");
         Self { child, out }

@@ -13,7 +13,7 @@ pub struct Registry {
     child: Child,
     /// `HOST:PORT`.
     pub address: String,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     /// The network namespace that it runs in, if not this machine's.
     network: Option<PathBuf>,
 }
@@ -30,9 +30,9 @@ impl Registry {
     }
 
     async fn start_at(address: String, network: Option<PathBuf>) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let config = folder.path().join("registry.yml");
-        let storage = folder.path().join("registry");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let config = directory.path().join("registry.yml");
+        let storage = directory.path().join("registry");
         let text = format!(
             "version: 0.1\nlog:\n  level: error\nstorage:\n  filesystem:\n    rootdirectory: {}\nhttp:\n  addr: {address}\n",
             storage.display()
@@ -41,7 +41,7 @@ impl Registry {
         let mut command = command("docker-registry", network.as_deref());
         command.arg("serve").arg(&config).stdout(Stdio::null()).stderr(Stdio::null());
         let child = command.spawn().expect("docker-registry (packaging/install-deps) starts");
-        let registry = Self { child, address, folder, network };
+        let registry = Self { child, address, directory, network };
         let url = format!("http://{}/v2/", registry.address);
         until("the registry answers", || async { registry.run("curl", &["-sSf", &url]) }).await;
         registry
@@ -74,7 +74,7 @@ impl Registry {
 
     /// Corrupts the layer that is unique to this image, directly in the registry's storage.
     pub fn damage(&self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
-        let storage = self.folder.path().join("registry/docker/registry/v2");
+        let storage = self.directory.path().join("registry/docker/registry/v2");
         let layers = std::fs::read_dir(storage.join("repositories").join(name).join("_layers/sha256"));
         // The blobs include the image configuration.
         let blobs = layers.expect("it was pushed").flatten().map(|entry| {
@@ -97,7 +97,8 @@ impl Registry {
 
     fn layout(&self, name: &str, script: &str, config: &[&str]) -> PathBuf {
         let plain = name.replace(['/', ':'], "-");
-        let (layout, bundle) = (self.folder.path().join(format!("{plain}.layout")), self.folder.path().join(&plain));
+        let (layout, bundle) =
+            (self.directory.path().join(format!("{plain}.layout")), self.directory.path().join(&plain));
         let (image, at) = (format!("{}:1", layout.display()), bundle.display().to_string());
         // An earlier image may have had the same name.
         [&layout, &bundle].into_iter().for_each(|old| drop(std::fs::remove_dir_all(old)));

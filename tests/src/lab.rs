@@ -31,7 +31,7 @@ const PREFIX: &str = "nomadd-hosts-";
 
 /// The bridge and the state that all hosts share.
 pub struct Lab {
-    folder: TempDir,
+    directory: TempDir,
     hosts: Mutex<u8>,
     /// Names of hosts that were ever disconnected.
     cut: Mutex<BTreeSet<String>>,
@@ -60,37 +60,37 @@ impl Lab {
     fn new() -> Self {
         remove_leftovers();
         let prefix = format!("{PREFIX}{}-", std::process::id());
-        let folder = tempfile::Builder::new().prefix(&prefix).tempdir().expect("a temporary folder");
+        let directory = tempfile::Builder::new().prefix(&prefix).tempdir().expect("a temporary directory");
         for shared in ["shared", "bin"] {
-            std::fs::create_dir(folder.path().join(shared)).expect("a folder of the lab");
+            std::fs::create_dir(directory.path().join(shared)).expect("a directory of the lab");
         }
         ip("link set lo up");
         ip("link add br0 type bridge");
         ip("addr add 10.77.0.254/24 dev br0");
         ip("link set br0 up");
-        Self { folder, hosts: Mutex::default(), cut: Mutex::default() }
+        Self { directory, hosts: Mutex::default(), cut: Mutex::default() }
     }
 
     /// Boots a host with the next address.
     pub fn host(&self, name: &str) -> Host {
-        Host::boot(self.folder.path(), name, self.next_number())
+        Host::boot(self.directory.path(), name, self.next_number())
     }
     fn next_number(&self) -> u8 {
         let mut last = self.hosts.lock().expect("no test panicked in here");
         *last += 1;
         *last
     }
-    fn folder(&self) -> &Path {
-        self.folder.path()
+    fn directory(&self) -> &Path {
+        self.directory.path()
     }
 
     /// A directory that every host sees as `/tmp/shared`.
     pub fn shared(&self) -> PathBuf {
-        self.folder.path().join("shared")
+        self.directory.path().join("shared")
     }
     /// Identifies this lab in the environment of tasks.
     pub fn token(&self) -> String {
-        self.folder.path().file_name().expect("it has a name").to_string_lossy().into_owned()
+        self.directory.path().file_name().expect("it has a name").to_string_lossy().into_owned()
     }
     /// Disconnects or reconnects a host at the bridge; its own interface keeps its address.
     pub fn link(&self, host: &Host, up: bool) {
@@ -119,7 +119,7 @@ fn ip(arguments: &str) {
 
 /// Removes the directories and cgroups of killed tests. Their processes and links are already gone.
 fn remove_leftovers() {
-    let entries = std::fs::read_dir(std::env::temp_dir()).expect("a temporary folder").flatten();
+    let entries = std::fs::read_dir(std::env::temp_dir()).expect("a temporary directory").flatten();
     for path in entries.map(|entry| entry.path()) {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let Some(rest) = name.strip_prefix(PREFIX) else { continue };

@@ -32,7 +32,7 @@ const LINES: usize = 60;
 /// In CI, if they cannot.
 pub fn available() -> bool {
     let found = std::env::var_os("PATH")
-        .is_some_and(|path| std::env::split_paths(&path).any(|folder| folder.join(QEMU).is_file()));
+        .is_some_and(|path| std::env::split_paths(&path).any(|directory| directory.join(QEMU).is_file()));
     assert!(found || std::env::var("CI").is_err(), "{QEMU} is missing; run make deps");
     if !found {
         eprintln!("skipped: {QEMU} is not installed");
@@ -51,13 +51,13 @@ impl Kernel {
     /// When neither succeeds.
     pub fn find() -> Self {
         // target/release/nomadd → target/kernel
-        let folder = binary("nomadd").ancestors().nth(2).expect("a folder of binaries").join("kernel");
-        if !folder.exists() {
+        let directory = binary("nomadd").ancestors().nth(2).expect("a directory of binaries").join("kernel");
+        if !directory.exists() {
             let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/fetch-kernel");
-            let fetched = Command::new(script).arg(&folder).status().expect("the tree has its scripts");
+            let fetched = Command::new(script).arg(&directory).status().expect("the tree has its scripts");
             assert!(fetched.success(), "there is no kernel for machines; `make deps` downloads it");
         }
-        Self(folder)
+        Self(directory)
     }
 
     /// The file to boot.
@@ -71,8 +71,10 @@ impl Kernel {
     pub fn module(&self, name: &str) -> PathBuf {
         let mut open = vec![self.0.join("modules/kernel")];
         let file = format!("{name}.ko");
-        while let Some(folder) = open.pop() {
-            for path in std::fs::read_dir(&folder).expect("a folder of modules").flatten().map(|entry| entry.path()) {
+        while let Some(directory) = open.pop() {
+            for path in
+                std::fs::read_dir(&directory).expect("a directory of modules").flatten().map(|entry| entry.path())
+            {
                 if path.is_dir() {
                     open.push(path);
                 } else if path.file_name().is_some_and(|found| *found == *file) {

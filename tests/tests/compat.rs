@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use nomadd_tests::cluster::More;
+use nomadd_tests::cluster::ExtraConfig;
 use nomadd_tests::ctl::{ctl, value};
 use nomadd_tests::{Agent, Cluster};
 
@@ -31,7 +31,7 @@ async fn drive(which: [&str; 2], variables: &[(&str, String)], log: impl Fn() ->
             return;
         }
     }
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/go");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/go");
     let mut command = tokio::process::Command::new("go");
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("NOMAD_")) {
         command.env_remove(name);
@@ -40,7 +40,7 @@ async fn drive(which: [&str; 2], variables: &[(&str, String)], log: impl Fn() ->
         .args(["test", "-count=1", "-timeout=1h", "-mod=readonly"])
         .args(which)
         .arg("./...")
-        .current_dir(folder)
+        .current_dir(directory)
         .envs(variables.iter().map(|(name, value)| (name, value)))
         .kill_on_drop(true)
         .output()
@@ -60,7 +60,7 @@ async fn nomads_go_client_drives_every_endpoint() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nomads_go_client_drives_a_cluster() {
     let key = ctl("http://127.0.0.1:1", &["operator", "gossip", "keyring", "generate"], Path::new("/")).await.ok();
-    let more = More {
+    let more = ExtraConfig {
         server: format!("  encrypt = \"{}\"\n", key.trim()),
         of_servers: "enable_debug = true\n".to_owned(),
         of_clients: "enable_debug = true\n".to_owned(),
@@ -83,7 +83,7 @@ const WITH_ACLS: &str = "acl {\n  enabled = true\n}\n";
 #[tokio::test(flavor = "multi_thread")]
 async fn nomads_go_client_manages_acls_variables_and_identities() {
     let agent = Agent::start(&["-dev"], WITH_ACLS).await;
-    let token = value(&agent.order(&["acl", "bootstrap"]).await, "Secret ID");
+    let token = value(&agent.ctl_with_retry(&["acl", "bootstrap"]).await, "Secret ID");
     drive(["-run", "^TestACL"], &[("NOMAD_ADDR", agent.address()), ("NOMAD_TOKEN", token)], || agent.log()).await;
 }
 

@@ -8,6 +8,7 @@ mod scenario {
     pub mod artifacts;
     pub mod bad_input;
     pub mod batch;
+    pub mod cgroup_v2;
     pub mod cli_jobs;
     pub mod cluster;
     pub mod consoles;
@@ -33,7 +34,9 @@ mod scenario {
     pub mod faults_tasks;
     pub mod first_session;
     pub mod gossip;
+    pub mod hcl1;
     pub mod host_volumes;
+    pub mod hostile_containers;
     pub mod https;
     pub mod identity;
     pub mod isolated;
@@ -43,8 +46,8 @@ mod scenario {
     pub mod login;
     pub mod logs;
     pub mod machine;
+    pub mod namespaces;
     pub mod nodes;
-    pub mod old_files;
     pub mod periodic;
     pub mod placement;
     pub mod procedures;
@@ -55,14 +58,11 @@ mod scenario {
     pub mod regions;
     pub mod registries;
     pub mod rollouts;
-    pub mod rude_containers;
     pub mod secrets;
     pub mod snapshot;
-    pub mod spaces;
     pub mod task_inputs;
     pub mod templates;
     pub mod ui;
-    pub mod unified;
     pub mod update;
     pub mod upgrade;
     pub mod vanish;

@@ -22,7 +22,7 @@ pub fn table(dependencies: &[DependencyStatus]) -> String {
 
 /// One sentence for each dependency that is not met.
 pub fn unmet(dependencies: &[DependencyStatus]) -> Vec<String> {
-    let sentence = |dependency: &DependencyStatus| {
+    let message = |dependency: &DependencyStatus| {
         let subject = match &*dependency.group {
             "" => "The job".to_owned(),
             group => format!("Task Group {group:?}"),
@@ -35,7 +35,7 @@ pub fn unmet(dependencies: &[DependencyStatus]) -> Vec<String> {
         let (condition, description) = (dependency.condition.as_str(), printable(&dependency.description));
         Some(format!("{subject} {verb} {} to be {condition}: {description}", target(dependency)))
     };
-    dependencies.iter().filter_map(sentence).collect()
+    dependencies.iter().filter_map(message).collect()
 }
 
 #[cfg(test)]

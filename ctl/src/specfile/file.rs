@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use nomadd_hcl::data::MAX_FILE;
+use nomadd_hcl::data::MAX_FILE_BYTES;
 
 use crate::failure::Failure;
 use crate::input::{self, InputError};
@@ -32,7 +32,7 @@ impl Syntax {
 
 /// Reads a file, or standard input for `-`. Returns its name for errors and its text.
 pub fn read(name: &str) -> Result<(String, String), InputError> {
-    Ok((if name == "-" { STDIN } else { name }.to_owned(), input::text(name, MAX_FILE)?))
+    Ok((if name == "-" { STDIN } else { name }.to_owned(), input::text(name, MAX_FILE_BYTES)?))
 }
 
 /// As `read`, with a failure that names the file.

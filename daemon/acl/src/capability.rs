@@ -3,9 +3,9 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
-use nomadd_model::words;
+use nomadd_model::string_enum;
 
-words! {
+string_enum! {
     /// The access level that a rule grants. Each level includes those before it.
     pub enum Level { #[default] List = "list", Read = "read", Write = "write" }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nomadd_hcl::data::{self, Entry, Node, Place};
+use nomadd_hcl::data::{self, Entry, Node, Position};
 
 use crate::capability::{
     Capability, Kind, Level, OperatorCapability, PoolCapability, SentinelCapability, VariableCapability,
@@ -10,12 +10,12 @@ use crate::capability::{
 };
 
 /// The maximum size of a policy's rules, in bytes.
-pub const MAX_POLICY_BYTES: usize = data::MAX_FILE;
+pub const MAX_POLICY_BYTES: usize = data::MAX_FILE_BYTES;
 const BLOCKS: &str = "namespace, node_pool, host_volume, kv, agent, node, operator, plugin, quota, sentinel";
 
 type Block = BTreeMap<String, Entry>;
 /// A block with its label and its position.
-type Labelled<'a> = (Option<&'a str>, &'a Place, &'a Block);
+type Labelled<'a> = (Option<&'a str>, &'a Position, &'a Block);
 
 /// An error in a policy's rules.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,8 +33,8 @@ fn position(line: usize, column: usize) -> String {
     if line == 0 { String::new() } else { format!("line {line}, column {column}: ") }
 }
 
-fn error(place: &Place, message: String) -> PolicyError {
-    PolicyError { line: place.line, column: place.column, message }
+fn error(position: &Position, message: String) -> PolicyError {
+    PolicyError { line: position.line, column: position.column, message }
 }
 
 /// One block of a policy.
@@ -77,7 +77,7 @@ impl Policy {
         if text.is_empty() {
             return Ok(Self::default());
         }
-        let root = data::parse("policy", text).map_err(|problem| error(&problem.place, problem.sentence))?;
+        let root = data::parse("policy", text).map_err(|problem| error(&problem.position, problem.message))?;
         let mut policy = Self::default();
         for (name, entry) in &root {
             match name.as_str() {
@@ -91,38 +91,40 @@ impl Policy {
                 "plugin" => policy.plugin = plain_rules(name, entry)?,
                 "operator" => policy.operator = plain_rules(name, entry)?,
                 "sentinel" => policy.sentinel = plain_rules(name, entry)?,
-                _ => return Err(error(&entry.place, format!("unknown block {name:?}; the blocks are {BLOCKS}"))),
+                _ => return Err(error(&entry.position, format!("unknown block {name:?}; the blocks are {BLOCKS}"))),
             }
         }
         if policy == Self::default() {
-            return Err(error(&Place::default(), format!("the policy has no rules; its blocks can be {BLOCKS}")));
+            return Err(error(&Position::default(), format!("the policy has no rules; its blocks can be {BLOCKS}")));
         }
         Ok(policy)
     }
 }
 
 /// The blocks of an entry: one, or each of a repeated block.
-fn blocks<'a>(name: &str, entry: &'a Entry) -> Result<Vec<(&'a Place, &'a Block)>, PolicyError> {
+fn blocks<'a>(name: &str, entry: &'a Entry) -> Result<Vec<(&'a Position, &'a Block)>, PolicyError> {
     match &entry.node {
-        Node::Block(block) => Ok(vec![(&entry.place, block)]),
+        Node::Block(block) => Ok(vec![(&entry.position, block)]),
         Node::List(entries) => {
             Ok(entries.iter().map(|entry| blocks(name, entry)).collect::<Result<Vec<_>, _>>()?.concat())
         }
-        other => Err(error(&entry.place, format!("{name} must be a block, not {}", other.word()))),
+        other => Err(error(&entry.position, format!("{name} must be a block, not {}", other.word()))),
     }
 }
 
 /// The blocks of an entry with their labels. A block that has `policy` or `capabilities` itself has no label.
 fn labelled<'a>(name: &str, entry: &'a Entry) -> Result<Vec<Labelled<'a>>, PolicyError> {
     let mut found = Vec::new();
-    for (place, outer) in blocks(name, entry)? {
+    for (position, outer) in blocks(name, entry)? {
         let has_paths = |entry: &Entry| matches!(&entry.node, Node::Block(block) if block.contains_key("path"));
         if outer.values().any(|entry| blocks(name, entry).is_err()) || outer.get("variables").is_some_and(has_paths) {
-            found.push((None, place, outer));
+            found.push((None, position, outer));
             continue;
         }
         for (label, inner) in outer {
-            found.extend(blocks(name, inner)?.into_iter().map(|(place, block)| (Some(label.as_str()), place, block)));
+            found.extend(
+                blocks(name, inner)?.into_iter().map(|(position, block)| (Some(label.as_str()), position, block)),
+            );
         }
     }
     Ok(found)
@@ -130,18 +132,21 @@ fn labelled<'a>(name: &str, entry: &'a Entry) -> Result<Vec<Labelled<'a>>, Polic
 
 fn namespaces(entry: &Entry) -> Result<Vec<NamespaceRule>, PolicyError> {
     let mut rules = Vec::new();
-    for (label, place, block) in labelled("namespace", entry)? {
-        let label = valid_name("namespace", label.unwrap_or("default"), place)?;
+    for (label, position, block) in labelled("namespace", entry)? {
+        let label = valid_name("namespace", label.unwrap_or("default"), position)?;
         let mut variables = Vec::new();
         if let Some(entry) = block.get("variables") {
             for (key, paths) in blocks("variables", entry)?.into_iter().flat_map(|(_, block)| block) {
                 if key != "path" {
-                    return Err(error(&paths.place, format!("unknown key {key:?} in variables; it has path blocks")));
+                    return Err(error(
+                        &paths.position,
+                        format!("unknown key {key:?} in variables; it has path blocks"),
+                    ));
                 }
                 variables.extend(path_rules(key, paths)?);
             }
             if variables.is_empty() {
-                return Err(error(&entry.place, "the variables block needs at least one path block".into()));
+                return Err(error(&entry.position, "the variables block needs at least one path block".into()));
             }
         }
         rules.push(NamespaceRule { rule: rule("namespace", label, block)?, variables });
@@ -149,33 +154,33 @@ fn namespaces(entry: &Entry) -> Result<Vec<NamespaceRule>, PolicyError> {
     Ok(rules)
 }
 
-fn valid_name<'a>(name: &str, label: &'a str, place: &Place) -> Result<&'a str, PolicyError> {
+fn valid_name<'a>(name: &str, label: &'a str, position: &Position) -> Result<&'a str, PolicyError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'*');
     if (1..=128).contains(&label.len()) && label.bytes().all(is_allowed) {
         return Ok(label);
     }
     Err(error(
-        place,
+        position,
         format!("invalid {name} name {label:?}: use 1 to 128 letters, digits, dashes, underscores, dots and *"),
     ))
 }
 
-fn missing_label(name: &str, place: &Place) -> PolicyError {
-    error(place, format!("{name} needs a label, as in {name} \"*\" {{ … }}"))
+fn missing_label(name: &str, position: &Position) -> PolicyError {
+    error(position, format!("{name} needs a label, as in {name} \"*\" {{ … }}"))
 }
 
 fn named_rules<C: Kind>(name: &str, entry: &Entry) -> Result<Vec<Rule<C>>, PolicyError> {
-    let parse = |(label, place, block): (Option<&str>, &Place, &Block)| {
-        rule(name, valid_name(name, label.ok_or_else(|| missing_label(name, place))?, place)?, block)
+    let parse = |(label, position, block): (Option<&str>, &Position, &Block)| {
+        rule(name, valid_name(name, label.ok_or_else(|| missing_label(name, position))?, position)?, block)
     };
     labelled(name, entry)?.into_iter().map(parse).collect()
 }
 
 fn path_rules<C: Kind>(name: &str, entry: &Entry) -> Result<Vec<Rule<C>>, PolicyError> {
-    let parse = |(label, place, block): (Option<&str>, &Place, &Block)| match label {
-        None | Some("") => Err(missing_label(name, place)),
+    let parse = |(label, position, block): (Option<&str>, &Position, &Block)| match label {
+        None | Some("") => Err(missing_label(name, position)),
         Some(path) if path.starts_with('/') => {
-            Err(error(place, format!("{name} {path:?} must not start with a slash")))
+            Err(error(position, format!("{name} {path:?} must not start with a slash")))
         }
         Some(path) => rule(name, path, block),
     };
@@ -189,7 +194,7 @@ fn plain_rules<C: Kind>(name: &str, entry: &Entry) -> Result<Vec<Rule<C>>, Polic
 fn read_or_write(name: &str, entry: &Entry) -> Result<Vec<Rule<Level>>, PolicyError> {
     let rules: Vec<Rule<Level>> = plain_rules(name, entry)?;
     if rules.iter().any(|rule| matches!(rule.policy.as_str(), "" | "list")) {
-        return Err(error(&entry.place, format!("the policy of {name} must be one of deny, read, write")));
+        return Err(error(&entry.position, format!("the policy of {name} must be one of deny, read, write")));
     }
     Ok(rules)
 }
@@ -207,7 +212,7 @@ fn rule<C: Kind>(name: &str, label: &str, block: &Block) -> Result<Rule<C>, Poli
                 } else {
                     let known = C::POLICIES.join(", ");
                     return Err(error(
-                        &entry.place,
+                        &entry.position,
                         format!("invalid {name} policy {policy:?}; use one of deny, {known}"),
                     ));
                 }
@@ -228,7 +233,10 @@ fn rule<C: Kind>(name: &str, label: &str, block: &Block) -> Result<Rule<C>, Poli
                     _ => "policy = \"…\" and capabilities = […]",
                 };
                 let found = entry.node.word();
-                return Err(error(&entry.place, format!("unexpected {key:?} ({found}) in {name}, which takes {keys}")));
+                return Err(error(
+                    &entry.position,
+                    format!("unexpected {key:?} ({found}) in {name}, which takes {keys}"),
+                ));
             }
         }
     }
@@ -248,7 +256,7 @@ fn capability<C: Kind>(name: &str, entry: &Entry) -> Result<Option<C>, PolicyErr
     }
     let known: Vec<String> = C::NAMED.iter().map(ToString::to_string).collect();
     let shown = entry.node.shown();
-    Err(error(&entry.place, format!("invalid {name} capability {shown}; use one of deny, {}", known.join(", "))))
+    Err(error(&entry.position, format!("invalid {name} capability {shown}; use one of deny, {}", known.join(", "))))
 }
 
 #[cfg(test)]

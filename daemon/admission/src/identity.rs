@@ -30,7 +30,7 @@ pub(crate) fn check(task: &Task, context: &AdmissionContext<'_>) -> Problems {
     }
     if let Some(vault) = &task.vault {
         problems.nest(format_args!("Vault validation failed"), change_mode(&vault.change_mode, &vault.change_signal));
-        if context.places.vault(cluster(vault)).is_none() {
+        if context.scope.vault(cluster(vault)).is_none() {
             problems.push(format!(
                 "Vault {:?} not enabled but used in the job: add a vault block with enabled = true to the agents' configuration",
                 cluster(vault)
@@ -138,7 +138,7 @@ pub(crate) fn add_vault_identities(job: &mut Job, context: &AdmissionContext<'_>
         let Some(cluster) = task.vault.as_ref().map(cluster) else { continue };
         let name = format!("vault_{cluster}");
         if task.identities.iter().all(|identity| identity.name != name) {
-            let configured = context.places.vault(cluster).and_then(|vault| vault.default_identity);
+            let configured = context.scope.vault(cluster).and_then(|vault| vault.default_identity);
             let identity = configured.unwrap_or_else(|| WorkloadIdentity {
                 audience: Some(vec!["vault.io".into()]),
                 ttl: Duration::from_secs(3600),

@@ -50,7 +50,7 @@ pub struct AdmissionContext<'a> {
     /// The cluster's scheduler configuration.
     pub scheduler: &'a SchedulerConfiguration,
     /// Looks up namespaces, node pools, Vault clusters and nodes.
-    pub places: &'a dyn Places,
+    pub scope: &'a dyn ScopeLookup,
     /// Validates driver configurations.
     pub drivers: &'a dyn Drivers,
     /// The currently registered job with this namespace and ID.
@@ -78,7 +78,7 @@ impl Default for Limits {
 }
 
 /// Looks up the cluster objects that a job refers to.
-pub trait Places {
+pub trait ScopeLookup {
     /// The namespace of that name.
     fn namespace(&self, name: &str) -> Option<&Namespace>;
     /// The node pool of that name.
@@ -171,7 +171,7 @@ pub fn admit(written: spec::Job, context: &AdmissionContext<'_>) -> Result<Admit
 fn canonical(written: spec::Job, context: &AdmissionContext<'_>) -> (Job, Option<String>) {
     let namespace = written.namespace.as_deref().filter(|name| !name.is_empty()).unwrap_or(context.namespace);
     let node_pool = context
-        .places
+        .scope
         .namespace(namespace)
         .and_then(|namespace| namespace.node_pool_configuration.as_ref())
         .map(|pools| pools.default.as_str())

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nomadd_model::{HIGHEST_PORT, NetworkResource, Port, TaskGroup};
+use nomadd_model::{MAX_PORT, NetworkResource, Port, TaskGroup};
 
 use crate::problems::Problems;
 
@@ -80,8 +80,8 @@ impl<'a> Ports<'a> {
         } else if owner == GROUP {
             self.labels.insert(label);
         }
-        if *value > HIGHEST_PORT {
-            self.problems.push(format!("Port {label} ({value}) cannot be greater than {HIGHEST_PORT}"));
+        if *value > MAX_PORT {
+            self.problems.push(format!("Port {label} ({value}) cannot be greater than {MAX_PORT}"));
         } else if *value < 0 {
             self.problems.push(format!("Port {label} ({value}) cannot be negative"));
         } else if *value != 0 {
@@ -95,8 +95,8 @@ impl<'a> Ports<'a> {
         }
         if *to < -1 {
             self.problems.push(format!("Port {label:?} cannot be mapped to negative value {to}"));
-        } else if *to > HIGHEST_PORT {
-            self.problems.push(format!("Port {label:?} cannot be mapped to a port ({to}) greater than {HIGHEST_PORT}"));
+        } else if *to > MAX_PORT {
+            self.problems.push(format!("Port {label:?} cannot be mapped to a port ({to}) greater than {MAX_PORT}"));
         }
         if *ignore_collision && !matches!(network.mode.as_str(), "" | "host") {
             self.problems.push(format!("collision may not be ignored on non-host network mode {:?}", network.mode));

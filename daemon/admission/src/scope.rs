@@ -11,11 +11,11 @@ pub(crate) fn check(job: &Job, context: &AdmissionContext<'_>) -> Problems {
     if *job.region != *context.region {
         problems.push(format!("No path to region {:?}: this server is in region {:?}", job.region, context.region));
     }
-    match context.places.namespace(&job.namespace) {
+    match context.scope.namespace(&job.namespace) {
         None => problems.push(format!("job {:?} is in nonexistent namespace {:?}", job.id, job.namespace)),
         Some(namespace) => problems.extend(allowed(job, namespace)),
     }
-    if context.places.node_pool(&job.node_pool).is_none() {
+    if context.scope.node_pool(&job.node_pool).is_none() {
         problems.push(format!("job {:?} is in nonexistent node pool {:?}", job.id, job.node_pool));
     }
     problems

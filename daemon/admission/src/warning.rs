@@ -12,7 +12,7 @@ use crate::AdmissionContext;
 
 pub(crate) fn warnings(job: &Job, context: &AdmissionContext<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
-    let nodes = context.places.nodes();
+    let nodes = context.scope.nodes();
     for group in &job.task_groups {
         let of_group = group_warnings(job, group);
         if !of_group.is_empty() {
@@ -50,7 +50,7 @@ pub(crate) fn warnings(job: &Job, context: &AdmissionContext<'_>) -> Vec<String>
 
 /// Whether tasks may use more memory than they reserve, in the job's node pool.
 fn oversubscription(job: &Job, context: &AdmissionContext<'_>) -> bool {
-    let of_pool = context.places.node_pool(&job.node_pool);
+    let of_pool = context.scope.node_pool(&job.node_pool);
     let of_pool = of_pool.and_then(|pool| pool.scheduler_configuration.as_ref());
     let of_pool = of_pool.and_then(|configuration| configuration.memory_oversubscription_enabled);
     of_pool.unwrap_or(context.scheduler.memory_oversubscription_enabled)

@@ -3,7 +3,7 @@
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt as _, StreamExt as _};
 use hyper::header::{AUTHORIZATION, HeaderValue};
-use nomadd_model::{Bytes as Base64, noun};
+use nomadd_model::{Bytes as Base64, api_struct};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
@@ -11,7 +11,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use crate::client::{Client, Request, Stream, TOKEN_HEADER};
 use crate::error::ApiError;
 
-noun! {
+api_struct! {
     /// A frame sent to the command.
     pub struct ExecInput {
         pub stdin: Option<ExecData> = "stdin" [omit],

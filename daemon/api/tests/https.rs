@@ -241,8 +241,8 @@ async fn commands_inside_tasks_run_over_tls_as_well() {
     session.send(&nomadd_api::ExecInput { stdin: None, tty_size: Some(size) }).await.unwrap();
     let ended = session.next().await.unwrap().unwrap();
     assert_eq!(ended.result.unwrap().exit_code, 3);
-    let stranger = client(&address, &Authority::new().trust()).exec(Request::get("/v1/exec")).await.unwrap_err();
-    assert!(stranger.to_string().contains("NOMAD_CACERT"), "{stranger}");
+    let outsider = client(&address, &Authority::new().trust()).exec(Request::get("/v1/exec")).await.unwrap_err();
+    assert!(outsider.to_string().contains("NOMAD_CACERT"), "{outsider}");
 }
 
 #[test]

@@ -184,7 +184,7 @@ mod tests {
 
     #[tokio::test]
     async fn each_check_refuses_with_its_own_reason() {
-        let ((trusted, pem), (stranger, _)) = (key(), key());
+        let ((trusted, pem), (outsider, _)) = (key(), key());
         let config = AclAuthMethodConfig {
             jwt_validation_pub_keys: vec![key().1, pem],
             signing_algs: vec!["EdDSA".into()],
@@ -200,7 +200,7 @@ mod tests {
         };
         let valid = json!({"iss": "ci", "aud": ["x", "nomad"], "iat": 990, "exp": 1100});
         assert_eq!(outcome(&config, &trusted, valid.clone()).await, "ok");
-        assert!(outcome(&config, &stranger, valid.clone()).await.starts_with("no known key"));
+        assert!(outcome(&config, &outsider, valid.clone()).await.starts_with("no known key"));
         let rs256 = AclAuthMethodConfig { signing_algs: Vec::new(), ..config.clone() };
         assert!(outcome(&rs256, &trusted, valid).await.ends_with("not in SigningAlgs"));
         for (claims, reason) in [

@@ -13,15 +13,15 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use nomadd_model::{Duration, HIGHEST_PORT};
+use nomadd_model::{Duration, MAX_PORT};
 use serde_json::Value;
 
 use crate::address::{self, Interfaces};
 use crate::agent::*;
 use crate::files::Source;
 use crate::merge::{Findings, check, overlay};
-use crate::problem::{Place, Problem, Problems, Warning};
-use crate::raw::Written;
+use crate::problem::{Position, Problem, Problems, Warning};
+use crate::raw::RawConfig;
 use crate::schema::AGENT;
 use crate::tree::{self, Entry, Node};
 
@@ -33,7 +33,7 @@ pub struct Loaded {
     /// Unknown keys, keys without effect and doubtful values.
     pub warnings: Vec<Warning>,
     /// The merged keys before decoding, for comparison on reload.
-    pub written: Written,
+    pub written: RawConfig,
 }
 
 /// Merges the defaults, `sources` and `flags`, in that order, and decodes the result. Each flag is an HCL fragment such
@@ -57,12 +57,12 @@ pub fn load(mode: Mode, sources: &[Source], flags: &[String], interfaces: &Inter
     decoder.check_values(Block(Some(&merged)), &config);
     decoder.warn_of_ineffective_keys(Block(Some(&merged)), &config);
     if decoder.problems.is_empty() {
-        return Ok(Loaded { config, warnings: decoder.warnings, written: Written(merged) });
+        return Ok(Loaded { config, warnings: decoder.warnings, written: RawConfig(merged) });
     }
     // A misspelt key may be the cause of the errors, so the warnings are reported with them.
     let warnings = decoder.warnings.into_iter();
     let warnings =
-        warnings.map(|Warning { place, sentence }| Problem { place, sentence: format!("warning: {sentence}") });
+        warnings.map(|Warning { position, message }| Problem { position, message: format!("warning: {message}") });
     Err(Problems(decoder.problems.into_iter().chain(warnings).collect()))
 }
 
@@ -129,8 +129,8 @@ impl<'a> Block<'a> {
             .flatten()
             .map(|(name, entry)| (name, Block(if let Node::Block(block) = &entry.node { Some(block) } else { None })))
     }
-    fn place(self, key: &str) -> Place {
-        self.entry(key).map(|entry| entry.place.clone()).unwrap_or_else(|| Place {
+    fn position(self, key: &str) -> Position {
+        self.entry(key).map(|entry| entry.position.clone()).unwrap_or_else(|| Position {
             file: "defaults".into(),
             line: 0,
             column: 0,
@@ -143,12 +143,12 @@ const fn seconds(count: i64) -> Duration {
 }
 
 impl Decoder {
-    fn error(&mut self, place: Place, sentence: String) {
-        self.problems.push(Problem { place, sentence });
+    fn error(&mut self, position: Position, message: String) {
+        self.problems.push(Problem { position, message });
     }
 
-    fn warn(&mut self, place: Place, sentence: String) {
-        self.warnings.push(Warning { place, sentence });
+    fn warn(&mut self, position: Position, message: String) {
+        self.warnings.push(Warning { position, message });
     }
 
     /// Reads an integer and checks that it is in `range`.
@@ -158,15 +158,15 @@ impl Decoder {
             return number as i64;
         }
         let (min, max) = (range.start(), range.end());
-        self.error(block.place(key), format!("{key:?} must be a whole number from {min} to {max}, not {number}"));
+        self.error(block.position(key), format!("{key:?} must be a whole number from {min} to {max}, not {number}"));
         default
     }
     fn port(&mut self, block: Block<'_>, key: &str, default: u16) -> u16 {
-        u16::try_from(self.integer(block, key, i64::from(default), 0..=HIGHEST_PORT)).unwrap_or(default)
+        u16::try_from(self.integer(block, key, i64::from(default), 0..=MAX_PORT)).unwrap_or(default)
     }
     fn one_of(&mut self, block: Block<'_>, key: &str, known: &[&str]) {
         if let Some(text) = block.text(key).filter(|text| !known.iter().any(|known| known.eq_ignore_ascii_case(text))) {
-            self.error(block.place(key), format!("{key:?} must be one of {}, not {text:?}", known.join(", ")));
+            self.error(block.position(key), format!("{key:?} must be one of {}, not {text:?}", known.join(", ")));
         }
     }
 
@@ -225,13 +225,13 @@ impl Decoder {
         let data_dir = top.path("data_dir");
         if let Some(path) = data_dir.as_deref().filter(|path| !path.is_absolute()) {
             self.error(
-                top.place("data_dir"),
+                top.position("data_dir"),
                 format!("\"data_dir\" must be an absolute path, not {:?}", path.display().to_string()),
             );
         }
         if data_dir.is_none() && !development && (server.enabled || client.enabled) {
             self.error(
-                Place {
+                Position {
                     file: sources.first().map_or("command line".into(), |source| source.name.clone()),
                     line: 0,
                     column: 0,
@@ -246,7 +246,7 @@ impl Decoder {
         {
             if let Some(text) = text.filter(|text| text.contains(|c: char| c.is_whitespace() || c == '\0' || c == '/'))
             {
-                self.error(top.place(key), format!("{key:?} must not contain spaces or slashes: {text:?}"));
+                self.error(top.position(key), format!("{key:?} must not contain spaces or slashes: {text:?}"));
             }
         }
         let telemetry = top.block("telemetry");
@@ -309,8 +309,8 @@ impl Decoder {
     fn addresses(&mut self, block: Block<'_>, key: &str, text: &str, interfaces: &Interfaces) -> Vec<IpAddr> {
         match address::resolve(text, interfaces) {
             Ok(addresses) => addresses,
-            Err(sentence) => {
-                self.error(block.place(key), format!("{key:?}: {sentence}"));
+            Err(message) => {
+                self.error(block.position(key), format!("{key:?}: {message}"));
                 Vec::new()
             }
         }
@@ -329,7 +329,7 @@ impl Decoder {
         if text.is_empty() {
             if own.is_none() {
                 self.error(
-                    block.place(key),
+                    block.position(key),
                     format!("\"advertise.{key}\": this host has no address that others reach. Defaulting advertise to localhost is unsafe, please set advertise manually"),
                 );
             }
@@ -349,8 +349,8 @@ impl Decoder {
             }
             // A host name is kept, because this crate does no DNS lookups.
             Err(_) if !host.contains("{{") && !host.contains(char::is_whitespace) => format!("{host}:{port}"),
-            Err(sentence) => {
-                self.error(block.place(key), format!("advertise {key:?}: {sentence}"));
+            Err(message) => {
+                self.error(block.position(key), format!("advertise {key:?}: {message}"));
                 String::new()
             }
         }

@@ -5,8 +5,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::problem::{Place, Problem};
-use crate::tree::MAX_FILE;
+use crate::problem::{Position, Problem};
+use crate::tree::MAX_FILE_BYTES;
 
 /// A configuration file as text.
 #[derive(Clone, Debug)]
@@ -51,13 +51,13 @@ fn is_configuration(path: &Path) -> bool {
 }
 
 fn read_one(path: &Path) -> Result<Source, Problem> {
-    let text = nomadd_fs::read_text(path, MAX_FILE as u64)
+    let text = nomadd_fs::read_text(path, MAX_FILE_BYTES as u64)
         .map_err(|error| problem(path, format!("cannot be read: {}", error.kind)))?;
     Ok(Source { name: path.display().to_string(), text })
 }
 
-fn problem(path: &Path, sentence: String) -> Problem {
-    Problem { place: Place { file: path.display().to_string(), line: 0, column: 0 }, sentence }
+fn problem(path: &Path, message: String) -> Problem {
+    Problem { position: Position { file: path.display().to_string(), line: 0, column: 0 }, message }
 }
 
 #[cfg(test)]
@@ -80,7 +80,7 @@ mod tests {
     fn an_unreadable_file_is_reported_with_its_cause() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("latin1.hcl"), b"a = 1\nname = \"\xe9\"\n").unwrap();
-        fs::write(dir.path().join("large.hcl"), vec![b'#'; MAX_FILE + 1]).unwrap();
+        fs::write(dir.path().join("large.hcl"), vec![b'#'; MAX_FILE_BYTES + 1]).unwrap();
         for (name, cause) in [("latin1.hcl", "line 2"), ("large.hcl", "1 MiB"), ("missing.hcl", "No such file")] {
             let error = read(&[dir.path().join(name)]).unwrap_err().to_string();
             assert!(error.contains(name) && error.contains(cause) && !error.contains("os error"), "{error}");

@@ -20,8 +20,8 @@ pub use agent::*;
 pub use decode::{Loaded, load};
 pub use files::{Source, read};
 pub use integrations::{Acl, Artifact, Consul, DefaultIdentity, Ui, UpstreamTls, Vault};
-pub use problem::{Place, Problem, Problems, Warning};
-pub use raw::Written;
+pub use problem::{Position, Problem, Problems, Warning};
+pub use raw::RawConfig;
 
 #[cfg(test)]
 mod tests;

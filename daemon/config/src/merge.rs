@@ -24,8 +24,8 @@ pub fn check(path: &str, entries: &mut BTreeMap<String, Entry>, table: &'static 
                 .map(|near| format!(" Did you mean {near:?}?"))
                 .unwrap_or_default();
             findings.warnings.push(Warning {
-                place: entry.place.clone(),
-                sentence: format!("unknown key {full:?}: it is ignored.{near}"),
+                position: entry.position.clone(),
+                message: format!("unknown key {full:?}: it is ignored.{near}"),
             });
             return false;
         };
@@ -46,12 +46,12 @@ fn check_value(full: &str, entry: &mut Entry, key: &'static Key, findings: &mut 
     match key.2 {
         Support::Supported => {}
         Support::Ignored => findings.warnings.push(Warning {
-            place: entry.place.clone(),
-            sentence: format!("{full:?} is not supported and has no effect."),
+            position: entry.position.clone(),
+            message: format!("{full:?} is not supported and has no effect."),
         }),
         Support::Rejected if is_enabled(&entry.node) => findings.problems.push(Problem {
-            place: entry.place.clone(),
-            sentence: format!(
+            position: entry.position.clone(),
+            message: format!(
                 "{full:?} enables a safeguard that nomadd does not support; remove the key to start without it."
             ),
         }),
@@ -72,8 +72,8 @@ fn is_enabled(node: &Node) -> bool {
 
 fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
     let wrong = |expected: &str, entry: &Entry| Problem {
-        place: entry.place.clone(),
-        sentence: format!("{full:?} must be {expected}, not {}", entry.node.shown()),
+        position: entry.position.clone(),
+        message: format!("{full:?} must be {expected}, not {}", entry.node.shown()),
     };
     match (kind, &mut entry.node) {
         // Repeated blocks, or a JSON list of objects, are merged as in Nomad.
@@ -93,7 +93,9 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
         }
         (Kind::Duration, Node::Text(text)) => {
             if let Err(error) = Duration::parse(text) {
-                findings.problems.push(Problem { place: entry.place.clone(), sentence: format!("{full:?}: {error}") });
+                findings
+                    .problems
+                    .push(Problem { position: entry.position.clone(), message: format!("{full:?}: {error}") });
             }
         }
         (Kind::TextList, Node::List(list)) => {
@@ -103,7 +105,7 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
         }
         // A single string counts as a list of one.
         (Kind::TextList, Node::Text(text)) => {
-            let only = Entry { place: entry.place.clone(), node: Node::Text(text.clone()) };
+            let only = Entry { position: entry.position.clone(), node: Node::Text(text.clone()) };
             entry.node = Node::List(vec![only]);
         }
         (Kind::Map, Node::Block(block)) => {
@@ -142,7 +144,7 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
         (Kind::Clusters(table), Node::Block(_) | Node::List(_)) => {
             let blocks = match std::mem::replace(&mut entry.node, Node::Null) {
                 Node::List(list) => list,
-                node => vec![Entry { place: entry.place.clone(), node }],
+                node => vec![Entry { position: entry.position.clone(), node }],
             };
             let mut clusters = BTreeMap::new();
             for mut block in blocks {
@@ -166,8 +168,8 @@ fn flatten(full: &str, list: &mut Vec<Entry>, findings: &mut Findings) -> BTreeM
         match item.node {
             Node::Block(block) => merged.extend(block),
             other => {
-                let sentence = format!("{full:?} must be a block; {} in a list is ignored", other.word());
-                findings.warnings.push(Warning { place: item.place, sentence });
+                let message = format!("{full:?} must be a block; {} in a list is ignored", other.word());
+                findings.warnings.push(Warning { position: item.position, message });
             }
         }
     }
@@ -210,21 +212,21 @@ fn overlay_block(
             }
             (Node::Block(old), Node::Block(new)) => {
                 for (key, lost) in old.iter().filter(|(key, _)| !new.contains_key(*key)) {
-                    let sentence = format!(
+                    let message = format!(
                         "{key:?} has no effect: the {name:?} block at {} replaces this one; repeat the key there",
-                        entry.place
+                        entry.position
                     );
-                    warnings.push(Warning { place: lost.place.clone(), sentence });
+                    warnings.push(Warning { position: lost.position.clone(), message });
                 }
-                *existing = Entry { place: entry.place, node: Node::Block(new) };
+                *existing = Entry { position: entry.position, node: Node::Block(new) };
             }
             (Node::List(old), Node::List(new)) if APPENDED_LISTS.contains(&name.as_str()) => old.extend(new),
             (Node::Bool(true), Node::Bool(false)) if !resettable && !RESETTABLE_FLAGS.contains(&name.as_str()) => {
-                let first = &existing.place;
-                let sentence = format!("{name:?} stays true: a later file cannot reset it; change it at {first}.");
-                warnings.push(Warning { place: entry.place, sentence });
+                let first = &existing.position;
+                let message = format!("{name:?} stays true: a later file cannot reset it; change it at {first}.");
+                warnings.push(Warning { position: entry.position, message });
             }
-            (_, node) => *existing = Entry { place: entry.place, node },
+            (_, node) => *existing = Entry { position: entry.position, node },
         }
     }
 }

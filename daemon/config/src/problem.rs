@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-pub use nomadd_hcl::data::{Place, Problem};
+pub use nomadd_hcl::data::{Position, Problem};
 
 /// All errors of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,13 +25,13 @@ impl std::error::Error for Problems {}
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Warning {
     /// The position of the key.
-    pub place: Place,
+    pub position: Position,
     /// The message.
-    pub sentence: String,
+    pub message: String,
 }
 
 impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.place, self.sentence)
+        write!(f, "{}: {}", self.position, self.message)
     }
 }

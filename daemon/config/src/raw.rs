@@ -6,9 +6,9 @@ use crate::tree::{Entry, Node};
 
 /// The merged keys and values of all files and flags.
 #[derive(Clone, Debug, Default)]
-pub struct Written(pub(crate) BTreeMap<String, Entry>);
+pub struct RawConfig(pub(crate) BTreeMap<String, Entry>);
 
-impl Written {
+impl RawConfig {
     /// Returns the paths of the keys that differ, such as `client.node_class`. Values are omitted because some are
     /// secrets.
     pub fn differences(&self, other: &Self) -> Vec<String> {

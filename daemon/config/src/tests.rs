@@ -93,8 +93,8 @@ fn a_later_file_replaces_driver_config_and_warns_about_booleans_it_cannot_reset(
     assert_eq!(config.plugins["raw_exec"]["enabled"], false);
     assert_eq!(config.plugins["docker"]["allow_privileged"], true, "an empty block says nothing");
     assert!(config.server.enabled);
-    let told: Vec<String> = warnings.iter().map(ToString::to_string).collect();
-    assert_eq!(told, ["b.hcl:3:10: \"enabled\" stays true: a later file cannot reset it; change it at a.hcl:3:3."]);
+    let reported: Vec<String> = warnings.iter().map(ToString::to_string).collect();
+    assert_eq!(reported, ["b.hcl:3:10: \"enabled\" stays true: a later file cannot reset it; change it at a.hcl:3:3."]);
 }
 
 #[test]
@@ -309,8 +309,8 @@ fn several_config_blocks_in_one_plugin_block_count_together() {
     let json = r#"{"plugin": [{"raw_exec": [{"config": [{"enabled": true}, {"denied_host_uids": "0"}]}]}]}"#;
     for (name, text) in [("b.hcl", blocks), ("b.json", json)] {
         let config = loaded(&[("a.hcl", SERVER), (name, text)], "").unwrap().config;
-        let told = &config.plugins["raw_exec"];
-        assert!(told["enabled"] == true && told["denied_host_uids"] == "0", "{name}: {told}");
+        let reported = &config.plugins["raw_exec"];
+        assert!(reported["enabled"] == true && reported["denied_host_uids"] == "0", "{name}: {reported}");
     }
 }
 
@@ -369,8 +369,8 @@ fn the_manual_lists_every_key_with_its_type_and_status() {
     let page = include_str!("../../../docs/configuration.md");
     let mut rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `")).collect();
     for row in &expected {
-        let place = rows.iter().position(|line| line.starts_with(row.as_str()));
-        rows.remove(place.unwrap_or_else(|| panic!("docs/configuration.md lacks a line that begins with {row}")));
+        let position = rows.iter().position(|line| line.starts_with(row.as_str()));
+        rows.remove(position.unwrap_or_else(|| panic!("docs/configuration.md lacks a line that begins with {row}")));
     }
     assert!(rows.is_empty(), "docs/configuration.md has lines for keys that there are not: {rows:#?}");
 }

@@ -59,7 +59,7 @@ pub struct Docker {
 
 /// A message for a task event, such as pull progress or a health change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Notice {
+pub struct DriverEvent {
     /// The event's message.
     pub message: String,
     /// The image reference in its short form.
@@ -126,7 +126,7 @@ impl Docker {
         driver: &str,
         config: &Value,
         task_directory: &Path,
-        mut emit: impl FnMut(Notice),
+        mut emit: impl FnMut(DriverEvent),
     ) -> Result<Digest, PrepareError> {
         let puller = self.puller(driver)?;
         let read = Reader::of(driver, &keys::KEYS, config)?;
@@ -143,14 +143,14 @@ impl Docker {
         let limits = Limits::default();
         let (request, archive, what) = match &source.load {
             Some(path) => {
-                emit(Notice { message: "Loading image".to_owned(), image: image.clone() });
+                emit(DriverEvent { message: "Loading image".to_owned(), image: image.clone() });
                 let archive = open_file(task_directory, path).map_err(|error| {
                     image_error("load", &image, format!("{path:?}: {error}"), Recoverability::Unrecoverable)
                 })?;
                 (Request::Load { store, reference, platform, limits }, Some(archive), "load")
             }
             None => {
-                emit(Notice { message: "Downloading image".to_owned(), image: image.clone() });
+                emit(DriverEvent { message: "Downloading image".to_owned(), image: image.clone() });
                 let credentials = Credentials {
                     task_auth: source.task_auth.map(|(user, password)| (user, Secret(password))),
                     file: self.config.auth_file.clone(),
@@ -214,7 +214,7 @@ impl Docker {
     }
 
     /// Wraps the handle of a container that was adopted after an agent restart.
-    pub fn again(&self, id: &TaskHandleId, handle: Handle) -> Handle {
+    pub fn recover_task(&self, id: &TaskHandleId, handle: Handle) -> Handle {
         match self.container_directory(id) {
             Some(place) => wrap(handle, place),
             None => handle,
@@ -222,12 +222,12 @@ impl Docker {
     }
 
     /// Runs the image's health check for as long as the container runs, and emits health changes.
-    pub async fn attend(
+    pub async fn monitor(
         &self,
         id: &TaskHandleId,
         handle: &Handle,
         env: impl FnOnce() -> BTreeMap<String, String>,
-        emit: impl FnMut(Notice),
+        emit: impl FnMut(DriverEvent),
     ) {
         let Some(place) = self.container_directory(id) else { return std::future::pending().await };
         let lifecycle = ImageLifecycle::read(&place).await;
@@ -235,7 +235,7 @@ impl Docker {
     }
 
     /// Removes the root file system of a task that has exited. Blocks.
-    pub fn ended(&self, id: &TaskHandleId) {
+    pub fn destroy_task(&self, id: &TaskHandleId) {
         self.release(&id.cgroup_name());
     }
 
@@ -356,7 +356,7 @@ impl ProgressReporter {
         Self { image, started_at: now, reported_at: now }
     }
 
-    fn next(&mut self, so_far: Progress) -> Option<Notice> {
+    fn next(&mut self, so_far: Progress) -> Option<DriverEvent> {
         // The interval grows with the elapsed time, so that a long pull does not displace all other task events.
         let due = self.reported_at.elapsed() >= PROGRESS_INTERVAL.max((self.reported_at - self.started_at) / 2);
         if !due {
@@ -366,7 +366,7 @@ impl ProgressReporter {
         let Progress { layers, layers_done, bytes, bytes_done } = so_far;
         let (done, all) = (bytes_done >> 20, bytes >> 20);
         let message = format!("Image pull progress: {layers_done} of {layers} layers ({done} of {all} MiB)");
-        Some(Notice { message, image: self.image.clone() })
+        Some(DriverEvent { message, image: self.image.clone() })
     }
 }
 

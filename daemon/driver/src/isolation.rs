@@ -158,7 +158,7 @@ impl Isolation {
             log,
             state_directory,
             kill_signal,
-            signal_of: _,
+            signal_source: _,
             kill_timeout,
         } = task;
         let rlimits = resources::apply(self.check(config)?, config, &mut limits)?;

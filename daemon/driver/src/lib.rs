@@ -32,4 +32,4 @@ pub use qemu::QemuConfig;
 pub use raw_exec::RawExecConfig;
 pub use registry::{Capabilities, DriverConfig, Fingerprint, Launch, PrepareError, Registry};
 pub use schema::ConfigError;
-pub use task::{SignalOf, TaskContext, TaskNetwork, TaskVolume};
+pub use task::{SignalSource, TaskContext, TaskNetwork, TaskVolume};

@@ -9,7 +9,7 @@ use nomadd_runtime::{Runtime, TaskKind};
 use nomadd_supervisor::logs::{Rotation, Stream, Writer};
 use nomadd_supervisor::{
     ExecError, ExecRequest, ExecSession, ExitStatus, Handle, LogSpec, Process, SignalError, StartError, StatsError,
-    TaskHandleId, Trouble, Usage,
+    TaskConditions, TaskHandleId, Usage,
 };
 use nomadd_taskconfig::mock::KEYS;
 use serde_json::Value;
@@ -283,8 +283,8 @@ impl Process for Mock {
         None
     }
 
-    fn trouble(&self) -> watch::Receiver<Trouble> {
-        watch::channel(Trouble::default()).1
+    fn conditions(&self) -> watch::Receiver<TaskConditions> {
+        watch::channel(TaskConditions::default()).1
     }
 
     async fn destroy(&self) {

@@ -84,7 +84,7 @@ impl Qemu {
             log,
             state_directory,
             kill_signal,
-            signal_of: _,
+            signal_source: _,
             kill_timeout,
         } = task;
         let config = Reader::of(NAME, &KEYS, &config)?;

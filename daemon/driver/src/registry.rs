@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use nomadd_runtime::{Runtime, mounts};
-use nomadd_supervisor::{Handle, ProcessSpec, StartError, Supervisor, TaskHandleId, mounts_by_descriptor, user_id};
+use nomadd_supervisor::{Handle, ProcessSpec, StartError, Supervisor, TaskHandleId, has_mount_api, user_id};
 use serde_json::Value;
 
-use crate::docker::{self, Docker, DockerConfig, Notice};
+use crate::docker::{self, Docker, DockerConfig, DriverEvent};
 use crate::exec::{self, Exec};
 use crate::isolation::IsolationConfig;
 use crate::java::{self, Java};
@@ -203,7 +203,7 @@ pub enum PrepareError {
 
 impl PrepareError {
     /// Whether a retry may succeed.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_recoverable(&self) -> bool {
         matches!(self, Self::Image { recoverable: true, .. } | Self::NotMounted(_))
     }
 }
@@ -303,27 +303,27 @@ impl Registry {
     }
 
     /// Wraps an adopted task's handle as its driver did at the start.
-    pub fn again(&self, driver: &str, id: &TaskHandleId, handle: Handle, task_directory: &Path) -> Handle {
+    pub fn recover_task(&self, driver: &str, id: &TaskHandleId, handle: Handle, task_directory: &Path) -> Handle {
         match driver {
             qemu::NAME => qemu::wrap(handle, task_directory),
-            name if docker::NAMES.contains(&name) => self.docker.again(id, handle),
+            name if docker::NAMES.contains(&name) => self.docker.recover_task(id, handle),
             _ => handle,
         }
     }
 
     /// Runs the driver's background monitoring for a task, which is the image's health check for containers. Never
     /// returns. `env` supplies the task's environment.
-    pub async fn attend(
+    pub async fn monitor(
         &self,
         driver: &str,
         id: &TaskHandleId,
         handle: &Handle,
         env: impl FnOnce() -> BTreeMap<String, String>,
-        emit: impl FnMut(Notice),
+        emit: impl FnMut(DriverEvent),
     ) {
         match docker::NAMES.contains(&driver) {
             // Boxed, so that the futures of other drivers' tasks do not reserve space for it.
-            true => Box::pin(self.docker.attend(id, handle, env, emit)).await,
+            true => Box::pin(self.docker.monitor(id, handle, env, emit)).await,
             false => std::future::pending().await,
         }
     }
@@ -351,12 +351,12 @@ impl Registry {
 
     /// Pulls a container task's image and emits progress; does nothing for other drivers. Dropping the future cancels
     /// the pull.
-    pub async fn bring(
+    pub async fn ensure_image(
         &self,
         driver: &str,
         config: &Value,
         task_directory: &Path,
-        emit: impl FnMut(Notice),
+        emit: impl FnMut(DriverEvent),
     ) -> Result<Option<nomadd_oci::Digest>, PrepareError> {
         match docker::NAMES.contains(&driver) && self.docker.unavailable_reason().is_none() {
             true => self.docker.image(driver, config, task_directory, emit).await.map(Some),
@@ -365,8 +365,8 @@ impl Registry {
     }
 
     /// Removes what the driver created for a task that has exited. Blocks.
-    pub fn ended(&self, task: &TaskHandleId) {
-        self.docker.ended(task);
+    pub fn destroy_task(&self, task: &TaskHandleId) {
+        self.docker.destroy_task(task);
     }
 
     /// Whether a driver's tasks access their files through host paths.
@@ -375,12 +375,12 @@ impl Registry {
     }
 
     /// Whether a driver's tasks need clean-up after they exit.
-    pub fn leaves(driver: &str) -> bool {
+    pub fn needs_cleanup(driver: &str) -> bool {
         docker::NAMES.contains(&driver)
     }
 
     /// Returns a driver's default `kill_signal`.
-    pub fn usual_signal(driver: &str) -> &'static str {
+    pub fn default_kill_signal(driver: &str) -> &'static str {
         if docker::NAMES.contains(&driver) { "SIGTERM" } else { "SIGINT" }
     }
 
@@ -445,7 +445,7 @@ fn isolation_error() -> Option<&'static str> {
     if user_id() != 0 {
         return Some("Driver must run as root");
     }
-    (!mounts_by_descriptor()).then_some("Driver needs Linux 5.12 or later")
+    (!has_mount_api()).then_some("Driver needs Linux 5.12 or later")
 }
 
 /// Validates a task's uninterpolated configuration, whether or not this node has the driver. Warnings are dropped.
@@ -470,7 +470,7 @@ mod tests {
         assert_eq!(report["mock_driver"].attributes["driver.mock_driver"], "true");
         assert_eq!((report["raw_exec"].detected, report["raw_exec"].description.as_str()), (false, "disabled"));
         assert!(!report["docker"].detected);
-        let isolated = user_id() == 0 && mounts_by_descriptor();
+        let isolated = user_id() == 0 && has_mount_api();
         assert_eq!(report["exec"].detected, isolated);
         assert_eq!(report["exec"].attributes.contains_key("driver.exec"), isolated);
         let on = registry(Switch::On);

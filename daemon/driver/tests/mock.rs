@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nomadd_driver::registry::{Support, Switch};
-use nomadd_driver::{DriverConfig, Launch, MockSpec, RawExecConfig, Registry, SignalOf, TaskContext, TaskNetwork};
+use nomadd_driver::{DriverConfig, Launch, MockSpec, RawExecConfig, Registry, SignalSource, TaskContext, TaskNetwork};
 use nomadd_runtime::Runtime;
 use nomadd_supervisor::logs::{Stream, list};
 use nomadd_supervisor::{ExitStatus, Handle, Labels, Limits, LogSpec, SignalError, StartError, TaskHandleId};
@@ -93,18 +93,18 @@ async fn a_resumed_task_runs_for_the_remaining_time() {
 
 #[tokio::test(start_paused = true)]
 async fn output_is_written_and_repeated_into_the_log_files() {
-    let folder = std::env::temp_dir().join(format!("nomadd-mock-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
+    let dir = std::env::temp_dir().join(format!("nomadd-mock-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).unwrap();
     let config = json!({
         "run_for": "10s", "stdout_string": "tick\n", "stdout_repeat": 3, "stdout_repeat_duration": "2s",
         "stderr_string": "once",
     });
-    let spec = MockSpec::read(TaskHandleId::new("a", "web"), &config, log(&folder)).unwrap();
+    let spec = MockSpec::read(TaskHandleId::new("a", "web"), &config, log(&dir)).unwrap();
     spec.start(&Runtime::simulated(1)).await.unwrap().wait().await;
-    let read = |stream| std::fs::read_to_string(&list(&folder, "web", stream).unwrap()[0].path).unwrap();
+    let read = |stream| std::fs::read_to_string(&list(&dir, "web", stream).unwrap()[0].path).unwrap();
     assert_eq!(read(Stream::Stdout), "tick\n".repeat(4));
     assert_eq!(read(Stream::Stderr), "once");
-    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -140,7 +140,7 @@ fn the_registry_yields_what_each_driver_runs_and_refuses_others() {
         log: log(Path::new("/tmp")),
         state_directory: PathBuf::from("/tmp/state"),
         kill_signal: 2,
-        signal_of: SignalOf::Driver,
+        signal_source: SignalSource::Driver,
         kill_timeout: Duration::from_secs(5),
     };
     let launch = registry.prepare("raw_exec", context(json!({"command": "sh"}))).unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nomadd_model::Time;
 
-use crate::config::Pace;
+use crate::config::Timing;
 use crate::core::{Action, Core, ExchangeReason, Now};
 use crate::identity::Identity;
 use crate::seal::{self, DATAGRAM};
@@ -22,7 +22,7 @@ fn member(number: u8) -> Core {
     let address = SocketAddr::from(([10, 0, 0, number], 4648));
     let identity = Identity { name: format!("s{number}.global").into(), address, generation: 7 };
     let tags = BTreeMap::from([("role".into(), "nomad".into())]);
-    Core::new(identity, tags, Pace { members: 100, ..Pace::default() }, number.into(), at(0))
+    Core::new(identity, tags, Timing { members: 100, ..Timing::default() }, number.into(), at(0))
 }
 
 /// Two members that know each other.
@@ -67,7 +67,7 @@ pub fn check_message(message: &[u8]) -> bool {
 }
 
 /// Real datagrams and TCP messages, as seeds for a fuzz corpus.
-pub fn spoken() -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
+pub fn sample_messages() -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
     let (mut first, mut second) = pool();
     let mut messages = vec![encode(&second.join()), encode(&first.handle_request(at(0), second.join()))];
     let mut packets = Vec::new();

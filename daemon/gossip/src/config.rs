@@ -25,16 +25,16 @@ pub struct Config {
     pub keyring: Option<Keyring>,
     /// The directory that stores the generation and known peers. With `None` the member does not rejoin after a
     /// restart, and its generation comes from the wall clock.
-    pub folder: Option<PathBuf>,
+    pub directory: Option<PathBuf>,
     /// The timing settings.
-    pub pace: Pace,
+    pub timing: Timing,
     /// The clock, seeds and task registry.
     pub runtime: Runtime,
 }
 
 /// The timing of failure detection and dissemination. The default suits one site with 3 to hundreds of members.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Pace {
+pub struct Timing {
     /// The interval between probes; each probes one member.
     pub probe: Duration,
     /// How long to wait for a direct probe before asking for indirect ones.
@@ -59,7 +59,7 @@ pub struct Pace {
     pub members: usize,
 }
 
-impl Default for Pace {
+impl Default for Timing {
     fn default() -> Self {
         Self {
             probe: Duration::from_millis(700),
@@ -77,7 +77,7 @@ impl Default for Pace {
     }
 }
 
-impl Pace {
+impl Timing {
     /// For the host pool, which may have thousands of members and should cost each of them little.
     pub fn hosts() -> Self {
         Self {

@@ -31,7 +31,7 @@ use self::replay::{Replay, ReplayError};
 use self::table::{Record, Table};
 use self::timers::{Due, Timers};
 use crate::codec::Codec;
-use crate::config::Pace;
+use crate::config::Timing;
 use crate::identity::Identity;
 use crate::member::{Dropped, Status};
 use crate::seal;
@@ -112,7 +112,7 @@ pub struct Core {
     /// cannot make this larger than foca's own list.
     down_members: BTreeMap<SocketAddr, (Duration, Identity)>,
     replay: Replay,
-    pace: Pace,
+    timing: Timing,
     /// The wall time at which `Now::at` was zero, by the clock as it was at startup.
     wall_clock_origin: Time,
     rng: SmallRng,
@@ -130,10 +130,10 @@ pub struct Core {
 
 impl Core {
     /// Creates a member that knows no others. `seed` determines its random choices.
-    pub fn new(identity: Identity, tags: BTreeMap<Text, Text>, pace: Pace, seed: u64, now: Now) -> Self {
+    pub fn new(identity: Identity, tags: BTreeMap<Text, Text>, timing: Timing, seed: u64, now: Now) -> Self {
         let codec = Codec::default();
-        let inbox = Inbox::new(pace.members);
-        let foca_config = foca_config(&pace, 1);
+        let inbox = Inbox::new(timing.members);
+        let foca_config = foca_config(&timing, 1);
         let foca = Foca::with_custom_broadcast(
             identity.clone(),
             foca_config.clone(),
@@ -151,7 +151,7 @@ impl Core {
             table: Table::default(),
             timers: Timers::default(),
             down_members: BTreeMap::new(),
-            replay: Replay::new(pace.members.saturating_mul(2)),
+            replay: Replay::new(timing.members.saturating_mul(2)),
             wall_clock_origin: Time(now.wall.0.saturating_sub(nanos(now.at))),
             rng: SmallRng::seed_from_u64(seed ^ 0x6f73_7369_7067),
             count: 0,
@@ -162,12 +162,12 @@ impl Core {
             told: None,
             echoes: BTreeMap::new(),
             identity: identity.clone(),
-            pace,
+            timing,
         };
         let version = (identity.generation, 0);
         core.table.put(Record { identity, status: Status::Alive, since: now.wall, version, tags, forced: None });
-        for (due, pace) in [(Due::Sync, core.pace.sync), (Due::Reconnect, core.pace.reconnect)] {
-            let after = core.jittered(pace);
+        for (due, timing) in [(Due::Sync, core.timing.sync), (Due::Reconnect, core.timing.reconnect)] {
+            let after = core.jittered(timing);
             core.timers.push(now.at + after, due);
         }
         core.timers.push(now.at + HOUSEKEEPING_INTERVAL, Due::Housekeeping);
@@ -209,7 +209,7 @@ impl Core {
             return;
         }
         if let Some(lag) = self.timers.next().and_then(|due| now.at.checked_sub(due))
-            && lag > self.pace.probe * 2
+            && lag > self.timing.probe * 2
         {
             self.timers.postpone_suspicions(lag);
         }
@@ -350,14 +350,14 @@ impl Core {
 
     /// Whether foca has reached the limit of members (including down ones) or of pending broadcasts.
     fn is_full(&self) -> bool {
-        let max = self.pace.members;
+        let max = self.timing.members;
         self.foca.iter_membership_state().len() >= max || self.foca.custom_broadcast_backlog() >= max
     }
 
     /// Whether foca already knows this address or has capacity for another member.
     fn has_capacity_for(&self, address: SocketAddr) -> bool {
         let mut known = self.foca.iter_membership_state();
-        known.len() < self.pace.members || known.any(|member| member.id().address == address)
+        known.len() < self.timing.members || known.any(|member| member.id().address == address)
     }
 
     /// The address of a present member with the same name, if it differs from this identity's.
@@ -416,11 +416,11 @@ impl Core {
     /// Scales the retransmission count and suspicion timeout with the number of members.
     fn scale_to_pool_size(&mut self) {
         let members = self.foca.num_members() + 1;
-        let (transmissions, suspicion) = (self.pace.transmissions(members), self.pace.suspicion_of(members));
+        let (transmissions, suspicion) = (self.timing.transmissions(members), self.timing.suspicion_of(members));
         if self.foca_config.max_transmissions.get() != transmissions
             || self.foca_config.suspect_to_down_after != suspicion
         {
-            self.foca_config = foca_config(&self.pace, members);
+            self.foca_config = foca_config(&self.timing, members);
             // foca rejects only changes to settings that are not changed here.
             let _ = self.foca.set_config(self.foca_config.clone());
         }
@@ -433,20 +433,20 @@ fn nanos(span: Duration) -> i64 {
     i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)
 }
 
-fn foca_config(pace: &Pace, members: usize) -> foca::Config {
+fn foca_config(timing: &Timing, members: usize) -> foca::Config {
     let least = |count: usize| NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN);
     foca::Config {
-        probe_period: pace.probe,
-        probe_rtt: pace.round_trip,
-        num_indirect_probes: least(pace.indirect),
-        max_transmissions: NonZeroU8::new(pace.transmissions(members)).unwrap_or(NonZeroU8::MIN),
-        suspect_to_down_after: pace.suspicion_of(members),
-        remove_down_after: Some(pace.reap),
+        probe_period: timing.probe,
+        probe_rtt: timing.round_trip,
+        num_indirect_probes: least(timing.indirect),
+        max_transmissions: NonZeroU8::new(timing.transmissions(members)).unwrap_or(NonZeroU8::MIN),
+        suspect_to_down_after: timing.suspicion_of(members),
+        remove_down_after: Some(timing.reap),
         max_packet_size: least(MAX_PACKET - seal::OVERHEAD - ENVELOPE),
         notify_down_members: true,
         // The member list exchange over TCP replaces both.
         periodic_announce: None,
         periodic_announce_to_down_members: None,
-        periodic_gossip: Some(PeriodicParams { frequency: pace.gossip, num_members: least(pace.indirect) }),
+        periodic_gossip: Some(PeriodicParams { frequency: timing.gossip, num_members: least(timing.indirect) }),
     }
 }

@@ -90,10 +90,10 @@ pub enum StartError {
     #[error(transparent)]
     Tags(#[from] TagsError),
     /// The generation cannot be persisted.
-    #[error("the gossip directory {} cannot be used", .folder.display())]
-    Folder {
+    #[error("the gossip directory {} cannot be used", .directory.display())]
+    Directory {
         /// The gossip directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// The underlying error.
         #[source]
         source: io::Error,

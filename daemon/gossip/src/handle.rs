@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::counters::Counters;
 use self::event_loop::EventLoop;
-use crate::config::{Config, Pace};
+use crate::config::{Config, Timing};
 use crate::core::{Core, Now, check_tags};
 use crate::error::{ForceLeaveError, KeyringError, StartError, TagsError};
 use crate::identity::Identity;
@@ -61,8 +61,8 @@ struct PoolState {
     name: Text,
     advertise: SocketAddr,
     keyring: Option<Keyring>,
-    folder: Option<PathBuf>,
-    pace: Pace,
+    directory: Option<PathBuf>,
+    timing: Timing,
     runtime: Runtime,
     tasks: Tasks,
     commands: mpsc::Sender<LoopCommand>,
@@ -128,7 +128,7 @@ impl Gossip {
 
     /// Like [`Self::start`], on sockets that are already bound.
     pub(crate) async fn start_on(config: Config, sockets: &Sockets) -> Result<Self, StartError> {
-        let Config { name, bind: _, mut advertise, tags, keyring, folder, pace, runtime } = config;
+        let Config { name, bind: _, mut advertise, tags, keyring, directory, timing, runtime } = config;
         check_tags(&tags)?;
         let (listener, socket) = sockets.open()?;
         if advertise.port() == 0 {
@@ -138,11 +138,11 @@ impl Gossip {
             return Err(StartError::Advertise(advertise));
         }
         let wall = u64::try_from(runtime.clock.now().0 / 1_000_000).unwrap_or_default();
-        let (generation, peers) = match folder.clone() {
+        let (generation, peers) = match directory.clone() {
             None => (wall, Vec::new()),
-            Some(folder) => {
-                let failed = |source| StartError::Folder { folder: folder.clone(), source };
-                let path = folder.clone();
+            Some(directory) => {
+                let failed = |source| StartError::Directory { directory: directory.clone(), source };
+                let path = directory.clone();
                 let read = move || Ok((persist::next_generation(&path, wall)?, persist::peers(&path)));
                 let done: std::io::Result<_> =
                     runtime.pool.run(read).await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
@@ -155,15 +155,15 @@ impl Gossip {
         }
         let began = Instant::now();
         let now = Now { at: Duration::ZERO, wall: runtime.clock.now() };
-        let core = Core::new(identity, tags, pace.clone(), runtime.seeds.seed(), now);
+        let core = Core::new(identity, tags, timing.clone(), runtime.seeds.seed(), now);
         let (commands, waiting) = mpsc::channel(MAX_COMMANDS);
         let view = View { members: core.table().members(), counts: BTreeMap::from([(Status::Alive, 1)]), local: 0 };
         let shared = Arc::new(PoolState {
             name,
             advertise,
             keyring,
-            folder,
-            pace,
+            directory,
+            timing,
             tasks: runtime.tasks.child(),
             runtime,
             commands,
@@ -262,24 +262,24 @@ impl Gossip {
     }
 
     /// Leaves gracefully: announces the leave, waits for it to spread, and notifies a few members directly. Takes at
-    /// most twice `Pace::leave`. Afterwards this member stops responding and forgets its peers.
+    /// most twice `Timing::leave`. Afterwards this member stops responding and forgets its peers.
     pub async fn leave(&self) {
         let shared = &self.0;
         let Some(anyone) = shared.with(|core, now| core.begin_leave(now)).await else { return };
         if anyone {
             let output = async {
                 while shared.with(|core, _| core.is_leave_announced()).await == Some(false) {
-                    sleep(shared.pace.gossip).await;
+                    sleep(shared.timing.gossip).await;
                 }
             };
-            let _ = timeout(shared.pace.leave, output).await;
+            let _ = timeout(shared.timing.leave, output).await;
         }
-        let told = shared.with(|core, now| core.end_leave(now)).await.unwrap_or_default();
-        let completion = told.iter().map(|(member, request)| dial::request_once(shared, member.address, request));
-        let _ = timeout(shared.pace.leave, join_all(completion)).await;
-        if let Some(folder) = shared.folder.clone() {
+        let reported = shared.with(|core, now| core.end_leave(now)).await.unwrap_or_default();
+        let completion = reported.iter().map(|(member, request)| dial::request_once(shared, member.address, request));
+        let _ = timeout(shared.timing.leave, join_all(completion)).await;
+        if let Some(directory) = shared.directory.clone() {
             let _last = shared.persist_lock.lock().await;
-            let forgotten = shared.runtime.pool.run(move || persist::persist_peers(&folder, &[])).await;
+            let forgotten = shared.runtime.pool.run(move || persist::persist_peers(&directory, &[])).await;
             if !matches!(forgotten, Ok(Ok(()))) {
                 tracing::warn!("cannot clear the stored list of gossip peers");
             }

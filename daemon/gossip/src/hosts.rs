@@ -27,7 +27,7 @@ pub use self::messages::{
 };
 pub use self::record::ServerRecord;
 pub use self::traffic::idle_bytes_per_second;
-use crate::{Config, Gossip, GossipKey, Keyring, KeyringError, Member, Pace, Sockets, StartError, Status, TagsError};
+use crate::{Config, Gossip, GossipKey, Keyring, KeyringError, Member, Sockets, StartError, Status, TagsError, Timing};
 
 /// The node attribute that holds a node's address in the host pool.
 pub const ADDRESS_ATTRIBUTE: &str = "unique.nomadd.gossip_address";
@@ -141,7 +141,7 @@ struct Inner {
     local: LocalHost,
     sockets: Sockets,
     advertise: SocketAddr,
-    pace: Pace,
+    timing: Timing,
     runtime: Runtime,
     state: Mutex<State>,
     /// Held while credentials are applied, which may restart the pool.
@@ -158,9 +158,9 @@ struct State {
 
 impl HostPool {
     /// A pool that does not run yet.
-    pub fn new(local: LocalHost, sockets: Sockets, advertise: SocketAddr, pace: Pace, runtime: Runtime) -> Self {
+    pub fn new(local: LocalHost, sockets: Sockets, advertise: SocketAddr, timing: Timing, runtime: Runtime) -> Self {
         let (state, applying) = Default::default();
-        Self(Arc::new(Inner { local, sockets, advertise, pace, runtime, state, applying }))
+        Self(Arc::new(Inner { local, sockets, advertise, timing, runtime, state, applying }))
     }
 
     /// Where other members reach this one.
@@ -276,15 +276,15 @@ impl HostPool {
     }
 
     async fn start(&self, keys: Vec<GossipKey>, tags: BTreeMap<Text, Text>) -> Result<Gossip, PoolError> {
-        let Inner { local, sockets, advertise, pace, runtime, .. } = &*self.0;
+        let Inner { local, sockets, advertise, timing, runtime, .. } = &*self.0;
         let config = Config {
             name: local.member_name(),
             bind: *advertise,
             advertise: *advertise,
             tags,
             keyring: if keys.is_empty() { None } else { Some(Keyring::managed(keys)?) },
-            folder: None,
-            pace: pace.clone(),
+            directory: None,
+            timing: timing.clone(),
             runtime: runtime.clone(),
         };
         let gossip = Gossip::start_on(config, sockets).await?;

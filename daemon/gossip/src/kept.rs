@@ -83,27 +83,27 @@ fn messages_of_every_release_decode() {
     let clear = |bytes: &Vec<u8>| seal::seal(None, DATAGRAM, bytes).unwrap();
     kept.check("clear", &hello, clear, |packet| seal::open(None, DATAGRAM, packet).unwrap());
     let keys = |ring: &Keyring| ring.keys().iter().map(crate::key::GossipKey::to_base64).collect::<Vec<_>>();
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("serf.keyring");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("serf.keyring");
     let write = |_: &Vec<String>| {
         Keyring::load(&file, Some(KEY)).unwrap().unwrap();
         std::fs::read(&file).unwrap()
     };
     kept.check("keyring", &[keys(&ring)], write, |bytes| {
-        let file = folder.path().join("read.keyring");
+        let file = directory.path().join("read.keyring");
         std::fs::write(&file, bytes).unwrap();
         keys(&Keyring::load(&file, None).unwrap().unwrap())
     });
 
     let announcement = |what| Announcement { name: "a.global".into(), generation: 7, what };
     let tags = [("role".into(), "nomad".into())].into();
-    let told = [
+    let reported = [
         BroadcastKind::Tags { version: (7, 2), tags },
         BroadcastKind::Leaving {},
         BroadcastKind::Forced { prune: true },
     ]
     .map(announcement);
-    named(&mut kept, "news", &told);
+    named(&mut kept, "news", &reported);
     let states = [State::Alive, State::Suspect, State::Leaving, State::Left, State::Failed, State::Pruned];
     named(&mut kept, "entries", &states.map(entry));
     let (holder, own) = (a.address, b.address);

@@ -185,8 +185,8 @@ fn write(file: &Path, keys: &[GossipKey]) -> Result<(), KeyringError> {
     let failed = |source| KeyringError::File { path: file.to_owned(), source };
     let keys: Vec<String> = keys.iter().map(GossipKey::to_base64).collect();
     let text = serde_json::to_vec_pretty(&keys).map_err(|_| KeyringError::Content(file.to_owned()))?;
-    if let Some(folder) = file.parent() {
-        std::fs::create_dir_all(folder).map_err(failed)?;
+    if let Some(directory) = file.parent() {
+        std::fs::create_dir_all(directory).map_err(failed)?;
     }
     nomadd_fs::write_atomic(file, text, 0o600, nomadd_fs::Durability::Synced).map_err(failed)
 }
@@ -200,8 +200,8 @@ mod tests {
 
     #[test]
     fn file_has_serfs_format_and_mode_0600() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("server").join("serf.keyring");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("server").join("serf.keyring");
         assert!(Keyring::load(&file, None).unwrap().is_none());
         let (one, two) = (generate_key().unwrap(), generate_key().unwrap());
         let ring = Keyring::load(&file, Some(&one)).unwrap().unwrap();
@@ -225,8 +225,8 @@ mod tests {
 
     #[test]
     fn a_file_that_is_no_keyring_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("serf.keyring");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("serf.keyring");
         for content in ["", "{}", "[]", "[1]"] {
             std::fs::write(&file, content).unwrap();
             assert!(matches!(Keyring::load(&file, None), Err(KeyringError::Content(_))), "{content:?}");
@@ -237,8 +237,8 @@ mod tests {
 
     #[test]
     fn a_change_that_is_not_written_does_not_happen() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("serf.keyring");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("serf.keyring");
         let ring = Keyring::load(&file, Some(&generate_key().unwrap())).unwrap().unwrap();
         // A file cannot replace a directory.
         std::fs::remove_file(&file).unwrap();

@@ -25,8 +25,8 @@ mod sockets;
 mod stream;
 mod wire;
 
-pub use check::{check_message, check_packet, spoken};
-pub use config::{Config, Pace};
+pub use check::{check_message, check_packet, sample_messages};
+pub use config::{Config, Timing};
 pub use error::{ForceLeaveError, JoinError, KeyError, KeyringError, StartError, TagsError};
 pub use handle::Gossip;
 pub use key::{GossipKey, generate_key};

@@ -16,7 +16,7 @@ use nomadd_model::Time;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::config::Pace;
+use crate::config::Timing;
 use crate::core::{Action, Core, ExchangeOutcome, ExchangeReason, Now};
 use crate::identity::Identity;
 use crate::member::Status;
@@ -55,7 +55,7 @@ struct World {
     no_udp: bool,
     /// These hosts are partitioned from the others.
     cut: BTreeSet<usize>,
-    pace: Pace,
+    timing: Timing,
     packets: u64,
     /// Every packet, if recording is on.
     recorded: Option<Vec<(SocketAddr, Vec<u8>)>>,
@@ -86,7 +86,7 @@ impl World {
             loss: 0.0,
             no_udp: false,
             cut: BTreeSet::new(),
-            pace: Pace::default(),
+            timing: Timing::default(),
             packets: 0,
             recorded: None,
             failures: Vec::new(),
@@ -120,7 +120,7 @@ impl World {
         let identity = Identity { name: name.into(), address: address(host), generation };
         let tags = BTreeMap::from([("role".into(), "nomad".into()), ("host".into(), host.to_string().into())]);
         let seed = self.rng.random();
-        let core = Core::new(identity, tags, self.pace.clone(), seed, self.now());
+        let core = Core::new(identity, tags, self.timing.clone(), seed, self.now());
         let host_of = Host { core, ticking: None, alive: true, paused: None, began: self.at };
         if host == self.hosts.len() {
             self.hosts.push(host_of);

@@ -104,13 +104,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
             Ok(random) if random.len() == RANDOM => random,
             Ok(_) => return Err(StreamError::DecryptError(DecryptError::Foreign)),
             Err(decrypt_error) => {
-                let told = match decrypt_error {
+                let reported = match decrypt_error {
                     DecryptError::WrongKey => RejectReason::UnknownKey,
                     DecryptError::Unencrypted => RejectReason::KeyWanted,
                     DecryptError::Encrypted => RejectReason::NoKey,
                     DecryptError::Foreign => RejectReason::Version,
                 };
-                write_bytes(&mut stream, &[REFUSAL, told.code()]).await?;
+                write_bytes(&mut stream, &[REFUSAL, reported.code()]).await?;
                 return Err(StreamError::DecryptError(decrypt_error));
             }
         };
@@ -243,13 +243,13 @@ mod tests {
     #[tokio::test]
     async fn both_sides_learn_of_a_key_mismatch() {
         let ring = || Some(Keyring::in_memory(&generate_key().unwrap()).unwrap());
-        for (ours, theirs, told) in [
+        for (ours, theirs, reported) in [
             (ring(), ring(), RejectReason::UnknownKey),
             (None, ring(), RejectReason::KeyWanted),
             (ring(), None, RejectReason::NoKey),
         ] {
             let (dialled, accepted) = pair(ours, theirs).await;
-            assert!(matches!(dialled, Err(StreamError::RejectReason(output)) if output == told), "{told:?}");
+            assert!(matches!(dialled, Err(StreamError::RejectReason(output)) if output == reported), "{reported:?}");
             assert!(matches!(accepted, Err(StreamError::DecryptError(_))));
         }
     }

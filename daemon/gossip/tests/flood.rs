@@ -9,7 +9,7 @@ use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
-use nomadd_gossip::{Config, Gossip, Keyring, Pace, Status, generate_key};
+use nomadd_gossip::{Config, Gossip, Keyring, Status, Timing, generate_key};
 use nomadd_runtime::Runtime;
 
 /// Resident bytes of this process.
@@ -71,8 +71,8 @@ async fn hostile_peer_leaks_no_memory_and_stops_no_member() {
             advertise: free,
             tags: BTreeMap::from([("name".into(), name.into())]),
             keyring: Some(Keyring::in_memory(&key).unwrap()),
-            folder: None,
-            pace: Pace::default(),
+            directory: None,
+            timing: Timing::default(),
             runtime: Runtime::real(1),
         };
         let member = Gossip::start(config).await.unwrap();

@@ -20,11 +20,11 @@ use lower::Lower;
 /// The maximum nesting depth.
 pub const MAX_DEPTH: usize = 32;
 /// The maximum file size in bytes.
-pub const MAX_FILE: usize = 1 << 20;
+pub const MAX_FILE_BYTES: usize = 1 << 20;
 
 /// A position in a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct Position {
     /// The file, or `command line`.
     pub file: String,
     /// The line, from 1; 0 if the position is unknown.
@@ -33,7 +33,7 @@ pub struct Place {
     pub column: usize,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.line == 0 { f.write_str(&self.file) } else { write!(f, "{}:{}:{}", self.file, self.line, self.column) }
     }
@@ -41,19 +41,19 @@ impl fmt::Display for Place {
 
 /// An error in a data file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{place}: {sentence}")]
+#[error("{position}: {message}")]
 pub struct Problem {
     /// The position of the error.
-    pub place: Place,
+    pub position: Position,
     /// The message, with the key, the value and the remedy.
-    pub sentence: String,
+    pub message: String,
 }
 
 /// A value with its position.
 #[derive(Clone, Debug)]
 pub struct Entry {
     /// The position of the key, or of the value itself in a list.
-    pub place: Place,
+    pub position: Position,
     /// The value.
     pub node: Node,
 }
@@ -115,9 +115,9 @@ pub fn parse(file: &str, text: &str) -> Result<BTreeMap<String, Entry>, Problem>
 /// As `parse`, with a choice of how numbers are read.
 pub fn parse_with(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap<String, Entry>, Problem> {
     let text = &*nomadd_text::normalize(text);
-    if text.len() > MAX_FILE {
-        let sentence = format!("the file has {} bytes; the limit is {MAX_FILE}", text.len());
-        return Err(Problem { place: Place { file: file.to_owned(), line: 0, column: 0 }, sentence });
+    if text.len() > MAX_FILE_BYTES {
+        let message = format!("the file has {} bytes; the limit is {MAX_FILE_BYTES}", text.len());
+        return Err(Problem { position: Position { file: file.to_owned(), line: 0, column: 0 }, message });
     }
     if file.ends_with(".json") || text.trim_start().starts_with('{') {
         return json::parse(file, text, numbers);
@@ -136,12 +136,12 @@ pub fn parse_with(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap<S
         return Ok(entries);
     }
     let body = hcl1::parse(&text, Grammar::Data).map_err(|problem| {
-        let sentence = match &*problem.summary {
+        let message = match &*problem.summary {
             hcl1::TOO_DEEP => format!("blocks are nested more than {MAX_DEPTH} deep"),
             hcl1::NOT_A_VALUE => problem.detail.clone(),
             _ => format!("invalid HCL: {}", problem.detail),
         };
-        Problem { place: lower.place(problem.span), sentence: with_hint(sentence, problem.suggestion.clone()) }
+        Problem { position: lower.position(problem.span), message: with_hint(message, problem.suggestion.clone()) }
     })?;
     lower.body(&body, 0)
 }

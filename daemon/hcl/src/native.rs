@@ -54,7 +54,7 @@ fn parse_structure(source: &str) -> ParseResult<structure::Body> {
 
 /// Parses a standalone expression. If `fixed` is set, it replaces every span.
 pub fn parse_expression(source: &str, fixed: Option<Span>) -> ParseResult<Expression> {
-    let at = |problem| place(problem, fixed);
+    let at = |problem| position(problem, fixed);
     let source = source.trim();
     scan::scan(source).map_err(at)?;
     let expression = parser::parse_expr(source).map_err(|error| {
@@ -74,13 +74,13 @@ pub fn parse_template(source: &str, fixed: Span) -> ParseResult<Expression> {
         return Ok(Expression { span: fixed, kind: Kind::Text(Arc::from(source)) });
     }
     let template =
-        parser::parse_template(source).map_err(|error| place(syntax_problem(source, &error), Some(fixed)))?;
+        parser::parse_template(source).map_err(|error| position(syntax_problem(source, &error), Some(fixed)))?;
     let lower = Lower { source, fixed: Some(fixed) };
     let kind = lower.template(&template, template::Form::Quoted)?;
     Ok(lower.wrap(kind, fixed))
 }
 
-fn place(mut problem: Problem, fixed: Option<Span>) -> Problem {
+fn position(mut problem: Problem, fixed: Option<Span>) -> Problem {
     if let Some(fixed) = fixed {
         problem.span = fixed;
     }

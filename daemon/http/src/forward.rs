@@ -26,7 +26,7 @@ use crate::request::{ApiRequest, asks_for_stale, unescape};
 use crate::response::ApiResult;
 use crate::route;
 pub use crate::target::AgentRole;
-use crate::target::{NodeRef, RequestInfo, Target, target};
+use crate::target::{NodeRef, RequestInfo, Target, choose_target};
 
 /// The header that counts how many times a request has been forwarded.
 const HOPS_HEADER: HeaderName = HeaderName::from_static("x-nomad-forwarded");

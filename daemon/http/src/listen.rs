@@ -180,7 +180,7 @@ async fn encrypted(socket: TcpStream, encryption: Encryption, limit: Duration, s
     match tokio::time::timeout(limit, handshake).await {
         Ok(Ok(stream)) => tokio::select! {
             () = connection(stream, shared) => {}
-            () = trust.over() => {}
+            () = trust.revoked() => {}
         },
         Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
         Err(_) => tracing::debug!("a TLS handshake timed out"),

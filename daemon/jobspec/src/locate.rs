@@ -30,11 +30,11 @@ pub fn locate(source: Source<'_>, faults: &[Fault<'_>]) -> Errors {
     };
     let body = body.unwrap_or_default();
     let file = File::new(source.name, text);
-    let told = faults.iter().filter_map(|fault| {
+    let reported = faults.iter().filter_map(|fault| {
         let span = span(&body, fault)?;
         Some(Diagnostic::at(&file, Problem::new(span, "Invalid task", fault.text)))
     });
-    Errors(told.collect())
+    Errors(reported.collect())
 }
 
 fn span(body: &Body, fault: &Fault<'_>) -> Option<Span> {

@@ -8,12 +8,12 @@ pub use auth::*;
 
 use crate::value::{Bytes, ObjectId, Text, TextDuration, Time};
 use crate::variable::Redacted;
-use crate::{noun, words};
+use crate::{api_struct, string_enum};
 
 /// The accessor of requests without a token, and the name of the policy that applies to them.
 pub const ANONYMOUS: &str = "anonymous";
 
-noun! {
+api_struct! {
     /// Named rules in HCL or JSON.
     pub struct AclPolicy {
         pub create_index: u64 = "CreateIndex",
@@ -116,7 +116,7 @@ noun! {
     }
 }
 
-words! {
+string_enum! {
     /// Why a secret grants nothing.
     pub enum TokenRefusal {
         #[default] NotFound = "not-found",

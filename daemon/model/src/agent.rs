@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use crate::noun;
+use crate::api_struct;
 use crate::value::{Duration, KeyId};
 
-noun! {
+api_struct! {
     /// The servers that an agent knows.
     pub struct ServerMembers {
         pub members: Vec<AgentMember> = "Members",

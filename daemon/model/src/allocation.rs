@@ -4,11 +4,11 @@
 
 use std::sync::Arc;
 
+use crate::api_struct;
 use crate::deployment::AllocDeploymentStatus;
 use crate::enums::{ClientStatus, DesiredStatus, TaskEventKind};
 use crate::job::Job;
 use crate::metric::AllocationMetric;
-use crate::noun;
 use crate::resources::AllocatedResources;
 use crate::small_map::SmallMap;
 use crate::spec::DNSConfig;
@@ -17,9 +17,9 @@ use crate::value::{AllocationId, DeploymentId, Duration, EvaluationId, NodeId, T
 
 /// The client description of an allocation that was stopped for exceeding `max_run_duration`. Its status is `complete`,
 /// as in Nomad.
-pub const OVERRUN: &str = "allocation exceeded max_run_duration";
+pub const MAX_RUN_DURATION_EXCEEDED: &str = "allocation exceeded max_run_duration";
 
-noun! {
+api_struct! {
     /// A task group of a job, placed on a node.
     pub struct Allocation {
         pub alloc_modify_index: u64 = "AllocModifyIndex",

@@ -1,9 +1,9 @@
 //! The stored autopilot configuration.
 
-use crate::noun;
+use crate::api_struct;
 use crate::value::Duration;
 
-noun! {
+api_struct! {
     /// The autopilot configuration. The HTTP crate writes its durations as strings such as `200ms`.
     pub struct AutopilotConfiguration {
         pub cleanup_dead_servers: bool = "CleanupDeadServers",

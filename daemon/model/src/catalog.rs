@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use crate::registration::ServiceRegistration;
 use crate::value::{AllocationId, NodeId, Text};
-use crate::{noun, words};
+use crate::{api_struct, string_enum};
 
 /// The maximum size of the check output that a client reports to the servers, in bytes.
 pub const MAX_REPORTED_CHECK_OUTPUT: usize = 256;
 
-words! {
+string_enum! {
     /// The discovery provider of a service.
     pub enum Provider { #[default] Consul = "consul", Nomad = "nomad" }
 
@@ -17,7 +17,7 @@ words! {
     pub enum CheckState { Passing = "passing", Warning = "warning", #[default] Critical = "critical" }
 }
 
-noun! {
+api_struct! {
     /// One instance of a service, as the registry stores it.
     pub struct ServiceInstance {
         pub id: Text = "ID",

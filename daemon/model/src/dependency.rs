@@ -1,12 +1,12 @@
 //! Dependencies between jobs, and between the groups of one job.
 
 use crate::value::Text;
-use crate::{noun, words};
+use crate::{api_struct, string_enum};
 
 /// The maximum number of `depends_on` blocks in one job or group.
 pub const MAX_DEPENDENCIES: usize = 64;
 
-words! {
+string_enum! {
     /// The condition that a dependency must meet before anything is placed.
     pub enum DependencyCondition {
         /// All its allocations run.
@@ -26,7 +26,7 @@ words! {
     }
 }
 
-noun! {
+api_struct! {
     /// A `depends_on` block. In a group, the name means a group of the same job if there is one; otherwise a job of the namespace.
     pub struct Dependency {
         pub name: Text = "Name",

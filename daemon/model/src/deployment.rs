@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use crate::api_struct;
 use crate::enums::DeploymentStatus;
 use crate::job::Job;
-use crate::noun;
 use crate::value::{AllocationId, DeploymentId, Duration, EvaluationId, Text, Time};
 
-noun! {
+api_struct! {
     /// The rollout of one job version.
     pub struct Deployment {
         pub create_index: u64 = "CreateIndex",

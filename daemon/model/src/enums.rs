@@ -1,8 +1,8 @@
 //! The string enums of the API: statuses, types and triggers, serialized as Nomad writes them.
 
-use crate::words;
+use crate::string_enum;
 
-words! {
+string_enum! {
     /// The type of a job.
     pub enum JobType { #[default] Service = "service", Batch = "batch", System = "system", SystemBatch = "sysbatch" }
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::api_struct;
 use crate::enums::{EvaluationStatus, Trigger};
 use crate::metric::AllocationMetric;
-use crate::noun;
 use crate::plan::PlanAnnotations;
 use crate::value::{DeploymentId, Duration, EvaluationId, NodeId, Text, Time};
 
-noun! {
+api_struct! {
     /// A request to bring a job to its desired state.
     pub struct Evaluation {
         pub annotate_plan: bool = "AnnotatePlan" [omit],

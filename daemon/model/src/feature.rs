@@ -2,7 +2,7 @@
 
 use crate::group::TaskGroup;
 use crate::node::Node;
-use crate::words;
+use crate::string_enum;
 
 /// The node attribute that lists the features, separated by commas. Clients of release 0.1 do not set it.
 pub const FEATURES_ATTRIBUTE: &str = "nomadd.features";
@@ -10,7 +10,7 @@ pub const FEATURES_ATTRIBUTE: &str = "nomadd.features";
 /// The node attribute that holds `client.max_kill_timeout` as a duration. It is absent when the default applies.
 pub const MAX_KILL_TIMEOUT_ATTRIBUTE: &str = "nomadd.max_kill_timeout";
 
-words! {
+string_enum! {
     /// A capability that clients of earlier releases lack.
     pub enum Feature {
         #[default] Services = "services",

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+use crate::api_struct;
 use crate::dependency::Dependency;
 use crate::job::UpdateStrategy;
-use crate::noun;
 use crate::resources::NetworkResource;
 use crate::service::Service;
 use crate::spec::{Constraint, Consul, SpreadTarget, VolumeRequest};
 use crate::task::Task;
 use crate::value::{Duration, ObjectId, Text};
 
-noun! {
+api_struct! {
     /// A group of tasks that run together on one node.
     pub struct TaskGroup {
         pub affinities: Vec<Affinity> = "Affinities",
@@ -116,7 +116,7 @@ noun! {
 
 impl EphemeralDisk {
     /// Whether a replacement allocation inherits its data.
-    pub const fn is_kept(&self) -> bool {
+    pub const fn is_sticky_or_migrated(&self) -> bool {
         self.sticky || self.migrate
     }
 }

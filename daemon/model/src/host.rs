@@ -1,8 +1,8 @@
 //! The hosts of a region as gossip knows them.
 
-use crate::noun;
+use crate::api_struct;
 
-noun! {
+api_struct! {
     /// One agent in the response of `/v1/agent/hosts`.
     pub struct Host {
         /// The node's ID, or the server's if it has no client.

@@ -4,14 +4,14 @@
 
 use std::collections::BTreeMap;
 
+use crate::api_struct;
 use crate::dependency::Dependency;
 use crate::enums::{JobStatus, JobType};
 use crate::group::{Affinity, Spread, TaskGroup};
-use crate::noun;
 use crate::spec::{Constraint, JobUIConfig, JobVersionTag, Multiregion, ParameterizedJobConfig};
 use crate::value::{Bytes, Duration, Text};
 
-noun! {
+api_struct! {
     /// A job as servers store it.
     pub struct Job {
         pub affinities: Vec<Affinity> = "Affinities",

@@ -2,19 +2,19 @@
 
 use crate::value::{Bytes, Text};
 use crate::variable::Redacted;
-use crate::{noun, words};
+use crate::{api_struct, string_enum};
 
 /// The maximum size of a value in bytes, as in Consul.
 pub const MAX_KV_VALUE_BYTES: usize = 512 << 10;
 /// The maximum size of a key in bytes.
 pub const MAX_KV_KEY_BYTES: usize = 1024;
 
-words! {
+string_enum! {
     /// What a [`KvWrite`] does.
     pub enum KvOperation { #[default] Set = "set", Delete = "delete", DeleteTree = "delete-tree" }
 }
 
-noun! {
+api_struct! {
     /// One key with its value in the clear, in Consul's JSON.
     pub struct KvEntry {
         /// Always 0: there are no sessions.

@@ -10,7 +10,7 @@
 /// `pub field: Type = "Name"` is one field; `[omit]` after the name leaves it out of the JSON when it is zero,
 /// `[empty]` writes an empty list or map as `[]` or `{}` instead of `null`, `[stored]` keeps it out of the API's JSON.
 #[macro_export]
-macro_rules! noun {
+macro_rules! api_struct {
     ($(
         $(#[$meta:meta])*
         pub struct $name:ident {
@@ -27,7 +27,7 @@ macro_rules! noun {
             /// Adds the zero values that the JSON omits to an object, for consumers that read every field.
             pub fn complete(object: &mut $crate::field::Object) {
                 let _ = &object;
-                $($crate::noun!(@complete object, $key, $ty $(, $flag)?);)*
+                $($crate::api_struct!(@complete object, $key, $ty $(, $flag)?);)*
             }
         }
 
@@ -35,11 +35,11 @@ macro_rules! noun {
             fn serialize<S: ::serde::Serializer>(&self, serializer: S) -> ::core::result::Result<S::Ok, S::Error> {
                 use ::serde::ser::SerializeMap as _;
                 let human = serializer.is_human_readable();
-                let count = 0usize $(+ usize::from($crate::noun!(@write human, self.$field $(, $flag)?)))*;
+                let count = 0usize $(+ usize::from($crate::api_struct!(@write human, self.$field $(, $flag)?)))*;
                 let mut map = serializer.serialize_map(Some(count))?;
                 $(
-                    if $crate::noun!(@write human, self.$field $(, $flag)?) {
-                        map.serialize_entry($key, &$crate::noun!(@wrap self.$field $(, $flag)?))?;
+                    if $crate::api_struct!(@write human, self.$field $(, $flag)?) {
+                        map.serialize_entry($key, &$crate::api_struct!(@wrap self.$field $(, $flag)?))?;
                     }
                 )*
                 map.end()
@@ -96,7 +96,7 @@ macro_rules! noun {
 ///
 /// Decoding an unknown string fails with an error that lists the valid ones.
 #[macro_export]
-macro_rules! words {
+macro_rules! string_enum {
     ($(
         $(#[$meta:meta])*
         pub enum $name:ident { $( $(#[$vmeta:meta])* $variant:ident = $text:literal ),* $(,)? }

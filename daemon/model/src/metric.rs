@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::noun;
+use crate::api_struct;
 use crate::resources::Resources;
 use crate::value::{Duration, NodeId, Text};
 
-noun! {
+api_struct! {
     /// Explains where an allocation was placed, or why it could not be.
     pub struct AllocationMetric {
         pub allocation_time: Duration = "AllocationTime",

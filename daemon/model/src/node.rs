@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+use crate::api_struct;
 use crate::enums::{Eligibility, NodeStatus};
-use crate::noun;
 use crate::resources::NetworkResource;
 use crate::value::{Duration, NodeId, Text, Time};
 
-noun! {
+api_struct! {
     /// A machine that runs allocations.
     pub struct Node {
         pub attributes: BTreeMap<Text, Text> = "Attributes",

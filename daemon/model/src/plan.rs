@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::noun;
+use crate::api_struct;
 use crate::stub::AllocationListStub;
 
-noun! {
+api_struct! {
     /// The planned changes per group.
     pub struct PlanAnnotations {
         pub desired_tg_updates: BTreeMap<String, DesiredUpdates> = "DesiredTGUpdates",

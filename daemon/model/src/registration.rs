@@ -1,9 +1,9 @@
 //! Service registrations as Nomad's API shows them.
 
-use crate::noun;
+use crate::api_struct;
 use crate::value::{AllocationId, NodeId};
 
-noun! {
+api_struct! {
     /// One instance of a service.
     pub struct ServiceRegistration {
         pub address: String = "Address",

@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+use crate::api_struct;
 use crate::dependency::DependencyStatus;
 use crate::evaluation::Evaluation;
 use crate::job::Job;
 use crate::metric::AllocationMetric;
 use crate::node::DrainSpec;
-use crate::noun;
 use crate::plan::{JobDiff, PlanAnnotations};
 use crate::spec;
 use crate::value::{Bytes, EvaluationId, ObjectId, Text, Time};
 
-noun! {
+api_struct! {
     /// A job file to be parsed by the server.
     pub struct JobsParseRequest {
         pub canonicalize: bool = "Canonicalize",

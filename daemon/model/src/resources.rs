@@ -1,17 +1,17 @@
 //! Requested and allocated resources: CPU in MHz, memory and disk in MB, networks, ports and devices.
 
+use crate::api_struct;
 use crate::group::Affinity;
-use crate::noun;
 use crate::small_map::SmallMap;
 use crate::spec::{CNIConfig, Constraint, DNSConfig, NUMAResource, TaskLifecycle};
 use crate::value::Text;
 
 /// The highest port number.
-pub const HIGHEST_PORT: i64 = 65_535;
+pub const MAX_PORT: i64 = 65_535;
 /// The CNI plugins that `bridge` mode needs. Nodes report their versions, and jobs get implied constraints on them.
 pub const BRIDGE_PLUGINS: [&str; 5] = ["bridge", "firewall", "host-local", "loopback", "portmap"];
 
-noun! {
+api_struct! {
     /// The resources of a task: CPU in MHz, memory in MB.
     pub struct Resources {
         pub cpu: i64 = "CPU",

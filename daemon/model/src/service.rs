@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::noun;
+use crate::api_struct;
 use crate::spec::{ConsulConnect, ServiceWeights, WorkloadIdentity};
 use crate::value::{Duration, Text};
 
-noun! {
+api_struct! {
     /// A service that a group or task offers.
     pub struct Service {
         pub address: String = "Address",

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::allocation::{DesiredTransition, RescheduleTracker};
+use crate::api_struct;
 use crate::deployment::AllocDeploymentStatus;
 use crate::enums::{ClientStatus, DesiredStatus, Eligibility, JobStatus, JobType, NodeStatus};
 use crate::node::{DrainMetadata, DriverInfo, HostVolumeInfo, NodeReservedResources, NodeResources};
-use crate::noun;
 use crate::resources::AllocatedResources;
 use crate::small_map::SmallMap;
 use crate::spec::Multiregion;
@@ -15,7 +15,7 @@ use crate::summary::JobSummary;
 use crate::task_state::TaskState;
 use crate::value::{AllocationId, EvaluationId, NodeId, Text};
 
-noun! {
+api_struct! {
     /// An allocation in a list.
     pub struct AllocationListStub {
         pub allocated_resources: Option<Arc<AllocatedResources>> = "AllocatedResources" [omit],

@@ -6,14 +6,14 @@
 use std::sync::Arc;
 
 use crate::allocation::RescheduleTracker;
+use crate::api_struct;
 use crate::deployment::Deployment;
 use crate::enums::{ClientStatus, DeploymentStatus, DesiredStatus};
 use crate::metric::AllocationMetric;
-use crate::noun;
 use crate::resources::AllocatedResources;
 use crate::value::{AllocationId, DeploymentId, EvaluationId, NodeId, Text};
 
-noun! {
+api_struct! {
     /// The scheduler's changes for one evaluation of one job.
     pub struct Plan {
         pub eval_id: EvaluationId = "EvalID",

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::noun;
+use crate::api_struct;
 use crate::value::Text;
 
-noun! {
+api_struct! {
     /// Counts per group of a job.
     pub struct JobSummary {
         pub children: Option<JobChildrenSummary> = "Children",

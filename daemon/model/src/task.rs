@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+use crate::api_struct;
 use crate::group::{Affinity, RestartPolicy, ScalingPolicy};
-use crate::noun;
 use crate::resources::Resources;
 use crate::service::Service;
 use crate::spec::{
@@ -17,7 +17,7 @@ use crate::value::{Duration, Text};
 /// The names under which jobs can select the container driver.
 pub const CONTAINER_DRIVERS: [&str; 3] = ["docker", "oci", "podman"];
 
-noun! {
+api_struct! {
     /// One process of a group.
     pub struct Task {
         pub actions: Vec<Action> = "Actions",

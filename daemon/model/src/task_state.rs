@@ -6,13 +6,13 @@
 use serde::de::{Deserialize, Deserializer};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
+use crate::api_struct;
 use crate::enums::{TaskEventKind, TaskStatus};
 use crate::field::{EmptyString, Field};
-use crate::noun;
 use crate::small_map::SmallMap;
 use crate::value::{Duration, Text, Time};
 
-noun! {
+api_struct! {
     /// The state of a task, with its last ten events.
     pub struct TaskState {
         pub events: Vec<TaskEvent> = "Events",

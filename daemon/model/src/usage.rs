@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::noun;
+use crate::api_struct;
 use crate::value::{Bytes, Time};
 
-noun! {
+api_struct! {
     /// The resource usage of a host.
     pub struct HostStats {
         pub alloc_dir_stats: Option<HostDiskStats> = "AllocDirStats",

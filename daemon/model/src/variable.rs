@@ -5,8 +5,8 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 
 use crate::agent::RootKeyMeta;
+use crate::api_struct;
 use crate::field::Field;
-use crate::noun;
 use crate::value::{Bytes, Text};
 
 /// The maximum total size of a variable's keys and values, in bytes.
@@ -42,7 +42,7 @@ impl<T: Field> Field for Redacted<T> {
     }
 }
 
-noun! {
+api_struct! {
     /// A variable with its items in the clear.
     pub struct Variable {
         pub create_index: u64 = "CreateIndex",

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 pub use operation::*;
 pub use request::*;
 
+use crate::api_struct;
 use crate::node::{CSIInfo, CSITopology};
-use crate::noun;
 use crate::spec::{CSIMountOptions, Constraint};
 use crate::stub::AllocationListStub;
 use crate::value::{Duration, Time};
 use crate::variable::SecretMap;
 
-noun! {
+api_struct! {
     /// A host volume.
     pub struct HostVolume {
         pub allocations: Vec<AllocationListStub> = "Allocations" [omit],

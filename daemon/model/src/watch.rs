@@ -5,10 +5,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::acl::Grant;
+use crate::api_struct;
 use crate::catalog::{CatalogNode, ServiceInstance};
 use crate::field::Field;
 use crate::kv::KvEntry;
-use crate::noun;
 use crate::registration::ServiceRegistrationStub;
 use crate::value::{AllocationId, Duration, NodeId, Text};
 use crate::variable::{Redacted, Variable, VariableMetadata};
@@ -51,7 +51,7 @@ impl Field for DataKey {
     }
 }
 
-noun! {
+api_struct! {
     /// The current value of a [`DataKey`]. Instances are listed whatever their health.
     pub struct DataValue {
         /// Rises with every change of the value, removals included.

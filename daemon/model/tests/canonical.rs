@@ -38,13 +38,13 @@ fn a_job_that_was_read_can_be_sent_again() {
 
 #[test]
 fn every_golden_job_survives_the_way_back_and_through_the_api() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
-    if !folder.join("manifest.json").exists() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
+    if !directory.join("manifest.json").exists() {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "the corpus is required when CI=true");
-        println!("skipped: no corpus at {}", folder.display());
+        println!("skipped: no corpus at {}", directory.display());
         return;
     }
-    let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(folder.join(name)).unwrap()).unwrap() };
+    let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
     let mut seen = 0;
     for golden in read("manifest.json").as_array().unwrap().iter().filter_map(|entry| entry["golden"].as_str()) {
         let written: spec::Job = serde_json::from_value(read(golden)).unwrap();

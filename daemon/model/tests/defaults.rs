@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 
 #[test]
 fn golden_jobs_are_fixed_points_of_the_defaults() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
-    if !folder.join("manifest.json").exists() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
+    if !directory.join("manifest.json").exists() {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "the corpus is required when CI=true");
-        println!("skipped: no corpus at {}", folder.display());
+        println!("skipped: no corpus at {}", directory.display());
         return;
     }
-    let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(folder.join(name)).unwrap()).unwrap() };
+    let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
     let mut seen = 0;
     for entry in read("manifest.json").as_array().unwrap() {
         let Some(golden) = entry["golden"].as_str() else { continue };

@@ -70,13 +70,13 @@ fn recorded_versions_have_the_recorded_diffs() {
 
 #[test]
 fn golden_jobs_do_not_differ_from_themselves_and_differ_wholly_from_nothing() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
-    if !folder.join("manifest.json").exists() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
+    if !directory.join("manifest.json").exists() {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "the corpus is required when CI=true");
-        println!("skipped: no corpus at {}", folder.display());
+        println!("skipped: no corpus at {}", directory.display());
         return;
     }
-    let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(folder.join(name)).unwrap()).unwrap() };
+    let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
     let mut previous: Option<Job> = None;
     for golden in read("manifest.json").as_array().unwrap().iter().filter_map(|entry| entry["golden"].as_str()) {
         let job = canonical(&read(golden));

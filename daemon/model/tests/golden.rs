@@ -10,24 +10,28 @@ use serde_json::{Map, Value};
 
 /// The corpus next to the repository, or `None` if it is missing. With CI=true it is required.
 fn corpus() -> Option<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
-    if folder.join("manifest.json").exists() {
-        return Some(folder);
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
+    if directory.join("manifest.json").exists() {
+        return Some(directory);
     }
-    assert!(std::env::var("CI").as_deref() != Ok("true"), "the corpus is required when CI=true: {}", folder.display());
-    println!("skipped: no corpus at {}", folder.display());
+    assert!(
+        std::env::var("CI").as_deref() != Ok("true"),
+        "the corpus is required when CI=true: {}",
+        directory.display()
+    );
+    println!("skipped: no corpus at {}", directory.display());
     None
 }
 
 /// Every golden job by its path, with a flag for those from an older release.
 fn goldens() -> Vec<(String, bool, Value)> {
-    let Some(folder) = corpus() else { return Vec::new() };
+    let Some(directory) = corpus() else { return Vec::new() };
     let read = |path: PathBuf| -> Value { serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap() };
-    let manifest = read(folder.join("manifest.json"));
+    let manifest = read(directory.join("manifest.json"));
     let mut jobs = Vec::new();
     for entry in manifest.as_array().unwrap() {
         if let Some(golden) = entry["golden"].as_str() {
-            jobs.push((golden.to_owned(), entry.get("golden_note").is_some(), read(folder.join(golden))));
+            jobs.push((golden.to_owned(), entry.get("golden_note").is_some(), read(directory.join(golden))));
         }
     }
     assert_eq!(jobs.len(), 193);

@@ -157,12 +157,13 @@ mod tests {
         let port =
             PortMapping { host_port: 80, container_port: 8080, protocol: "tcp".to_owned(), host_ip: String::new() };
         let runtime_conf = RuntimeConf { id: "a".to_owned(), ports: vec![port], ..RuntimeConf::default() };
-        let told = |at: usize| input(&configuration, &configuration.plugins[at], &runtime_conf, &json!({ "ips": [] }));
-        assert!(told(0)["runtimeConfig"].is_null());
-        let ports = &told(2)["runtimeConfig"]["portMappings"];
+        let reported =
+            |at: usize| input(&configuration, &configuration.plugins[at], &runtime_conf, &json!({ "ips": [] }));
+        assert!(reported(0)["runtimeConfig"].is_null());
+        let ports = &reported(2)["runtimeConfig"]["portMappings"];
         assert_eq!(*ports, json!([{ "hostPort": 80, "containerPort": 8080, "protocol": "tcp" }]));
-        assert_eq!((&told(2)["name"], &told(2)["cniVersion"]), (&json!("nomad"), &json!("1.0.0")));
-        assert_eq!(told(1)["prevResult"], json!({ "ips": [] }));
+        assert_eq!((&reported(2)["name"], &reported(2)["cniVersion"]), (&json!("nomad"), &json!("1.0.0")));
+        assert_eq!(reported(1)["prevResult"], json!({ "ips": [] }));
     }
 
     #[test]

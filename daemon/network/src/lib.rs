@@ -20,5 +20,5 @@ pub mod rules;
 
 pub use configuration::{Bridge, Configuration, ConfigurationError, Hairpin};
 pub use discovery::{Discovery, ReleasePorts};
-pub use networks::{AttachError, Attachment, Config, Kept, Mode, Networks, Request};
+pub use networks::{AttachError, Attachment, Config, Mode, Networks, Request, RestoredNetwork};
 pub use plugin::PortMapping;

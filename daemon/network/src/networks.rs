@@ -125,9 +125,9 @@ pub struct Attachment {
 
 /// The state in which a previous agent left a network.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Kept {
+pub enum RestoredNetwork {
     /// The network is intact.
-    Whole(Arc<Attachment>),
+    Intact(Arc<Attachment>),
     /// The network is incomplete or was lost in a reboot. Tear it down before setting it up again.
     Broken,
     /// There is no such network.
@@ -312,8 +312,8 @@ impl Networks {
         if numbers.is_empty() {
             return Vec::new();
         }
-        let look = move || Listeners::read(&[Protocol::Tcp, Protocol::Udp]).on_loopback(&numbers);
-        self.runtime.pool.run(look).await.unwrap_or_default()
+        let probe = move || Listeners::read(&[Protocol::Tcp, Protocol::Udp]).on_loopback(&numbers);
+        self.runtime.pool.run(probe).await.unwrap_or_default()
     }
 
     async fn set_up(&self, record: &mut Record, request: &Request) -> Result<(), AttachError> {
@@ -385,11 +385,11 @@ impl Networks {
 
     /// Restores the firewall and DNS rules of existing bridge networks. An earlier release added fewer rules, and
     /// reloading the host's firewall removes them.
-    pub async fn admit_kept(&self) {
+    pub async fn restore_firewall_rules(&self) {
         if Path::new("/sys/class/net").join(&self.config.bridge.name).exists() {
             self.allow_bridge_traffic().await;
         }
-        for directory in self.beginning_with("").iter().map(|id| self.directory(id)) {
+        for directory in self.ids_with_prefix("").iter().map(|id| self.directory(id)) {
             if let Some(record) = Record::read(&directory).ok().flatten().filter(|record| record.complete) {
                 self.redirect_dns(&record, &directory).await;
             }
@@ -410,7 +410,7 @@ impl Networks {
     }
 
     /// Returns the networks with an incomplete teardown that still forward one of these host ports.
-    pub fn left_with_port(&self, ports: &BTreeSet<u16>) -> Vec<(String, u16)> {
+    pub fn leftovers_with_port(&self, ports: &BTreeSet<u16>) -> Vec<(String, u16)> {
         let left = self.left().clone();
         let led = left.into_iter().filter_map(|id| {
             let record = Record::read(&self.directory(&id)).ok()??;
@@ -487,19 +487,19 @@ impl Networks {
     }
 
     /// Restores a network that a previous agent set up.
-    pub fn kept(&self, id: &str) -> Kept {
+    pub fn restore(&self, id: &str) -> RestoredNetwork {
         let directory = self.directory(id);
         match Record::read(&directory) {
             Ok(Some(record)) => {
                 let own = record.runtime_conf.namespace.as_os_str();
                 let alive = own.is_empty() || namespace::is_namespace(&record.runtime_conf.namespace);
                 if !record.complete || !alive {
-                    return Kept::Broken;
+                    return RestoredNetwork::Broken;
                 }
-                Kept::Whole(self.remember(id, attachment(&record, &directory)))
+                RestoredNetwork::Intact(self.remember(id, attachment(&record, &directory)))
             }
-            Ok(None) if !directory.exists() => Kept::Nothing,
-            Ok(None) | Err(_) => Kept::Broken,
+            Ok(None) if !directory.exists() => RestoredNetwork::Nothing,
+            Ok(None) | Err(_) => RestoredNetwork::Broken,
         }
     }
 
@@ -510,7 +510,7 @@ impl Networks {
     }
 
     /// Lists the networks whose id starts with `prefix`.
-    pub fn beginning_with(&self, prefix: &str) -> Vec<String> {
+    pub fn ids_with_prefix(&self, prefix: &str) -> Vec<String> {
         let entries = fs::read_dir(&self.config.directory).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         names.filter(|name| name.starts_with(prefix)).collect()

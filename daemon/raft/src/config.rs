@@ -22,7 +22,7 @@ pub struct Limits {
     /// The maximum bytes of commands in flight. Further commands wait, then fail as busy.
     pub waiting: usize,
     /// How long a command waits for capacity before it fails as busy.
-    pub patience: Duration,
+    pub queue_timeout: Duration,
     /// The number of new entries that triggers a snapshot (`raft_snapshot_threshold`).
     pub snapshot_threshold: u64,
     /// How often the threshold is checked (`raft_snapshot_interval`). An idle server checks sooner.
@@ -44,7 +44,7 @@ impl Default for Limits {
             free: 256 << 20,
             entry: 32 << 20,
             waiting: 64 << 20,
-            patience: Duration::from_secs(2),
+            queue_timeout: Duration::from_secs(2),
             snapshot_threshold: 8192,
             snapshot_interval: Duration::from_secs(120),
             snapshot_bytes: 64 << 20,
@@ -68,14 +68,14 @@ pub enum Bootstrap {
 /// The heartbeat and election timeouts. A follower waits for `election.end` after its last contact with the leader,
 /// then for a random time within `election`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pace {
+pub struct Timing {
     /// The leader's heartbeat interval.
     pub heartbeat: Duration,
     /// The range of the election timeout.
     pub election: Range<Duration>,
 }
 
-impl Default for Pace {
+impl Default for Timing {
     fn default() -> Self {
         Self { heartbeat: Duration::from_millis(50), election: Duration::from_millis(150)..Duration::from_millis(300) }
     }
@@ -95,7 +95,7 @@ pub struct Config {
     /// How to start with an empty directory.
     pub bootstrap: Bootstrap,
     /// The heartbeat and election timeouts.
-    pub pace: Pace,
+    pub timing: Timing,
     /// Bounds and policies.
     pub limits: Limits,
     /// The command set that this server can apply. Upgrade tests set it below or above `CommandSet::CURRENT` to
@@ -118,7 +118,7 @@ impl Config {
             server,
             peers: None,
             bootstrap: Bootstrap::default(),
-            pace: Pace::default(),
+            timing: Timing::default(),
             limits: Limits::default(),
             commands: CommandSet::CURRENT,
             disk,

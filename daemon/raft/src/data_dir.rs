@@ -62,7 +62,7 @@ fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenErro
 impl DataDir {
     /// Opens a data directory, or creates one with the server id `fresh`.
     pub(crate) fn open(disk: &dyn Disk, path: &Path, fresh: ServerId, lock_mode: LockMode) -> Result<Self, OpenError> {
-        disk.create_folder(path).map_err(failed("create data directory", path))?;
+        disk.create_directory(path).map_err(failed("create data directory", path))?;
         let lock = (lock_mode == LockMode::Lock).then(|| lock(path)).transpose()?;
         let version = path.join("version.json");
         let names = disk.list(path).map_err(failed("read data directory", path))?;

@@ -38,7 +38,7 @@ pub enum Open {
 /// A file system. All paths are complete, not relative to the data directory.
 pub trait Disk: Debug + Send + Sync + 'static {
     /// Creates a directory and its parents, unless it exists.
-    fn create_folder(&self, path: &Path) -> io::Result<()>;
+    fn create_directory(&self, path: &Path) -> io::Result<()>;
     /// Lists the names in a directory, sorted.
     fn list(&self, directory: &Path) -> io::Result<Vec<String>>;
     /// Opens a file.
@@ -48,7 +48,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Makes a directory's entries durable.
-    fn sync_folder(&self, directory: &Path) -> io::Result<()>;
+    fn sync_directory(&self, directory: &Path) -> io::Result<()>;
     /// Bytes that this process can still write on the file system of `path`.
     fn free(&self, path: &Path) -> io::Result<u64>;
 }
@@ -84,7 +84,7 @@ pub(crate) fn write_atomic(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::
     file.sync()?;
     disk.rename(&temporary, path)?;
     match path.parent() {
-        Some(directory) => disk.sync_folder(directory),
+        Some(directory) => disk.sync_directory(directory),
         None => Ok(()),
     }
 }

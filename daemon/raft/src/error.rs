@@ -179,7 +179,7 @@ pub enum MembershipError {
     },
     /// A different server responds at the address.
     #[error("the server at {address} is {found}, not {id}")]
-    Stranger {
+    WrongServer {
         /// The address.
         address: String,
         /// The id of the server that responded.
@@ -216,7 +216,7 @@ pub enum MembershipError {
         "{name} is needed for quorum while the leader cannot reach {silent}: first remove the servers that will not \
          return (operator raft remove-peer), or wait until they are back"
     )]
-    Needed {
+    QuorumRequired {
         /// The name of the server to remove.
         name: String,
         /// The names of the unreachable voters.
@@ -224,7 +224,7 @@ pub enum MembershipError {
     },
     /// A leadership transfer failed.
     #[error("the leadership transfer to {to} timed out: {reason}")]
-    NotMoved {
+    TransferFailed {
         /// The name of the intended leader.
         to: String,
         /// The likely cause.
@@ -258,7 +258,7 @@ pub enum ProposeError {
     },
     /// This server is the leader, but has briefly lost contact with a quorum.
     #[error("the leader briefly lost contact with a quorum of servers, and nothing was written: try again")]
-    NoMajority,
+    NoQuorum,
     /// The disk has too little free space.
     #[error(
         "no space to write to {path}: {free} free, {needed} needed; free some space on that file system, and writes \
@@ -296,7 +296,7 @@ pub enum ProposeError {
     #[error(
         "this needs command set {needed}, and the cluster uses set {used} until every server runs a release that knows set {needed}"
     )]
-    NotYet {
+    CommandSetNotEnabled {
         /// The command set that the command belongs to.
         needed: CommandSet,
         /// The set that the cluster may use.

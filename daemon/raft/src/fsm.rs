@@ -29,7 +29,7 @@ const EVENTS: usize = 1024;
 
 /// The events of one applied entry.
 #[derive(Clone, Debug)]
-pub struct Happened {
+pub struct AppliedEntry {
     /// The index of the change.
     pub index: u64,
     /// The events, in order.
@@ -40,7 +40,7 @@ pub struct Happened {
     pub replaced: bool,
 }
 
-impl Happened {
+impl AppliedEntry {
     fn replaced(index: u64) -> Self {
         Self { index, events: Arc::default(), assigned: Arc::default(), replaced: true }
     }
@@ -70,7 +70,7 @@ pub(crate) struct Published {
     /// The state index of the last applied entry.
     pub(crate) index: watch::Sender<u64>,
     pub(crate) watchers: Arc<Watchers>,
-    pub(crate) events: broadcast::Sender<Happened>,
+    pub(crate) events: broadcast::Sender<AppliedEntry>,
     /// Why the state machine has halted, if it has.
     pub(crate) halted: OnceLock<Arc<str>>,
     /// The id of the last restore completed through the log.
@@ -187,13 +187,13 @@ impl Fsm {
     }
 
     async fn ask(&self, work: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Work) -> io::Result<()> {
-        let (done, told) = oneshot::channel();
+        let (done, reported) = oneshot::channel();
         let gone = || io::Error::other("the apply thread has exited");
         match &self.work {
             Worker::Queue(queue) => queue.send(work(done)).map_err(|_| gone())?,
             Worker::Inline(thread) => thread.lock().unwrap_or_else(PoisonError::into_inner).one(work(done)),
         }
-        told.await.map_err(|_| {
+        reported.await.map_err(|_| {
             let _first = self.published.halted.set(
                 "applying a log entry failed unexpectedly: this is a bug in nomadd; keep the data directory and \
                  report it"
@@ -261,7 +261,7 @@ impl Applier {
                 drop_in_background(self.published.applied.swap(Arc::from(applied)));
                 self.published.index.send_replace(index);
                 self.published.watchers.wake_all();
-                let _listeners = self.published.events.send(Happened::replaced(index));
+                let _listeners = self.published.events.send(AppliedEntry::replaced(index));
                 drop(done.send(Ok(())));
             }
         }
@@ -296,7 +296,7 @@ impl Applier {
                     Ok(Some(DecodedEntry::Restored)) => {
                         everything = true;
                         index = self.state.index();
-                        happened.push(Happened::replaced(index));
+                        happened.push(AppliedEntry::replaced(index));
                         Response::Ok { index }
                     }
                     Ok(Some(DecodedEntry::Command(now, command))) => {
@@ -305,7 +305,7 @@ impl Applier {
                             changes.extend(applied.changes);
                             if !applied.events.is_empty() || !applied.assigned.is_empty() {
                                 let (events, assigned) = (applied.events.into(), applied.assigned.into());
-                                happened.push(Happened { index, events, assigned, replaced: false });
+                                happened.push(AppliedEntry { index, events, assigned, replaced: false });
                             }
                         }
                         applied.response

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use nomadd_model::words;
+use nomadd_model::string_enum;
 use nomadd_runtime::{Runtime, TaskKind};
 use nomadd_state::{Command, CommandSet, Response, State, WatchKey};
 use openraft::async_runtime::WatchReceiver as _;
@@ -27,7 +27,7 @@ use crate::async_runtime;
 use crate::config::{Config, Limits};
 use crate::data_dir::{DataDir, LockMode};
 use crate::error::{Leader, OpenError, ProposeError, SnapshotError};
-use crate::fsm::{Fsm, Happened, Published, encode};
+use crate::fsm::{AppliedEntry, Fsm, Published, encode};
 use crate::membership::{Configuration, Member, Server, ServerId};
 use crate::node::{NodeRequest, RaftNode};
 use crate::shared::{Core, NodeShared};
@@ -93,7 +93,7 @@ pub struct Leadership {
     pub leading: bool,
 }
 
-words! {
+string_enum! {
     /// A server's Raft role.
     pub enum Role { #[default] Follower = "Follower", Candidate = "Candidate", Leader = "Leader", Learner = "Learner", Stopped = "Shutdown" }
 }
@@ -194,10 +194,10 @@ impl Raft {
             match self.submit(proposal.clone()).await?.await {
                 // On a busy host the quorum lease occasionally expires. Nothing was written, so retry once a quorum has
                 // responded.
-                Err(ProposeError::NoMajority) if self.leads() => {
+                Err(ProposeError::NoQuorum) if self.leads() => {
                     self.read_barrier().await?;
                 }
-                Err(ProposeError::NoMajority) => break,
+                Err(ProposeError::NoQuorum) => break,
                 other => return other.inspect(|_| time.record(begun.elapsed().as_secs_f64() * 1e3)),
             }
         }
@@ -213,7 +213,7 @@ impl Raft {
         let raises = matches!(command, Command::CommandSetRaise(_));
         let needed = command.since();
         if needed > used && !raises || needed > inner.commands {
-            return Err(ProposeError::NotYet { needed, used });
+            return Err(ProposeError::CommandSetNotEnabled { needed, used });
         }
         inner.space.require_space(Purpose::of(&command), now)?;
         let stored =
@@ -236,7 +236,7 @@ impl Raft {
             Ok(place) => place,
             Err(_) => {
                 let wait = Arc::clone(&inner.in_flight).acquire_many_owned(units);
-                let waited = tokio::time::timeout(inner.limits.patience, wait).await;
+                let waited = tokio::time::timeout(inner.limits.queue_timeout, wait).await;
                 waited.map_err(|_| ProposeError::Busy)?.map_err(|_| ProposeError::Stopped)?
             }
         };
@@ -315,7 +315,7 @@ impl Raft {
         Some((leader, server))
     }
     /// Subscribes to the events of applied entries. A slow receiver is told how many it missed.
-    pub fn events(&self) -> broadcast::Receiver<Happened> {
+    pub fn events(&self) -> broadcast::Receiver<AppliedEntry> {
         self.0.shared.published.events.subscribe()
     }
     /// Confirms that this server is still the leader, and returns an index that covers every write acknowledged before
@@ -425,7 +425,7 @@ fn ended(shared: &NodeShared) -> ProposeError {
 
 fn not_leader(forward: ForwardToLeader<Types>) -> ProposeError {
     match forward.reason {
-        ForwardReason::LeaseExpired => ProposeError::NoMajority,
+        ForwardReason::LeaseExpired => ProposeError::NoQuorum,
         _ => ProposeError::NotLeader { leader: leader_of(forward) },
     }
 }

@@ -48,10 +48,10 @@ mod wire;
 
 pub use archive::SnapshotHeader;
 pub use check::check_message;
-pub use config::{Bootstrap, Config, Limits, Pace};
+pub use config::{Bootstrap, Config, Limits, Timing};
 pub use disk::Durability;
 pub use error::{Leader, MembershipError, OpenError, ProposeError, SnapshotError};
-pub use fsm::Happened;
+pub use fsm::AppliedEntry;
 pub use handle::{Committed, Leadership, Raft, Recovered, Role, Stats};
 pub use log::{Checked, LogError, check_segment};
 pub use members::PeerHealth;

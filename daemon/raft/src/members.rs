@@ -50,12 +50,12 @@ pub struct PeerHealth {
 
 /// The most up-to-date voter to take over. Ties go to the next id, so that repeated transfers reach every server.
 pub(crate) fn successor(metrics: &RaftMetrics<Types>, me: ServerId) -> Option<ServerId> {
-    let heard = |id: &ServerId| {
+    let received = |id: &ServerId| {
         let contact = metrics.heartbeat.as_ref().and_then(|all| all.get(id).copied().flatten());
         contact.is_some_and(|at| at.into_inner().elapsed() < MAX_CONTACT_AGE)
     };
     let matched = |id: &ServerId| metrics.replication.as_ref().and_then(|all| all.get(id).copied().flatten());
-    let voters = metrics.membership_config.voter_ids().filter(|id| *id != me && heard(id));
+    let voters = metrics.membership_config.voter_ids().filter(|id| *id != me && received(id));
     voters.max_by_key(|id| (matched(id), *id > me, Reverse(*id)))
 }
 
@@ -199,7 +199,7 @@ impl Raft {
     /// elect a leader after most servers have moved.
     ///
     /// Fails like `update_address`, but excludes no server, because this server's membership may be outdated.
-    pub async fn reach_at(&self, id: ServerId, server: Server) -> Result<(), MembershipError> {
+    pub async fn use_discovered_address(&self, id: ServerId, server: Server) -> Result<(), MembershipError> {
         let shared = self.shared();
         let known = shared.servers.load().get(&id).cloned().ok_or(MembershipError::Unknown { id })?;
         let is_known = shared.server(id).is_some_and(|found| found.address == server.address);
@@ -236,7 +236,7 @@ impl Raft {
             }
             let to = match to {
                 Some(to) => to,
-                None => successor(&metrics, self.id()).ok_or(MembershipError::NotMoved {
+                None => successor(&metrics, self.id()).ok_or(MembershipError::TransferFailed {
                     to: "another server".to_owned(),
                     reason: "no other voter has responded recently",
                 })?,
@@ -253,7 +253,7 @@ impl Raft {
                 |metrics| metrics.current_leader == Some(to) && metrics.state != ServerState::Leader,
                 "the other server leads",
             );
-            moved.await.map(|_| ()).map_err(|_| MembershipError::NotMoved {
+            moved.await.map(|_| ()).map_err(|_| MembershipError::TransferFailed {
                 to: self.shared().servers.load().get(&to).map_or_else(|| to.to_string(), |server| server.name.clone()),
                 reason: "it did not win the election; is it reachable from the others, and not far behind?",
             })
@@ -328,7 +328,7 @@ impl Raft {
             }
         })?;
         if response.id != id {
-            return Err(MembershipError::Stranger { address, found: response.id, id });
+            return Err(MembershipError::WrongServer { address, found: response.id, id });
         }
         match &response.refused {
             Some(reason) => Err(MembershipError::Refused { name, reason: reason.clone() }),
@@ -413,13 +413,16 @@ impl Raft {
             self.require_leader()?;
             let others = self.health().into_iter().filter(|peer| peer.voter && peer.id != going.id);
             let is_heard = |peer: &PeerHealth| peer.last_contact.is_some_and(|since| since <= MAX_CONTACT_AGE);
-            let (heard, silent): (Vec<_>, Vec<_>) = others.partition(is_heard);
-            if heard.len() > silent.len() {
+            let (received, silent): (Vec<_>, Vec<_>) = others.partition(is_heard);
+            if received.len() > silent.len() {
                 return Ok(());
             }
             if tokio::time::Instant::now() >= deadline {
                 let silent: Vec<_> = silent.into_iter().map(|peer| peer.server.name).collect();
-                return Err(MembershipError::Needed { name: going.server.name.clone(), silent: silent.join(", ") });
+                return Err(MembershipError::QuorumRequired {
+                    name: going.server.name.clone(),
+                    silent: silent.join(", "),
+                });
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

@@ -212,7 +212,7 @@ impl RaftNode {
         let mut metrics = up.core.raft.server_metrics();
         let mut applied = self.shared.published.index.subscribe();
         let mut refused = self.shared.refused.subscribe();
-        let mut look = Instant::now() + self.interval();
+        let mut check = Instant::now() + self.interval();
         let (mut rest, mut appended, mut tried) = (Instant::now() + IDLE_INTERVAL, up.core.log.appended(), 0);
         loop {
             // Leadership is published only once all entries of earlier terms are applied.
@@ -230,8 +230,8 @@ impl RaftNode {
                 _ = applied.changed(), if waits => {}
                 _ = refused.changed() => {}
                 () = tokio::time::sleep(POLL_INTERVAL), if several => {}
-                () = tokio::time::sleep_until(look) => {
-                    look = Instant::now() + self.interval();
+                () = tokio::time::sleep_until(check) => {
+                    check = Instant::now() + self.interval();
                     if self.is_due(0) {
                         self.compact(&up.core);
                     }

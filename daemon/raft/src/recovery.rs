@@ -165,7 +165,7 @@ pub(crate) enum Origin {
 pub(crate) fn done(disk: &dyn Disk, directory: &DataDir) -> Result<(), OpenError> {
     let path = directory.path().join(FILE);
     disk.rename(&path, &directory.path().join(APPLIED)).map_err(failed("rename", &path))?;
-    disk.sync_folder(directory.path()).map_err(failed("write", directory.path()))
+    disk.sync_directory(directory.path()).map_err(failed("write", directory.path()))
 }
 
 #[cfg(test)]

@@ -76,7 +76,7 @@ impl Snapshots {
         directory: &Path,
         commands: CommandSet,
     ) -> Result<(Self, Option<Applied>), OpenError> {
-        disk.create_folder(directory).map_err(failed("create", directory))?;
+        disk.create_directory(directory).map_err(failed("create", directory))?;
         let mut names = Vec::new();
         for name in disk.list(directory).map_err(failed("read", directory))? {
             let path = directory.join(&name);
@@ -185,11 +185,11 @@ impl Snapshots {
                 return Err(error);
             }
         };
-        let placed = self.disk.rename(&temporary, &path).and_then(|()| self.disk.sync_folder(&self.directory));
+        let placed = self.disk.rename(&temporary, &path).and_then(|()| self.disk.sync_directory(&self.directory));
         if let Err(source) = placed {
             // The caller gets an error, so the next start must not use this file: it may hold a restored state.
             if !self.retained().iter().any(|known| known.path == path) {
-                let _leftover = self.disk.remove(&path).and_then(|()| self.disk.sync_folder(&self.directory));
+                let _leftover = self.disk.remove(&path).and_then(|()| self.disk.sync_directory(&self.directory));
             }
             return Err(SnapshotError::Io { what: "put the snapshot in its place", source });
         }
@@ -225,7 +225,7 @@ impl Snapshots {
         let path = self.directory.join(format!("{:020}-{term}.snapshot", file.index()));
         let failed = |source| SnapshotError::Io { what: "put the leader's snapshot in its place", source };
         self.disk.rename(&file.path, &path).map_err(failed)?;
-        self.disk.sync_folder(&self.directory).map_err(failed)?;
+        self.disk.sync_directory(&self.directory).map_err(failed)?;
         let adopted = SnapshotFile { path, ..file.clone() };
         let mut retained = self.retained();
         retained.retain(|known| known.path != adopted.path);

@@ -10,7 +10,7 @@ use nomadd_model::Text;
 use tokio::sync::mpsc;
 
 use crate::codec::{CodecError, decode, encode};
-use crate::error::{Reach, RpcError};
+use crate::error::{Reachability, RpcError};
 use crate::method::Method;
 use crate::network::SubscriptionStream;
 use crate::peer::Peer;
@@ -79,8 +79,8 @@ pub trait Dial: Send + Sync + std::fmt::Debug {
         self.dial(address)
     }
     /// Probes `HOST:PORT` with a plain TCP connection.
-    async fn probe(&self, _address: &str) -> Reach {
-        Reach::Unknown
+    async fn probe(&self, _address: &str) -> Reachability {
+        Reachability::Unknown
     }
 }
 

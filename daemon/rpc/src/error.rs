@@ -66,7 +66,7 @@ pub enum RpcError {
 
 /// What an error implies about the peer's host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
+pub enum Reachability {
     /// Its agent responded or closed the connection.
     Answers,
     /// The host is up, but the port is closed.
@@ -99,14 +99,14 @@ impl RpcError {
     }
 
     /// What the error implies about the peer's host. Only silence suggests that the host is down.
-    pub const fn reach(&self) -> Reach {
+    pub const fn reach(&self) -> Reachability {
         match self {
-            Self::ConnectionRefused { .. } => Reach::Refuses,
-            Self::Silent { .. } => Reach::Silent,
+            Self::ConnectionRefused { .. } => Reachability::Refuses,
+            Self::Silent { .. } => Reachability::Silent,
             Self::Lost { .. } | Self::Security { .. } | Self::NoLeader | Self::Busy | Self::Refused(_) => {
-                Reach::Answers
+                Reachability::Answers
             }
-            Self::Unreachable | Self::Deadline { .. } | Self::Address { .. } | Self::Codec(_) => Reach::Unknown,
+            Self::Unreachable | Self::Deadline { .. } | Self::Address { .. } | Self::Codec(_) => Reachability::Unknown,
         }
     }
 }

@@ -19,13 +19,13 @@ pub mod workload;
 
 pub use codec::{CodecError, MAX_MESSAGE, decode, encode};
 pub use connection::{Connection, Dial, InProcess, Service, Updates};
-pub use error::{Reach, RpcError};
+pub use error::{Reachability, RpcError};
 pub use message::*;
 pub use method::{Access, Kind, Method};
 pub use network::{Class, Limits, ListenError, Network, NetworkConfig, RpcListener, Upgrade};
 pub use peer::{Identity, Link, LinkEnd, Peer, Role};
 pub use replication::*;
 pub use scheduling::*;
-pub use tls::{Https, HttpsClients, Oldest, TlsError, TlsFiles, TlsRules, Trust, cipher_suites};
+pub use tls::{Https, HttpsClients, MinTlsVersion, TlsError, TlsFiles, TlsRules, Trust, cipher_suites};
 pub use tunnel::{ByteStream, NodeOrder, Tunnel, TunnelHello};
 pub use workload::*;

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use nomadd_model::{
     AllocDeploymentStatus, AllocNetworkStatus, Allocation, AllocationId, Bytes, ClientStatus, DesiredStatus, Duration,
-    Job, KeyId, Node, NodeEvent, NodeId, NodeStatus, ServiceInstance, TaskState, Text, Time, noun,
+    Job, KeyId, Node, NodeEvent, NodeId, NodeStatus, ServiceInstance, TaskState, Text, Time, api_struct,
 };
 use std::collections::BTreeMap;
 
 /// The message of the node event with which a gracefully stopping agent announces that it will return.
 pub const AGENT_STOPS: &str = "Agent stops and is expected back";
 
-noun! {
+api_struct! {
     /// Registers a node. The secret proves that it is the node that first registered this ID.
     pub struct NodeRegisterRequest {
         pub node: Node = "Node",

@@ -24,7 +24,7 @@ use nomadd_runtime::Runtime;
 use tokio::time::Instant;
 
 use crate::connection::Connection;
-use crate::error::Reach;
+use crate::error::Reachability;
 use crate::peer::{Identity, Role};
 use crate::tls::{LocalIdentity, Tls, TlsError, TlsFiles};
 use channel::Dialed;
@@ -212,9 +212,9 @@ impl Network {
     }
 
     /// Probes an address with a plain TCP connection.
-    pub async fn probe(&self, address: &str) -> Reach {
+    pub async fn probe(&self, address: &str) -> Reachability {
         match dial::connect(&self.0, address, &Mutex::default()).await {
-            Ok(_) => Reach::Answers,
+            Ok(_) => Reachability::Answers,
             Err(failure) => failure.reach(),
         }
     }

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, Redacted, noun};
+use nomadd_model::{AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, Redacted, api_struct};
 
-noun! {
+api_struct! {
     /// The leader of another region subscribes to the ACL objects.
     pub struct AclReplicateRequest {
         /// A management token of the authoritative region.

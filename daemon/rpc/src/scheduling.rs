@@ -1,8 +1,8 @@
 //! The messages between scheduler workers on followers and the leader: evaluations, plans and acknowledgements.
 
-use nomadd_model::{Duration, Evaluation, EvaluationId, Plan, Text, Time, noun};
+use nomadd_model::{Duration, Evaluation, EvaluationId, Plan, Text, Time, api_struct};
 
-noun! {
+api_struct! {
     /// Dequeues an evaluation, waiting up to `wait` for one.
     pub struct EvaluationDequeueRequest {
         pub wait: Duration = "Wait",

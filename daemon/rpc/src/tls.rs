@@ -20,7 +20,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 pub(crate) use diagnosis::{not_tls, refused_by_dialer, refused_by_listener};
-pub use files::{Oldest, TlsError, TlsFiles, TlsRules};
+pub use files::{MinTlsVersion, TlsError, TlsFiles, TlsRules};
 pub(crate) use local_identity::LocalIdentity;
 pub(crate) use names::{CertificateRole, named, names};
 pub use rules::cipher_suites;
@@ -160,7 +160,7 @@ fn https(files: &TlsFiles, clients: HttpsClients) -> Result<(Arc<ServerConfig>, 
     let provider = || rules::provider(&files.rules);
     let wrong = |source| TlsError::Unusable { file: files.cert.clone(), source };
     rules::check(files, &key).map_err(wrong)??;
-    let versions = rules::versions(files.rules.oldest);
+    let versions = rules::versions(files.rules.min_version);
     let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&versions).map_err(wrong)?;
     let builder = match clients {
         HttpsClients::Anyone => builder.with_no_client_auth(),

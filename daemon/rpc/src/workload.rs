@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use nomadd_model::{
     AllocationId, Bytes, CSIVolume, DataKey, HostVolume, KvEntry, KvWrite, NodeId, Redacted, Text, VolumeError,
-    VolumeOperation, VolumeOutcome, VolumeUsage, noun,
+    VolumeOperation, VolumeOutcome, VolumeUsage, api_struct,
 };
 
 use crate::message::NodeSecret;
 
-noun! {
+api_struct! {
     /// A node subscribes to one key.
     pub struct NodeWatchRequest {
         pub node_id: NodeId = "NodeID",

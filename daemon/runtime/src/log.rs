@@ -9,7 +9,7 @@ use std::io::Write as _;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use nomadd_model::{Time, words};
+use nomadd_model::{Time, string_enum};
 use nomadd_text::{error_chain, escape_control, is_terminal_control, without_errno};
 use tokio::sync::broadcast;
 use tracing::field::{Field, Visit};
@@ -21,7 +21,7 @@ pub use file::{FileError, RotatedFile};
 
 use crate::Clock;
 
-words! {
+string_enum! {
     /// The log level. Each level includes the ones before it.
     pub enum Level { Error = "ERROR", Warn = "WARN", #[default] Info = "INFO", Debug = "DEBUG", Trace = "TRACE" }
 }

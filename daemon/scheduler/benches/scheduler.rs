@@ -280,7 +280,7 @@ impl Replay {
             rows.push(ReplayRow {
                 capacity: nomadd_scheduler::fleet::capacity(node),
                 used: Amount { cpu: usage.cpu_shares, memory: usage.memory_mb, disk: usage.disk_mb },
-                feasible: feasible::is_in_reach(job, node) && feasible::verdict(&ask, node).is_ok(),
+                feasible: feasible::is_in_scope(job, node) && feasible::verdict(&ask, node).is_ok(),
                 affinity: ask.affinities.iter().map(|(rule, _)| f64::from(u8::from(rule.holds(node)))).sum(),
                 datacenter: ["dc1", "dc2", "dc3"].into_iter().find(|name| node.datacenter == *name).unwrap(),
                 own: 0,

@@ -23,7 +23,7 @@ pub type Reason = String;
 const ALL_POOL: &str = "all";
 
 /// Whether a node is in the job's node pool and datacenters.
-pub fn is_in_reach(job: &Job, node: &Node) -> bool {
+pub fn is_in_scope(job: &Job, node: &Node) -> bool {
     (*job.node_pool == *ALL_POOL
         || node.node_pool == job.node_pool
         || job.node_pool.is_empty() && &*node.node_pool == "default")
@@ -183,7 +183,7 @@ impl ReadyNodes {
         for (count, (class, ready)) in
             ready_nodes.by_class.iter_mut().zip(fleet.classes().iter().zip(fleet.ready_by_class()))
         {
-            if is_in_reach(job, &class.sample) {
+            if is_in_scope(job, &class.sample) {
                 *count = *ready;
             }
         }

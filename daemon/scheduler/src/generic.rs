@@ -214,7 +214,7 @@ impl<'a> Updates<'a> {
             return Update::Ignore;
         }
         let Some(node) = self.state.node(allocation.node_id) else { return Update::Destructive };
-        if !crate::feasible::is_in_reach(job, node) {
+        if !crate::feasible::is_in_scope(job, node) {
             return Update::Destructive;
         }
         let Some(group) = job.group(&self.name) else { return Update::Destructive };
@@ -447,7 +447,8 @@ impl GroupPlacement<'_, '_, '_> {
     /// The row of the node that holds the allocation's sticky disk.
     fn sticky_row(&self, place: &PendingPlacement) -> Option<u32> {
         let group = self.ask.group;
-        let keeps_files = group.ephemeral_disk.is_kept() || group.volumes.values().any(|volume| volume.sticky);
+        let keeps_files =
+            group.ephemeral_disk.is_sticky_or_migrated() || group.volumes.values().any(|volume| volume.sticky);
         let previous = place.previous.as_ref().filter(|_| keeps_files)?;
         self.placer.fleet.find(previous.node_id)
     }

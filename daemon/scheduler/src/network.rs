@@ -5,9 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use nomadd_model::{
-    AllocatedResources, HIGHEST_PORT, NetworkResource, Node, NodeNetworkAddress, Port, PortMapping, Text,
-};
+use nomadd_model::{AllocatedResources, MAX_PORT, NetworkResource, Node, NodeNetworkAddress, Port, PortMapping, Text};
 
 use crate::ids::Random;
 
@@ -97,7 +95,7 @@ impl PortTable {
             first_host_address,
             // The search may visit every port in the range, so an unbounded, fully reserved range would hang every
             // scheduler.
-            dynamic: if low > 0 && high >= low && high <= HIGHEST_PORT { (low, high) } else { DYNAMIC_RANGE },
+            dynamic: if low > 0 && high >= low && high <= MAX_PORT { (low, high) } else { DYNAMIC_RANGE },
             reserved: parse_ranges(&node.reserved_resources.networks.reserved_host_ports),
         }
     }
@@ -211,7 +209,7 @@ impl PortTable {
 
     fn find_static(&self, port: &Port) -> Result<usize, PortError> {
         let addresses = self.addresses_of(port)?;
-        if !(0..=HIGHEST_PORT).contains(&port.value) {
+        if !(0..=MAX_PORT).contains(&port.value) {
             return Err(PortError::OutOfRange(port.value));
         }
         // Like Nomad, try only the first address: a task that listens there usually listens on all addresses, so the

@@ -171,7 +171,7 @@ impl NodePartition {
         }
         // An ineligible node keeps its allocations. A node that has left the job's pool or datacenters does not.
         let ready = node.as_ref().filter(|node| crate::fleet::is_ready(node));
-        if cx.job.zip(ready).is_some_and(|(job, node)| !feasible::is_in_reach(job, node)) {
+        if cx.job.zip(ready).is_some_and(|(job, node)| !feasible::is_in_scope(job, node)) {
             self.stops.push((allocation, reason::NOT_NEEDED, None));
             return;
         }
@@ -208,7 +208,7 @@ impl NodePartition {
             self.desired.ignore += 1;
             self.kept.insert(allocation.node_id, allocation);
         } else if !stopped && allocation.next_allocation.is_none()
-            || cx.job.is_some_and(|job| classify::is_left_behind(job, &allocation))
+            || cx.job.is_some_and(|job| classify::awaits_successor(job, &allocation))
         {
             self.record_predecessor(allocation);
         }
@@ -346,7 +346,7 @@ impl SystemGroup<'_, '_, '_> {
         let free: Vec<u32> = (0..self.placer.fleet.len() as u32)
             .filter(|row| {
                 let node = self.placer.fleet.node(*row);
-                run.is_in_reach(*row)
+                run.is_in_scope(*row)
                     && node.is_some_and(|node| !sorted.kept.contains_key(&node.id) && !busy.contains(&node.id))
             })
             .collect();

@@ -81,7 +81,7 @@ impl Target {
 
     /// Suggests the node attribute or metadata key that this target probably misspells, in the form that a job uses. A
     /// different digit is not a typo: `rack1` is not `rack2`.
-    pub fn likely_meant(&self, node: &Node) -> Option<String> {
+    pub fn suggest_name(&self, node: &Node) -> Option<String> {
         let (kind, wrong, known) = match self {
             Self::Attribute(key) => ("attr", key, &node.attributes),
             Self::Meta(key) => ("meta", key, &node.meta),
@@ -138,7 +138,7 @@ mod tests {
             ("${meta.rack2}", None),
             ("kernel.name", None),
         ] {
-            assert_eq!(Target::parse(written).likely_meant(&node).as_deref(), expected, "{written}");
+            assert_eq!(Target::parse(written).suggest_name(&node).as_deref(), expected, "{written}");
         }
     }
 

@@ -18,7 +18,7 @@ use crate::generic::by_group;
 use crate::ids::Random;
 use crate::offer::Ledger;
 use crate::reconcile::canary::is_canary;
-use crate::reconcile::classify::{is_done, is_succeeded, is_terminal};
+use crate::reconcile::classify::{has_successor, is_done, is_terminal};
 use crate::reconcile::{deployment, reschedule};
 
 mod capacity;
@@ -141,7 +141,7 @@ fn explain_group(
             .iter()
             .zip(state.nodes())
             .filter(|(row, node)| {
-                row.ready && feasible::is_in_reach(job, node) && feasible::verdict(&ask, node).is_ok()
+                row.ready && feasible::is_in_scope(job, node) && feasible::verdict(&ask, node).is_ok()
             })
             .count(),
         false => usize::try_from(group.count).unwrap_or(0),
@@ -209,7 +209,7 @@ fn explain_group(
 /// Whether an allocation has failed and has no replacement.
 fn is_failed_and_unreplaced(allocation: &Allocation) -> bool {
     allocation.client_status == ClientStatus::Failed
-        && !is_succeeded(allocation)
+        && !has_successor(allocation)
         && !allocation.desired_status.is_terminal()
 }
 
@@ -411,7 +411,7 @@ fn explain_allocations(state: &State, job: &Job, allocations: &[&Arc<Allocation>
 /// Explains why an allocation is not running, as pairs of a text that follows its ID and an optional remedy.
 fn explain_allocation(state: &State, job: &Job, allocation: &Allocation) -> Vec<(String, Option<String>)> {
     let mut findings = Vec::new();
-    if allocation.desired_status.is_terminal() || is_succeeded(allocation) {
+    if allocation.desired_status.is_terminal() || has_successor(allocation) {
         return findings;
     }
     match allocation.client_status {

@@ -10,15 +10,6 @@ use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
 use crate::server::Server;
 
-/// Whether a task's shutdown delay is kept when its allocation is stopped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ShutdownDelay {
-    /// The job's shutdown delay applies.
-    Keep,
-    /// The shutdown delay is skipped.
-    Skip,
-}
-
 /// The parameters of a request to stop an allocation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StopOptions {
@@ -30,17 +21,6 @@ pub struct StopOptions {
 
 /// Stops an allocation; the scheduler places it again.
 pub async fn stop(
-    server: &Server,
-    caller: &Caller,
-    id: AllocationId,
-    delay: ShutdownDelay,
-) -> EndpointResult<(u64, AllocStopResponse)> {
-    stop_with(server, caller, id, StopOptions { no_shutdown_delay: delay == ShutdownDelay::Skip, reschedule: false })
-        .await
-}
-
-/// Stops an allocation; the scheduler places it again.
-pub async fn stop_with(
     server: &Server,
     _caller: &Caller,
     id: AllocationId,

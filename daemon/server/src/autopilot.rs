@@ -72,7 +72,7 @@ impl Default for Settings {
 
 /// The status of a server in gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Presence {
+pub enum GossipStatus {
     /// The server responds.
     Alive,
     /// The server stopped responding.
@@ -83,18 +83,18 @@ pub enum Presence {
 
 /// The combined gossip and Raft view of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Known {
+pub struct ServerStatus {
     /// Its name and address from gossip, or else from the Raft configuration.
     pub server: Server,
     /// Its gossip status; `None` if gossip does not know it.
-    pub presence: Option<Presence>,
+    pub presence: Option<GossipStatus>,
     /// Its entry in the Raft configuration, if it has one.
-    pub seat: Option<Seat>,
+    pub raft_member: Option<RaftMember>,
 }
 
 /// A server's entry in the Raft configuration, with its replication health.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seat {
+pub struct RaftMember {
     /// Its name and address in the Raft configuration.
     pub server: Server,
     /// Whether it votes.
@@ -122,7 +122,7 @@ pub enum Action {
 
 /// The state that the leader keeps between two passes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Memory {
+pub struct HealthHistory {
     /// The time since which each server has been healthy.
     pub healthy: BTreeMap<ServerId, Time>,
     /// The time since which gossip has not shown each server as alive.
@@ -130,16 +130,16 @@ pub struct Memory {
 }
 
 /// Whether a server is alive and keeps up with the leader.
-pub fn healthy(known: &Known, settings: &Settings) -> bool {
-    let Some(seat) = &known.seat else { return false };
-    if matches!(known.presence, Some(Presence::Failed | Presence::Left)) {
+pub fn healthy(known: &ServerStatus, settings: &Settings) -> bool {
+    let Some(raft_member) = &known.raft_member else { return false };
+    if matches!(known.presence, Some(GossipStatus::Failed | GossipStatus::Left)) {
         return false;
     }
-    let heard = seat.leader
-        || seat
+    let received = raft_member.leader
+        || raft_member
             .last_contact
             .is_some_and(|since| since <= settings.last_contact_threshold.to_std().max(MIN_CONTACT_THRESHOLD));
-    heard && seat.lag <= settings.max_trailing_logs
+    received && raft_member.lag <= settings.max_trailing_logs
 }
 
 /// The configured threshold may be shorter than the heartbeat interval, so contact this recent always counts.
@@ -149,17 +149,22 @@ const UNKNOWN_SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Decides the next actions, with at most one change of voters. All times must come from the monotonic clock, because
 /// the wall clock of a host that has just booted may be stepped.
-pub fn decide(known: &BTreeMap<ServerId, Known>, settings: &Settings, memory: &mut Memory, now: Time) -> Vec<Action> {
+pub fn decide(
+    known: &BTreeMap<ServerId, ServerStatus>,
+    settings: &Settings,
+    memory: &mut HealthHistory,
+    now: Time,
+) -> Vec<Action> {
     track_since(&mut memory.healthy, known, now, |known| healthy(known, settings));
-    track_since(&mut memory.missing, known, now, |known| known.presence != Some(Presence::Alive));
+    track_since(&mut memory.missing, known, now, |known| known.presence != Some(GossipStatus::Alive));
     let mut actions = Vec::new();
     for (id, server) in known {
-        match (&server.seat, server.presence) {
-            (None, Some(Presence::Alive)) => actions.push(Action::Add(*id, server.server.clone())),
-            (Some(seat), Some(Presence::Alive)) if seat.server != server.server => {
+        match (&server.raft_member, server.presence) {
+            (None, Some(GossipStatus::Alive)) => actions.push(Action::Add(*id, server.server.clone())),
+            (Some(raft_member), Some(GossipStatus::Alive)) if raft_member.server != server.server => {
                 // A new server contacts the leader at its address in the Raft configuration, so that address is
                 // corrected first.
-                let place = if seat.leader { 0 } else { actions.len() };
+                let place = if raft_member.leader { 0 } else { actions.len() };
                 actions.insert(place, Action::Move(*id, server.server.clone()));
             }
             _ => {}
@@ -176,9 +181,9 @@ pub fn decide(known: &BTreeMap<ServerId, Known>, settings: &Settings, memory: &m
 /// Tracks since when a condition has held for each server.
 fn track_since(
     since: &mut BTreeMap<ServerId, Time>,
-    known: &BTreeMap<ServerId, Known>,
+    known: &BTreeMap<ServerId, ServerStatus>,
     now: Time,
-    is_so: impl Fn(&Known) -> bool,
+    is_so: impl Fn(&ServerStatus) -> bool,
 ) {
     since.retain(|id, _| known.get(id).is_some_and(&is_so));
     for (id, _) in known.iter().filter(|(_, known)| is_so(known)) {
@@ -186,20 +191,27 @@ fn track_since(
     }
 }
 
-fn voters(known: &BTreeMap<ServerId, Known>, settings: &Settings, memory: &Memory, now: Time) -> Option<Action> {
-    let seated = || known.iter().filter_map(|(id, known)| known.seat.as_ref().map(|seat| (*id, known, seat)));
-    let voting = seated().filter(|(_, _, seat)| seat.voter).count();
+fn voters(
+    known: &BTreeMap<ServerId, ServerStatus>,
+    settings: &Settings,
+    memory: &HealthHistory,
+    now: Time,
+) -> Option<Action> {
+    let seated = || {
+        known.iter().filter_map(|(id, known)| known.raft_member.as_ref().map(|raft_member| (*id, known, raft_member)))
+    };
+    let voting = seated().filter(|(_, _, raft_member)| raft_member.voter).count();
     // A server that announced its leave is removed at once.
-    for (id, server, seat) in seated().filter(|(_, _, seat)| !seat.leader) {
-        let left = server.presence == Some(Presence::Left);
-        if left && (!seat.voter || voting > 1) {
+    for (id, server, raft_member) in seated().filter(|(_, _, raft_member)| !raft_member.leader) {
+        let left = server.presence == Some(GossipStatus::Left);
+        if left && (!raft_member.voter || voting > 1) {
             return Some(Action::Remove(id, "it left the cluster"));
         }
     }
-    let promoted = seated().find(|(id, server, seat)| {
+    let promoted = seated().find(|(id, server, raft_member)| {
         let since = memory.healthy.get(id).map(|since| now.since(*since));
-        !seat.voter
-            && server.presence == Some(Presence::Alive)
+        !raft_member.voter
+            && server.presence == Some(GossipStatus::Alive)
             && since.is_some_and(|since| since >= settings.server_stabilization_time)
     });
     if let Some((id, ..)) = promoted {
@@ -209,23 +221,25 @@ fn voters(known: &BTreeMap<ServerId, Known>, settings: &Settings, memory: &Memor
         return None;
     }
     let long = settings.server_stabilization_time;
-    let dead = |id: ServerId, server: &Known, seat: &Seat| {
+    let dead = |id: ServerId, server: &ServerStatus, raft_member: &RaftMember| {
         // Wait before removing a failed server, because it may only be restarting.
         let timeout = match server.presence {
-            Some(Presence::Alive | Presence::Left) => return false,
-            Some(Presence::Failed) => long,
+            Some(GossipStatus::Alive | GossipStatus::Left) => return false,
+            Some(GossipStatus::Failed) => long,
             None => long.max(UNKNOWN_SERVER_TIMEOUT),
         };
         let long_gone = memory.missing.get(&id).is_some_and(|since| now.since(*since) >= timeout);
         // Keep a server that still replicates from the leader: after a partition, gossip may be the last to notice that
         // it is back.
-        long_gone && seat.last_contact.is_none_or(|silent| silent >= long.to_std())
+        long_gone && raft_member.last_contact.is_none_or(|silent| silent >= long.to_std())
     };
-    let gone = seated().filter(|(_, server, seat)| seat.voter && !healthy(server, settings)).count();
+    let gone = seated().filter(|(_, server, raft_member)| raft_member.voter && !healthy(server, settings)).count();
     // The remaining voters must be a quorum of the current ones, and at least `min_quorum`.
     let enough = |left: usize| left as u64 >= settings.min_quorum && left >= 2 && (voting - gone) * 2 > voting;
     seated()
-        .find(|(id, server, seat)| dead(*id, server, seat) && !seat.leader && (!seat.voter || enough(voting - 1)))
+        .find(|(id, server, raft_member)| {
+            dead(*id, server, raft_member) && !raft_member.leader && (!raft_member.voter || enough(voting - 1))
+        })
         .map(|(id, ..)| Action::Remove(id, "it is dead, and autopilot cleans up dead servers"))
 }
 
@@ -239,26 +253,27 @@ mod tests {
     fn server(number: u8) -> Server {
         Server { name: format!("s{number}.global"), address: format!("10.0.0.{number}:4647") }
     }
-    fn seated(number: u8, voter: bool) -> Known {
-        let seat = Seat { server: server(number), voter, leader: number == 1, last_contact: JUST_NOW, lag: 0 };
-        Known { server: server(number), presence: Some(Presence::Alive), seat: Some(seat) }
+    fn seated(number: u8, voter: bool) -> ServerStatus {
+        let raft_member =
+            RaftMember { server: server(number), voter, leader: number == 1, last_contact: JUST_NOW, lag: 0 };
+        ServerStatus { server: server(number), presence: Some(GossipStatus::Alive), raft_member: Some(raft_member) }
     }
     fn at(seconds: i64) -> Time {
         Time(seconds * 1_000_000_000)
     }
-    fn look(known: &BTreeMap<ServerId, Known>, memory: &mut Memory, seconds: i64) -> Vec<Action> {
+    fn look(known: &BTreeMap<ServerId, ServerStatus>, memory: &mut HealthHistory, seconds: i64) -> Vec<Action> {
         decide(known, &Settings::default(), memory, at(seconds))
     }
     /// Sets a server's gossip status and its last contact.
     fn see(
-        known: &mut BTreeMap<ServerId, Known>,
+        known: &mut BTreeMap<ServerId, ServerStatus>,
         number: u8,
-        presence: Option<Presence>,
+        presence: Option<GossipStatus>,
         last_contact: Option<std::time::Duration>,
     ) {
         if let Some(known) = known.get_mut(&id(number)) {
             known.presence = presence;
-            known.seat = known.seat.take().map(|seat| Seat { last_contact, ..seat });
+            known.raft_member = known.raft_member.take().map(|raft_member| RaftMember { last_contact, ..raft_member });
         }
     }
     const JUST_NOW: Option<std::time::Duration> = Some(std::time::Duration::from_millis(20));
@@ -267,15 +282,15 @@ mod tests {
     #[test]
     fn a_new_server_is_added_and_promoted_after_the_stabilization_time() {
         let mut known = BTreeMap::from([(id(1), seated(1, true))]);
-        known.insert(id(2), Known { server: server(2), presence: Some(Presence::Alive), seat: None });
-        let mut memory = Memory::default();
+        known.insert(id(2), ServerStatus { server: server(2), presence: Some(GossipStatus::Alive), raft_member: None });
+        let mut memory = HealthHistory::default();
         assert_eq!(look(&known, &mut memory, 0), [Action::Add(id(2), server(2))]);
         known.insert(id(2), seated(2, false));
         assert_eq!(look(&known, &mut memory, 1), []);
         assert_eq!(look(&known, &mut memory, 10), []);
         let mut behind = known.clone();
-        if let Some(seat) = behind.get_mut(&id(2)).and_then(|known| known.seat.as_mut()) {
-            seat.lag = 1000;
+        if let Some(raft_member) = behind.get_mut(&id(2)).and_then(|known| known.raft_member.as_mut()) {
+            raft_member.lag = 1000;
         }
         assert_eq!(look(&behind, &mut memory, 11), [], "it has to begin again");
         assert_eq!(look(&known, &mut memory, 12), []);
@@ -285,26 +300,26 @@ mod tests {
     #[test]
     fn a_dead_server_is_removed_after_a_delay_unless_that_costs_quorum() {
         let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), seated(number, true))).collect();
-        let mut memory = Memory::default();
+        let mut memory = HealthHistory::default();
         assert_eq!(look(&known, &mut memory, 0), []);
-        see(&mut known, 3, Some(Presence::Failed), LONG_AGO);
+        see(&mut known, 3, Some(GossipStatus::Failed), LONG_AGO);
         assert_eq!(look(&known, &mut memory, 100), []);
         assert_eq!(look(&known, &mut memory, 109), [], "it may be restarting");
-        see(&mut known, 3, Some(Presence::Failed), JUST_NOW);
+        see(&mut known, 3, Some(GossipStatus::Failed), JUST_NOW);
         assert_eq!(look(&known, &mut memory, 110), [], "gossip lost it, but it answers the leader");
-        see(&mut known, 3, Some(Presence::Failed), LONG_AGO);
+        see(&mut known, 3, Some(GossipStatus::Failed), LONG_AGO);
         assert!(matches!(look(&known, &mut memory, 110)[..], [Action::Remove(gone, _)] if gone == id(3)));
         let careful = Settings { min_quorum: 3, ..Settings::default() };
         assert_eq!(decide(&known, &careful, &mut memory, at(110)), []);
-        see(&mut known, 2, Some(Presence::Failed), JUST_NOW);
+        see(&mut known, 2, Some(GossipStatus::Failed), JUST_NOW);
         assert_eq!(look(&known, &mut memory, 200), [], "two of three are gone: nothing is removed");
     }
 
     #[test]
     fn the_removal_delay_restarts_when_a_dead_server_returns() {
         let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), seated(number, true))).collect();
-        let mut memory = Memory::default();
-        for (seconds, presence) in [(0, Presence::Failed), (9, Presence::Alive), (10, Presence::Failed)] {
+        let mut memory = HealthHistory::default();
+        for (seconds, presence) in [(0, GossipStatus::Failed), (9, GossipStatus::Alive), (10, GossipStatus::Failed)] {
             see(&mut known, 3, Some(presence), LONG_AGO);
             assert_eq!(look(&known, &mut memory, seconds), [], "{presence:?} at {seconds}");
         }
@@ -315,12 +330,12 @@ mod tests {
     #[test]
     fn a_server_unknown_to_gossip_is_removed_after_a_longer_delay() {
         let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), seated(number, true))).collect();
-        let mut memory = Memory::default();
+        let mut memory = HealthHistory::default();
         see(&mut known, 3, None, JUST_NOW);
         assert_eq!(look(&known, &mut memory, 0), []);
         assert_eq!(look(&known, &mut memory, 70), [], "gossip does not know it, but it answers the leader");
         see(&mut known, 3, None, None);
-        assert_eq!(look(&known, &mut Memory::default(), 70), [], "a new leader may not know all members yet");
+        assert_eq!(look(&known, &mut HealthHistory::default(), 70), [], "a new leader may not know all members yet");
         assert!(matches!(look(&known, &mut memory, 70)[..], [Action::Remove(gone, _)] if gone == id(3)));
         see(&mut known, 2, None, None);
         assert_eq!(look(&known, &mut memory, 200), [], "two of three are gone: nothing is removed");
@@ -329,11 +344,11 @@ mod tests {
     #[test]
     fn the_leader_updates_its_own_address_before_it_adds_servers() {
         let mut known = BTreeMap::from([(id(1), seated(1, true))]);
-        known.insert(id(0), Known { server: server(0), presence: Some(Presence::Alive), seat: None });
-        if let Some(seat) = known.get_mut(&id(1)).and_then(|known| known.seat.as_mut()) {
-            seat.server.address = "127.0.0.1:4647".into();
+        known.insert(id(0), ServerStatus { server: server(0), presence: Some(GossipStatus::Alive), raft_member: None });
+        if let Some(raft_member) = known.get_mut(&id(1)).and_then(|known| known.raft_member.as_mut()) {
+            raft_member.server.address = "127.0.0.1:4647".into();
         }
-        let actions = look(&known, &mut Memory::default(), 0);
+        let actions = look(&known, &mut HealthHistory::default(), 0);
         assert_eq!(actions, [Action::Move(id(1), server(1)), Action::Add(id(0), server(0))]);
     }
 
@@ -341,13 +356,13 @@ mod tests {
     fn a_server_that_left_is_removed_first_and_a_changed_address_is_updated() {
         let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), seated(number, true))).collect();
         if let Some(known) = known.get_mut(&id(2)) {
-            known.presence = Some(Presence::Left);
+            known.presence = Some(GossipStatus::Left);
         }
         if let Some(known) = known.get_mut(&id(3)) {
             known.server.address = "10.0.0.9:4647".into();
         }
-        known.insert(id(4), Known { server: server(4), presence: Some(Presence::Alive), seat: None });
-        let actions = look(&known, &mut Memory::default(), 5);
+        known.insert(id(4), ServerStatus { server: server(4), presence: Some(GossipStatus::Alive), raft_member: None });
+        let actions = look(&known, &mut HealthHistory::default(), 5);
         let moved = Server { address: "10.0.0.9:4647".into(), ..server(3) };
         let expected = [Action::Remove(id(2), "it left"), Action::Move(id(3), moved), Action::Add(id(4), server(4))];
         assert_eq!(actions, expected);

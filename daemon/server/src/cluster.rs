@@ -18,8 +18,8 @@ use nomadd_rpc::{Method, RpcError, ServerHelloRequest, ServerHelloResponse};
 use nomadd_runtime::TaskKind;
 use nomadd_state::CommandSet;
 
-use crate::autopilot::{Action, Known, Memory, Presence, Seat, Settings, decide};
-use crate::peers::{Company, within};
+use crate::autopilot::{Action, GossipStatus, HealthHistory, RaftMember, ServerStatus, Settings, decide};
+use crate::peers::{ClusterMode, within};
 use crate::server::Server;
 
 /// How often membership is reconciled when gossip reports no change.
@@ -35,7 +35,7 @@ pub struct Cluster(Arc<Inner>);
 struct Inner {
     server: Server,
     gossip: Gossip,
-    memory: Mutex<Memory>,
+    memory: Mutex<HealthHistory>,
     last_message: Mutex<String>,
     /// The error of the last gossip join, if it failed.
     join_failure: Mutex<Option<String>>,
@@ -102,13 +102,16 @@ impl Cluster {
     /// Why this server has no leader, if it knows: what blocks the bootstrap, or which voters are unreachable.
     pub(crate) fn no_leader_cause(&self) -> Option<String> {
         let known = self.known();
-        let voters: Vec<&Known> =
-            known.values().filter(|known| known.seat.as_ref().is_some_and(|seat| seat.voter)).collect();
+        let voters: Vec<&ServerStatus> = known
+            .values()
+            .filter(|known| known.raft_member.as_ref().is_some_and(|raft_member| raft_member.voter))
+            .collect();
         if voters.is_empty() {
             let last = self.0.last_message.lock().unwrap_or_else(PoisonError::into_inner);
             return Some(last.clone()).filter(|last| !last.is_empty());
         }
-        let is_gone = |known: &&&Known| matches!(known.presence, Some(Presence::Failed | Presence::Left));
+        let is_gone =
+            |known: &&&ServerStatus| matches!(known.presence, Some(GossipStatus::Failed | GossipStatus::Left));
         let gone: Vec<&str> = voters.iter().filter(is_gone).map(|known| known.server.name.as_str()).collect();
         (gone.len() * 2 >= voters.len()).then(|| {
             format!(
@@ -147,31 +150,38 @@ impl Cluster {
     }
 
     /// The combined gossip and Raft view of each server in this region.
-    pub fn known(&self) -> BTreeMap<ServerId, Known> {
+    pub fn known(&self) -> BTreeMap<ServerId, ServerStatus> {
         let server = &self.0.server;
         let health = server.raft().health();
-        let mut known: BTreeMap<ServerId, Known> = BTreeMap::new();
+        let mut known: BTreeMap<ServerId, ServerStatus> = BTreeMap::new();
         for member in server.raft().configuration().members {
             let found = health.iter().find(|health| health.id == member.id);
-            let seat = Seat {
+            let raft_member = RaftMember {
                 server: member.server.clone(),
                 voter: member.voter,
                 leader: member.leader,
                 last_contact: found.and_then(|health| health.last_contact),
                 lag: found.map_or(0, |health| health.lag),
             };
-            known.insert(member.id, Known { server: member.server, presence: None, seat: Some(seat) });
+            known.insert(
+                member.id,
+                ServerStatus { server: member.server, presence: None, raft_member: Some(raft_member) },
+            );
         }
         for peer in self.servers().into_iter().filter(|peer| peer.region == server.config().region) {
             let presence = match peer.status {
-                Status::Alive => Presence::Alive,
-                Status::Failed => Presence::Failed,
-                Status::Leaving | Status::Left => Presence::Left,
+                Status::Alive => GossipStatus::Alive,
+                Status::Failed => GossipStatus::Failed,
+                Status::Leaving | Status::Left => GossipStatus::Left,
             };
             let of_gossip = nomadd_raft::Server { name: peer.name.to_string(), address: peer.rpc };
-            let entry = known.entry(peer.id).or_insert(Known { server: of_gossip.clone(), presence: None, seat: None });
+            let entry = known.entry(peer.id).or_insert(ServerStatus {
+                server: of_gossip.clone(),
+                presence: None,
+                raft_member: None,
+            });
             // A renamed server leaves its old name in gossip as failed or left.
-            if entry.presence != Some(Presence::Alive) {
+            if entry.presence != Some(GossipStatus::Alive) {
                 entry.server = of_gossip;
                 entry.presence = Some(presence);
             }
@@ -194,7 +204,7 @@ impl Cluster {
                 self.bootstrap().await;
             } else if !server.is_leading() {
                 // The history of an earlier leadership would be stale in the next one.
-                *self.memory() = Memory::default();
+                *self.memory() = HealthHistory::default();
                 if !server.raft().knows_leader() {
                     self.find_moved_servers().await;
                 }
@@ -214,11 +224,11 @@ impl Cluster {
     /// servers have moved at once, they cannot elect one until they reach each other.
     async fn find_moved_servers(&self) {
         let raft = self.0.server.raft();
-        for (id, Known { server, presence, seat }) in self.known() {
-            let is_there = seat.is_some() && presence == Some(Presence::Alive) && id != raft.id();
+        for (id, ServerStatus { server, presence, raft_member }) in self.known() {
+            let is_there = raft_member.is_some() && presence == Some(GossipStatus::Alive) && id != raft.id();
             // `Unknown` means that the server became a member just now, as during bootstrap.
             if is_there
-                && let Err(error) = raft.reach_at(id, server).await
+                && let Err(error) = raft.use_discovered_address(id, server).await
                 && !matches!(error, MembershipError::Unknown { .. })
             {
                 self.log_error_once(error.to_string());
@@ -381,7 +391,7 @@ impl Cluster {
         false
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
+    fn memory(&self) -> MutexGuard<'_, HealthHistory> {
         self.0.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -441,7 +451,7 @@ impl Cluster {
                     self.log_error_once(reason);
                     return Ok(());
                 }
-                server.set_cluster_mode(Company::Others);
+                server.set_cluster_mode(ClusterMode::Others);
                 raft.add_learner(id, address.clone()).await.map_err(|error| error.to_string())?;
                 tracing::info!(name = %address.name, address = %address.address, "added a server as a non-voter");
                 Ok(())

@@ -45,7 +45,7 @@ pub struct Config {
     /// Node heartbeat settings.
     pub heartbeats: HeartbeatConfig,
     /// Garbage collection settings.
-    pub collection: GcConfig,
+    pub gc: GcConfig,
     /// Evaluation broker settings.
     pub broker: crate::broker::Limits,
     /// The highest priority of a job.
@@ -234,7 +234,7 @@ impl Config {
             enabled_schedulers: Vec::new(),
             search: SearchConfig::default(),
             heartbeats: HeartbeatConfig::default(),
-            collection: GcConfig::default(),
+            gc: GcConfig::default(),
             broker: crate::broker::Limits::default(),
             job_max_priority: 100,
             job_default_priority: 50,

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use nomadd_model::{Duration, Evaluation, EvaluationId, EvaluationStatus, Job, Node, NodeStatus, Text, Time, Trigger};
 use nomadd_runtime::Seeds;
-use nomadd_scheduler::feasible::is_in_reach;
-use nomadd_state::{JobKey, State, is_parent, job_is_over};
+use nomadd_scheduler::feasible::is_in_scope;
+use nomadd_state::{JobKey, State, is_parent, job_is_finished};
 
 /// A new evaluation of a job. Indexes and times are set when it is applied.
 pub fn of_job(job: &Job, trigger: Trigger, id: EvaluationId) -> Evaluation {
@@ -61,7 +61,7 @@ pub fn of_node(state: &State, node: &Node, seeds: &Seeds) -> Vec<Evaluation> {
             seen.insert(key);
         }
     }
-    for job in state.jobs().filter(|job| runs_on_new_nodes(job) && is_in_reach(job, node)) {
+    for job in state.jobs().filter(|job| runs_on_new_nodes(job) && is_in_scope(job, node)) {
         let key = JobKey::new(&job.namespace, &job.id);
         if !seen.contains(&key) {
             evaluations.push(make(&key));
@@ -72,7 +72,7 @@ pub fn of_node(state: &State, node: &Node, seeds: &Seeds) -> Vec<Evaluation> {
 
 /// A child of a sysbatch job that has ended is one run in the past, which a node that joins later does not repeat.
 fn runs_on_new_nodes(job: &Job) -> bool {
-    job.kind.is_system() && !job.stop && !is_parent(job) && (job.parent_id.is_empty() || !job_is_over(job))
+    job.kind.is_system() && !job.stop && !is_parent(job) && (job.parent_id.is_empty() || !job_is_finished(job))
 }
 
 /// Evaluations for jobs that have allocations on down nodes and no open evaluation.

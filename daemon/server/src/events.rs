@@ -6,13 +6,12 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use nomadd_raft::Happened;
+use nomadd_raft::AppliedEntry;
 use nomadd_state::{Event, Payload, Topic};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use tokio::sync::{broadcast, watch};
 
-use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// The maximum estimated size of the buffered events, which serve lagging and resuming subscribers.
@@ -46,8 +45,8 @@ fn weight(event: &Event) -> usize {
         Some(Payload::Node(_)) => 8192,
         Some(Payload::Deployment(_)) => 2048,
         Some(Payload::Allocation(allocation)) => {
-            let told = allocation.task_states.values().flat_map(|state| &state.events);
-            1024 + told.map(|event| 32 + 160 * event.details().count()).sum::<usize>()
+            let reported = allocation.task_states.values().flat_map(|state| &state.events);
+            1024 + reported.map(|event| 32 + 160 * event.details().count()).sum::<usize>()
         }
         Some(Payload::Evaluation(_) | Payload::NodePool(_) | Payload::Service(_) | Payload::Variable { .. }) | None => {
             1024
@@ -136,17 +135,6 @@ impl Filter {
             wanted.push(TopicFilter { topic: None, key: None });
         }
         Self { wanted, namespace: any(namespace) }
-    }
-
-    /// [`Self::new`], but rejects a topic with more than one colon, as Nomad does.
-    pub fn parse<'a>(topics: impl IntoIterator<Item = &'a str>, namespace: &str) -> EndpointResult<Self> {
-        let topics: Vec<&str> = topics.into_iter().collect();
-        match topics.iter().find(|topic| topic.matches(':').count() > 1) {
-            Some(topic) => Err(EndpointError::bad_request(format!(
-                "Invalid topic query: error parsing topics: Invalid key value pair for topic, topic: {topic}"
-            ))),
-            None => Ok(Self::new(topics, namespace)),
-        }
     }
 
     fn matches(&self, event: &Event) -> bool {
@@ -260,7 +248,7 @@ impl Events {
         self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take(&self, happened: Happened) {
+    fn take(&self, happened: AppliedEntry) {
         if happened.replaced {
             self.forget();
         }

@@ -17,7 +17,7 @@ use nomadd_model::{
     DesiredTransition, EvalOptions, EvaluationId, Job, JobDeregisterResponse, JobRegisterRequest, JobRegisterResponse,
     JobStabilityRequest, JobSubmission, JobValidateRequest, JobValidateResponse, ObjectId, Text, Trigger,
 };
-use nomadd_scheduler::reconcile::classify::is_succeeded;
+use nomadd_scheduler::reconcile::classify::has_successor;
 use nomadd_state::{
     AllocationDesiredTransitions, AllocationTransition, Command, EvaluationUpsert, JobDeregister, JobRegister,
     JobStability, JobVersionTagSet, Response, State,
@@ -181,7 +181,7 @@ pub async fn evaluate(
     let force = DesiredTransition { force_reschedule: Some(true), ..DesiredTransition::default() };
     let transitions: Vec<_> = if options.force_reschedule {
         let failed = state.allocations_by_job(namespace, id).filter(|allocation| {
-            !is_succeeded(allocation)
+            !has_successor(allocation)
                 && !allocation.desired_status.is_terminal()
                 && allocation.client_status == nomadd_model::ClientStatus::Failed
                 && reschedule::group_of(&state, allocation).is_some_and(|group| group.reschedule_policy.is_some())

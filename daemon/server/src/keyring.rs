@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use nomadd_auth::signing;
-use nomadd_model::{Bytes, KeyId, RootKeyMeta, noun};
+use nomadd_model::{Bytes, KeyId, RootKeyMeta, api_struct};
 use nomadd_state::{Command, RootKey, RootKeyUpsert, State};
 use ring::hmac;
 use ring::rand::{SecureRandom as _, SystemRandom};
@@ -47,7 +47,7 @@ pub(crate) struct PrivateKey {
     parts: PrivateParts,
 }
 
-noun! {
+api_struct! {
     /// The stored form of a private part, before it is encrypted.
     pub struct PrivateParts {
         /// The Ed25519 key pair, PKCS #8.

@@ -53,7 +53,7 @@ pub mod watch;
 pub use caller::Caller;
 pub use config::Config;
 pub use error::{EndpointError, EndpointResult};
-pub use rpc_service::{ServeHttp, Surface};
+pub use rpc_service::{RpcService, ServeHttp};
 pub use server::{Server, StartError};
 pub use streams::Streams;
 pub use worker::pool::WorkerConfig;

@@ -121,14 +121,14 @@ pub(crate) async fn write(
     concerned: Option<&Node>,
     change: impl FnOnce(Vec<Evaluation>) -> Command,
 ) -> EndpointResult<(u64, Vec<EvaluationId>)> {
-    let look = || match concerned {
+    let check = || match concerned {
         Some(node) => evaluation::of_node(&server.state(), node, &server.runtime().seeds),
         None => Vec::new(),
     };
-    let evaluations = look();
+    let evaluations = check();
     let (ids, known) = (ids_of(&evaluations), evaluations.iter().map(key_of).collect::<BTreeSet<JobKey>>());
     let index = server.commit(change(evaluations)).await?.index;
-    let mut late = look();
+    let mut late = check();
     late.retain(|evaluation| !known.contains(&key_of(evaluation)));
     if !late.is_empty() {
         server.evaluations().write(late).await?;

@@ -7,7 +7,7 @@ use nomadd_raft::{ProposeError, SnapshotError, SnapshotHeader};
 use nomadd_runtime::TaskKind;
 use nomadd_state::{AutopilotConfigurationSet, Command, Refused, Rehearsal, SchedulerConfigurationSet, State};
 
-use crate::autopilot::{self, Presence};
+use crate::autopilot::{self, GossipStatus};
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::keyring;
@@ -79,28 +79,28 @@ pub fn raft_configuration(server: &Server, _caller: &Caller) -> EndpointResult<R
 
 /// A reference to a Raft peer in an operator's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Named<'a> {
+pub enum PeerRef<'a> {
     /// By its id.
     Id(&'a str),
     /// By `HOST:PORT` of its RPC port.
     Address(&'a str),
 }
 
-fn find(server: &Server, named: Named<'_>) -> EndpointResult<nomadd_raft::Member> {
+fn find(server: &Server, named: PeerRef<'_>) -> EndpointResult<nomadd_raft::Member> {
     let members = server.raft().configuration().members;
     let (what, value) = match named {
-        Named::Id(id) => ("id", id),
-        Named::Address(address) => ("address", address),
+        PeerRef::Id(id) => ("id", id),
+        PeerRef::Address(address) => ("address", address),
     };
     let found = members.into_iter().find(|member| match named {
-        Named::Id(id) => member.id.to_string() == id,
-        Named::Address(address) => member.server.address == address,
+        PeerRef::Id(id) => member.id.to_string() == id,
+        PeerRef::Address(address) => member.server.address == address,
     });
     found.ok_or_else(|| EndpointError::refused(format!("{what} {value:?} was not found in the Raft configuration")))
 }
 
 /// Removes a server from the Raft configuration.
-pub async fn remove_peer(server: &Server, _caller: &Caller, named: Named<'_>) -> EndpointResult<()> {
+pub async fn remove_peer(server: &Server, _caller: &Caller, named: PeerRef<'_>) -> EndpointResult<()> {
     let member = find(server, named)?;
     let voters = server.raft().configuration().members.iter().filter(|member| member.voter).count();
     if member.voter && voters == 1 {
@@ -117,7 +117,7 @@ pub async fn remove_peer(server: &Server, _caller: &Caller, named: Named<'_>) ->
 }
 
 /// Makes another server the leader.
-pub async fn transfer_leadership(server: &Server, _caller: &Caller, named: Named<'_>) -> EndpointResult<()> {
+pub async fn transfer_leadership(server: &Server, _caller: &Caller, named: PeerRef<'_>) -> EndpointResult<()> {
     let member = find(server, named)?;
     if member.leader {
         return Ok(());
@@ -186,21 +186,21 @@ pub fn health(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ServerHea
     let (settings, since) = (server.autopilot(), cluster.healthy_since());
     let known = cluster.known();
     let rows = known.iter().filter_map(|(id, known)| {
-        let seat = known.seat.as_ref()?;
+        let raft_member = known.raft_member.as_ref()?;
         Some(ServerHealth {
             id: id.to_string(),
-            server: seat.server.clone(),
+            server: raft_member.server.clone(),
             status: match known.presence {
-                Some(Presence::Alive) => "alive",
-                Some(Presence::Failed) => "failed",
-                Some(Presence::Left) => "left",
+                Some(GossipStatus::Alive) => "alive",
+                Some(GossipStatus::Failed) => "failed",
+                Some(GossipStatus::Left) => "left",
                 None => "none",
             },
-            leader: seat.leader,
-            voter: seat.voter,
+            leader: raft_member.leader,
+            voter: raft_member.voter,
             healthy: autopilot::healthy(known, &settings),
-            last_contact: seat.last_contact,
-            last_index: index.saturating_sub(seat.lag),
+            last_contact: raft_member.last_contact,
+            last_index: index.saturating_sub(raft_member.lag),
             stable_since: since.get(id).copied().unwrap_or_default(),
         })
     });

@@ -12,7 +12,8 @@ use nomadd_model::{Duration as Span, NodeId, Time};
 use nomadd_raft::ServerId;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    Connection, Dial, Method, NodeHereRequest, NodeHereResponse, Reach, ReadIndexRequest, ReadIndexResponse, RpcError,
+    Connection, Dial, Method, NodeHereRequest, NodeHereResponse, Reachability, ReadIndexRequest, ReadIndexResponse,
+    RpcError,
 };
 use nomadd_runtime::TaskKind;
 use tokio::sync::oneshot;
@@ -89,7 +90,7 @@ fn is_probe_meaningful(address: &str, own: &str) -> bool {
 
 /// Whether this server is the only one of its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Company {
+pub enum ClusterMode {
     /// There is no other server.
     Alone,
     /// There are other servers, or one is being added.
@@ -98,7 +99,7 @@ pub enum Company {
 
 impl Server {
     /// The other servers of the raft configuration.
-    pub fn others(&self) -> Vec<Peer> {
+    pub fn peer_servers(&self) -> Vec<Peer> {
         let own = self.raft().id();
         let members = self.raft().configuration().members.into_iter();
         members
@@ -124,10 +125,10 @@ impl Server {
     }
 
     /// Opens a TCP connection to `HOST:PORT`, and reports whether the host accepts it, refuses it or is silent.
-    pub(crate) async fn probe(&self, address: &str) -> Reach {
+    pub(crate) async fn probe(&self, address: &str) -> Reachability {
         match &self.peers().dial {
             Some(dial) if is_probe_meaningful(address, &self.config().rpc_address) => dial.probe(address).await,
-            _ => Reach::Unknown,
+            _ => Reachability::Unknown,
         }
     }
 
@@ -138,16 +139,16 @@ impl Server {
     }
 
     /// Whether there are other servers.
-    pub fn company(&self) -> Company {
-        if self.peers().alone.load(Ordering::Acquire) { Company::Alone } else { Company::Others }
+    pub fn cluster_mode(&self) -> ClusterMode {
+        if self.peers().alone.load(Ordering::Acquire) { ClusterMode::Alone } else { ClusterMode::Others }
     }
     /// Records whether there are other servers. The leader sets this before it adds the first one.
-    pub(crate) fn set_cluster_mode(&self, company: Company) {
-        self.peers().alone.store(company == Company::Alone, Ordering::Release);
+    pub(crate) fn set_cluster_mode(&self, company: ClusterMode) {
+        self.peers().alone.store(company == ClusterMode::Alone, Ordering::Release);
     }
     /// Updates the cluster mode from the Raft configuration.
     pub(crate) fn refresh_cluster_mode(&self) {
-        self.set_cluster_mode(if self.others().is_empty() { Company::Alone } else { Company::Others });
+        self.set_cluster_mode(if self.peer_servers().is_empty() { ClusterMode::Alone } else { ClusterMode::Others });
     }
 
     /// Waits until everything that was acknowledged before the call is applied here.
@@ -217,9 +218,9 @@ impl Server {
     }
 
     /// Finds the other server that holds a node's control stream, if any.
-    pub async fn who_holds(&self, node_id: NodeId) -> Option<Peer> {
+    pub async fn find_server_for_node(&self, node_id: NodeId) -> Option<Peer> {
         let (sender, mut answers) = tokio::sync::mpsc::channel(1);
-        for other in self.others() {
+        for other in self.peer_servers() {
             let (server, sender) = (self.clone(), sender.clone());
             self.runtime().tasks.spawn(TaskKind::Request, async move {
                 let Ok(connection) = server.dial(&other.address) else { return };

@@ -28,7 +28,7 @@ pub type ServeHttp = Box<dyn Fn(Tunnel) -> Pin<Box<dyn Future<Output = ()> + Sen
 
 /// The RPC service of a server. Clones share the same state.
 #[derive(Clone)]
-pub struct Surface(Arc<Inner>);
+pub struct RpcService(Arc<Inner>);
 
 struct Inner {
     server: Server,
@@ -36,7 +36,7 @@ struct Inner {
     http: OnceLock<ServeHttp>,
 }
 
-impl Surface {
+impl RpcService {
     /// Creates the service for a server.
     pub fn new(server: Server) -> Self {
         let nodes = NodeService::new(server.clone());
@@ -151,7 +151,7 @@ impl Surface {
 }
 
 #[async_trait]
-impl Service for Surface {
+impl Service for RpcService {
     async fn call(&self, peer: &Peer, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
         match method {
             Method::NodeRegister

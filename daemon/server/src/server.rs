@@ -255,7 +255,7 @@ impl Server {
     fn explain_command_set_error(&self, error: ProposeError) -> EndpointError {
         let outdated_servers = self.0.outdated_servers.load();
         match error {
-            ProposeError::NotYet { .. } if !outdated_servers.is_empty() => EndpointError::new(
+            ProposeError::CommandSetNotEnabled { .. } if !outdated_servers.is_empty() => EndpointError::new(
                 503,
                 format!("{error}: upgrade the servers that do not ({}), then retry", outdated_servers.join("; ")),
             ),
@@ -366,7 +366,7 @@ impl From<ProposeError> for EndpointError {
     fn from(error: ProposeError) -> Self {
         let status = match &error {
             ProposeError::NotLeader { .. } => return Self::no_leader(),
-            ProposeError::DiskFull { .. } | ProposeError::NotYet { .. } | ProposeError::Stopped => 503,
+            ProposeError::DiskFull { .. } | ProposeError::CommandSetNotEnabled { .. } | ProposeError::Stopped => 503,
             ProposeError::TooLarge { .. } => 413,
             ProposeError::Busy => 429,
             _ => 500,

@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nomadd_model::NodeId;
-use nomadd_rpc::{Link, LinkEnd, NodeOrder, Reach, RpcError, Tunnel, encode};
+use nomadd_rpc::{Link, LinkEnd, NodeOrder, Reachability, RpcError, Tunnel, encode};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -127,10 +127,10 @@ impl Streams {
     }
 
     /// Records whether a node's HTTP port is reachable from here. Only then does a failed probe mean anything.
-    pub(crate) fn set_reachability(&self, node: NodeId, reach: Reach) {
+    pub(crate) fn set_reachability(&self, node: NodeId, reach: Reachability) {
         let mut inner = self.lock();
         match reach {
-            Reach::Answers => inner.reachable.insert(node),
+            Reachability::Answers => inner.reachable.insert(node),
             _ => inner.reachable.remove(&node),
         };
     }
@@ -182,7 +182,7 @@ impl Streams {
     }
 
     /// Whether the node is connected here.
-    pub fn holds(&self, node: NodeId) -> bool {
+    pub fn is_connected(&self, node: NodeId) -> bool {
         self.lock().nodes.contains_key(&node)
     }
 
@@ -206,7 +206,7 @@ impl Streams {
     }
 
     /// Asks a node to open a tunnel on which it serves its HTTP API. `id` must be unique and secret.
-    pub async fn order(&self, node: NodeId, id: [u8; 16]) -> Result<Tunnel, RpcError> {
+    pub async fn open_tunnel(&self, node: NodeId, id: [u8; 16]) -> Result<Tunnel, RpcError> {
         let order = encode(&NodeOrder::OpenTunnel { id })?;
         let (sender, receiver) = oneshot::channel();
         let orders = {
@@ -252,12 +252,12 @@ mod tests {
     #[tokio::test]
     async fn only_the_requested_node_can_open_a_tunnel() {
         let streams = std::sync::Arc::new(Streams::default());
-        assert!(matches!(streams.order(NODE, [1; 16]).await, Err(RpcError::Unreachable)));
+        assert!(matches!(streams.open_tunnel(NODE, [1; 16]).await, Err(RpcError::Unreachable)));
         let (sender, mut orders) = mpsc::channel(4);
         let number = streams.open(NODE, sender, link());
         let ordering = tokio::spawn({
             let streams = std::sync::Arc::clone(&streams);
-            async move { streams.order(NODE, [1; 16]).await.map(|_| ()) }
+            async move { streams.open_tunnel(NODE, [1; 16]).await.map(|_| ()) }
         });
         let order: NodeOrder = nomadd_rpc::decode(&orders.recv().await.unwrap()).unwrap();
         assert_eq!(order, NodeOrder::OpenTunnel { id: [1; 16] });
@@ -267,7 +267,7 @@ mod tests {
         streams.arrived(NODE, [1; 16], tunnel()).unwrap();
         ordering.await.unwrap().unwrap();
         assert!(streams.arrived(NODE, [1; 16], tunnel()).is_err(), "only once");
-        assert!(streams.close(NODE, number) && !streams.holds(NODE));
+        assert!(streams.close(NODE, number) && !streams.is_connected(NODE));
     }
 
     #[tokio::test]
@@ -277,7 +277,7 @@ mod tests {
         streams.open(NODE, sender, link());
         tokio::select! {
             biased;
-            _ = streams.order(NODE, [1; 16]) => panic!("the node does not open it"),
+            _ = streams.open_tunnel(NODE, [1; 16]) => panic!("the node does not open it"),
             () = async { assert_eq!(streams.lock().pending_tunnels.len(), 1) } => {}
         }
         assert!(streams.lock().pending_tunnels.is_empty());
@@ -289,7 +289,7 @@ mod tests {
         let old = streams.open(NODE, mpsc::channel(1).0, link());
         streams.open(NODE, mpsc::channel(1).0, link());
         assert!(!streams.close(NODE, old));
-        assert!(streams.holds(NODE));
+        assert!(streams.is_connected(NODE));
     }
 
     #[tokio::test(start_paused = true)]

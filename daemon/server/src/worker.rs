@@ -186,8 +186,8 @@ async fn process_for_leader(
         Err(error) => Err(RpcError::Refused(error.message)),
     };
     let method = if written.is_ok() { Method::EvaluationAcknowledge } else { Method::EvaluationRefuse };
-    let told = within(RPC_TIMEOUT, call::<_, Acknowledged>(&*leader, method, &done)).await;
-    written.and(told.map(|_| ()))
+    let reported = within(RPC_TIMEOUT, call::<_, Acknowledged>(&*leader, method, &done)).await;
+    written.and(reported.map(|_| ()))
 }
 
 /// The destination of a worker's plans: this server, or the leader over RPC.

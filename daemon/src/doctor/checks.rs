@@ -410,8 +410,8 @@ fn secrets(facts: &Facts) -> Vec<Finding> {
     if facts.exposed.is_empty() {
         // Only a valid configuration tells which files hold secrets.
         let is_known = matches!(facts.configuration, Configuration::Valid { .. } | Configuration::None);
-        let well = || Finding::passed("secrets", "no file with a secret can be read by other users");
-        return is_known.then(well).into_iter().collect();
+        let passed = || Finding::passed("secrets", "no file with a secret can be read by other users");
+        return is_known.then(passed).into_iter().collect();
     }
     let exposed = facts.exposed.iter().map(|(path, what)| {
         let path = path.display();

@@ -8,7 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use nomadd_client::Client;
 use nomadd_gossip::hosts::{Credentials, Probe, Push, Sighting, WitnessReport};
 use nomadd_rpc::connection::call;
-use nomadd_rpc::{Acknowledged, Connection, Method, Network, Reach, RpcError, encode};
+use nomadd_rpc::{Acknowledged, Connection, Method, Network, Reachability, RpcError, encode};
 use nomadd_runtime::Backoff;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -96,17 +96,17 @@ impl Subscriber {
         let (address, deadline) = (&probe.address.to_string(), Instant::now() + millis(probe.timeout_ms));
         let attempt = |delay: u16| async move {
             sleep(millis(delay)).await;
-            timeout_at(deadline, self.network.probe(address)).await.unwrap_or(Reach::Silent)
+            timeout_at(deadline, self.network.probe(address)).await.unwrap_or(Reachability::Silent)
         };
         let mut attempts: FuturesUnordered<_> =
             probe.attempts_ms.iter().copied().take(MAX_ATTEMPTS).map(attempt).collect();
         let mut found = None;
         while let Some(reach) = attempts.next().await {
             match reach {
-                Reach::Answers => return Some(Sighting::Answers),
-                Reach::Refuses => return Some(Sighting::Refuses),
-                Reach::Silent => found = Some(Sighting::Silent),
-                Reach::Unknown => {}
+                Reachability::Answers => return Some(Sighting::Answers),
+                Reachability::Refuses => return Some(Sighting::Refuses),
+                Reachability::Silent => found = Some(Sighting::Silent),
+                Reachability::Unknown => {}
             }
         }
         found

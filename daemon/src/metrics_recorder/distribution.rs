@@ -103,11 +103,11 @@ mod tests {
     fn an_interval_is_reported_until_the_next_one_ends() {
         let all = of(&[(1.0, 4), (3.0, 4), (50.0, 5), (7.0, 4)]);
         assert_eq!((all.count, all.sum), (4, 61.0));
-        let told = |running| all.newest(running).map(|interval| (interval.count(), interval.sum(), interval.max()));
-        assert_eq!(told(4), Some((2, 4.0, 3.0)), "the first one while it runs");
-        assert_eq!(told(5), Some((2, 4.0, 3.0)));
-        assert_eq!(told(6), Some((2, 57.0, 50.0)), "with what came a moment late");
-        assert_eq!(told(7), None, "nothing happened lately");
+        let reported = |running| all.newest(running).map(|interval| (interval.count(), interval.sum(), interval.max()));
+        assert_eq!(reported(4), Some((2, 4.0, 3.0)), "the first one while it runs");
+        assert_eq!(reported(5), Some((2, 4.0, 3.0)));
+        assert_eq!(reported(6), Some((2, 57.0, 50.0)), "with what came a moment late");
+        assert_eq!(reported(7), None, "nothing happened lately");
         assert_eq!(of(&[(1.0, 4), (2.0, 9)]).newest(9).map(Interval::sum), Some(2.0));
     }
 

@@ -28,7 +28,7 @@ mod variables;
 mod versions;
 
 pub(crate) use allocations::is_live;
-pub use status::job_is_over;
+pub use status::job_is_finished;
 pub(crate) use versions::pin;
 
 use std::collections::{BTreeMap, BTreeSet};

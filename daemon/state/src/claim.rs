@@ -2,7 +2,9 @@
 //!
 //! `apply` enforces them. The scheduler and the leader's release loop call the same functions.
 
-use nomadd_model::{AllocationId, CSIVolumeCapability, Duration, NodeId, NodeStatus, Text, Time, noun, words};
+use nomadd_model::{
+    AllocationId, CSIVolumeCapability, Duration, NodeId, NodeStatus, Text, Time, api_struct, string_enum,
+};
 
 use crate::command::ReleaseStep;
 use crate::state::State;
@@ -13,7 +15,7 @@ pub const FENCE_GRACE: Duration = Duration::from_secs(120);
 
 const MULTI_WRITER: &str = "multi-node-multi-writer";
 
-words! {
+string_enum! {
     /// The release phase of a claim. A claim excludes others in every phase.
     pub enum ClaimPhase {
         #[default] Taken = "taken",
@@ -24,7 +26,7 @@ words! {
     }
 }
 
-noun! {
+api_struct! {
     /// An allocation's claim on a CSI volume. It holds everything that its release needs, because the allocation and
     /// node may be removed first.
     pub struct StoredClaim {

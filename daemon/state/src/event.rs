@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use nomadd_model::{
     Allocation, AllocationId, CSIVolume, Deployment, DeploymentId, Evaluation, EvaluationId, HostVolume, Job, Node,
-    NodeId, NodePool, ServiceInstance, Text, VariableMetadata, words,
+    NodeId, NodePool, ServiceInstance, Text, VariableMetadata, string_enum,
 };
 
 pub use self::acl::AclObject;
 use crate::key::JobKey;
 
-words! {
+string_enum! {
     /// The topic of an event.
     pub enum Topic {
         #[default] Job = "Job",

@@ -6,9 +6,9 @@ use std::cmp::Ordering;
 use std::fmt;
 
 use equivalent::{Comparable, Equivalent};
-use nomadd_model::{Text, noun};
+use nomadd_model::{Text, api_struct};
 
-noun! {
+api_struct! {
     /// Names a job, or anything else that has an ID within a namespace: a variable, a volume.
     #[derive(Eq, PartialOrd, Ord, Hash)]
     pub struct JobKey {

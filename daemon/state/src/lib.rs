@@ -26,7 +26,7 @@ mod verify;
 mod view;
 mod watch;
 
-pub use apply::job_is_over;
+pub use apply::job_is_finished;
 pub use claim::{ClaimPhase, FENCE_GRACE, ReleaseAction, StoredClaim};
 pub use command::*;
 pub use data::catalog_node;

@@ -9,7 +9,7 @@ pub fn is_terminal(allocation: &Allocation) -> bool {
 
 /// Whether an allocation has been replaced. One that disconnected and then returned has not: it continues, and its
 /// replacement was stopped.
-pub fn is_succeeded(allocation: &Allocation) -> bool {
+pub fn has_successor(allocation: &Allocation) -> bool {
     let is_back = last_recorded_status(allocation).is_some_and(|state| state.value == ClientStatus::Running.as_str());
     let was_kept = is_back && allocation.desired_status == DesiredStatus::Run;
     allocation.next_allocation.is_some() && !was_kept
@@ -25,7 +25,7 @@ pub fn last_recorded_status(allocation: &Allocation) -> Option<&AllocState> {
 pub fn is_done(allocation: &Allocation) -> bool {
     let tasks = &allocation.task_states;
     let was_ended = match allocation.desired_status {
-        DesiredStatus::Run => was_cut_off(tasks.values()),
+        DesiredStatus::Run => was_killed_by_client(tasks.values()),
         DesiredStatus::Stop | DesiredStatus::Evict => tasks.is_empty() || tasks.values().any(was_interrupted),
     };
     allocation.client_status == ClientStatus::Complete && !was_ended
@@ -34,7 +34,7 @@ pub fn is_done(allocation: &Allocation) -> bool {
 /// Whether a client killed tasks that should be running, because no server was reachable for too long or the servers
 /// were restored from a backup after ordering the stop. A kill under the job's own rules, such as `max_run_duration`,
 /// carries a reason instead.
-pub fn was_cut_off<'a>(mut tasks: impl Iterator<Item = &'a TaskState>) -> bool {
+pub fn was_killed_by_client<'a>(mut tasks: impl Iterator<Item = &'a TaskState>) -> bool {
     tasks.any(|task| {
         let killing = task.events.iter().rev().find(|event| event.kind == TaskEventKind::Killing);
         was_killed(task) && killing.is_none_or(|event| event.detail(detail::KILL_REASON).is_empty())

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use nomadd_model::{Bytes, RootKeyMeta, Text, noun};
+use nomadd_model::{Bytes, RootKeyMeta, Text, api_struct};
 
-noun! {
+api_struct! {
     /// A root key: its public part, and its private part wrapped once per server.
     pub struct RootKey {
         pub meta: RootKeyMeta = "Meta",
@@ -23,7 +23,7 @@ noun! {
 #[derive(Clone, Default, PartialEq)]
 pub struct Wrapping(WrappingParts);
 
-noun! {
+api_struct! {
     /// The parts of a wrapping.
     pub struct WrappingParts {
         pub server_id: Text = "ServerID",

@@ -1,8 +1,8 @@
 //! Data that is encrypted with a root key. The state stores it and never sees the plaintext.
 
-use nomadd_model::{Bytes, KeyId, noun};
+use nomadd_model::{Bytes, KeyId, api_struct};
 
-noun! {
+api_struct! {
     /// A ciphertext and the root key that decrypts it.
     pub struct Sealed {
         pub key_id: KeyId = "KeyID",

@@ -18,14 +18,14 @@ use std::sync::Arc;
 
 use nomadd_model::{
     Allocation, AutopilotConfiguration, Job, JobSubmission, JobSummary, Node, ScalingEvent, SchedulerConfiguration,
-    SecretId, Text, Time, noun,
+    SecretId, Text, Time, api_struct,
 };
 
 use crate::command::ClusterIdSet;
 use crate::key::JobKey;
 use crate::table::services::ServiceKey;
 
-noun! {
+api_struct! {
     /// The first frame.
     pub struct Header {
         pub kind: Text = "Kind",

@@ -271,7 +271,7 @@ fn a_delayed_batch_is_ignored_after_a_newer_one() {
     let mut cluster = Cluster::new();
     cluster.register(2);
     cluster.place(&[(1, 100), (2, 100)]);
-    let mut say = |batches: &[(u64, u8, ClientStatus)]| {
+    let mut report = |batches: &[(u64, u8, ClientStatus)]| {
         let update = |(number, id, client_status): &(u64, u8, ClientStatus)| AllocationClientUpdate {
             id: allocation(*id),
             client_status: *client_status,
@@ -283,22 +283,22 @@ fn a_delayed_batch_is_ignored_after_a_newer_one() {
         [1, 2].map(|id| cluster.allocation(id).client_status)
     };
     let (running, complete, failed) = (ClientStatus::Running, ClientStatus::Complete, ClientStatus::Failed);
-    assert_eq!(say(&[(7, 1, running), (7, 2, running)]), [running, running], "all of a batch is taken");
-    assert_eq!(say(&[(8, 1, complete)]), [complete, running]);
-    assert_eq!(say(&[(7, 1, running), (7, 2, failed)]), [complete, running], "a late one changes nothing");
-    assert_eq!(say(&[(8, 1, running)]), [complete, running], "the same one a second time neither");
-    assert_eq!(say(&[(9, 2, failed), (8, 2, running)]), [complete, failed], "nor in one entry with a newer one");
+    assert_eq!(report(&[(7, 1, running), (7, 2, running)]), [running, running], "all of a batch is taken");
+    assert_eq!(report(&[(8, 1, complete)]), [complete, running]);
+    assert_eq!(report(&[(7, 1, running), (7, 2, failed)]), [complete, running], "a late one changes nothing");
+    assert_eq!(report(&[(8, 1, running)]), [complete, running], "the same one a second time neither");
+    assert_eq!(report(&[(9, 2, failed), (8, 2, running)]), [complete, failed], "nor in one entry with a newer one");
     let stored = {
         let mut bytes = Vec::new();
         snapshot::write(&cluster.state, &mut bytes).unwrap();
         snapshot::read(&bytes[..]).unwrap()
     };
-    assert_eq!((stored.reported(NODE), &stored), (9, &cluster.state), "snapshots keep it");
+    assert_eq!((stored.last_update_sequence(NODE), &stored), (9, &cluster.state), "snapshots keep it");
     cluster.apply(Command::NodeDeregister(NodeDeregister { ids: vec![NODE], ..NodeDeregister::default() }));
     let late = AllocationClientUpdate { id: allocation(1), client_status: complete, number: 10, ..Default::default() };
     cluster
         .apply(Command::AllocationClientUpdate(AllocationClientUpdates { updates: vec![late], evaluations: vec![] }));
-    assert_eq!(cluster.state.reported(NODE), 0, "a node that was forgotten begins anew");
+    assert_eq!(cluster.state.last_update_sequence(NODE), 0, "a node that was forgotten begins anew");
 }
 
 #[test]
@@ -306,12 +306,12 @@ fn identical_client_descriptions_share_one_string() {
     let mut cluster = Cluster::new();
     cluster.register(2);
     cluster.place(&[(1, 100), (2, 100)]);
-    let say = |id| AllocationClientUpdate {
+    let report = |id| AllocationClientUpdate {
         id: allocation(id),
         client_description: "Tasks are running".into(),
         ..AllocationClientUpdate::default()
     };
-    let updates = vec![say(1), say(2)];
+    let updates = vec![report(1), report(2)];
     cluster.apply(Command::AllocationClientUpdate(AllocationClientUpdates { updates, evaluations: vec![] }));
     let [one, other] = [1, 2].map(|id| &cluster.allocation(id).client_description);
     assert_eq!((one.as_str(), one.as_ptr()), ("Tasks are running", other.as_ptr()));

@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::logs::Loss;
-use crate::process::{ExitStatus, SignalError, Trouble};
+use crate::process::{ExitStatus, SignalError, TaskConditions};
 use crate::sys;
 
 /// The timeout for an executor's response. It responds immediately unless the log files' disk hangs.
@@ -90,7 +90,7 @@ impl Connection {
         mut self,
         mut requests: mpsc::Receiver<Request>,
         exit: watch::Sender<Option<ExitStatus>>,
-        trouble: watch::Sender<Trouble>,
+        conditions: watch::Sender<TaskConditions>,
     ) {
         let mut waiting = BTreeMap::new();
         let mut next_id = 0_u64;
@@ -101,14 +101,14 @@ impl Connection {
                     Ok(Some(record)) if record.kind() == "exited" => break Exited::from_record(&record).ok(),
                     Ok(Some(record)) if record.kind() == "lost" => {
                         if let Ok(lost) = loss_of(&record) {
-                            trouble.send_modify(|trouble| trouble.log_loss = lost);
+                            conditions.send_modify(|conditions| conditions.log_loss = lost);
                         }
                     }
                     Ok(Some(record)) if record.kind() == STUCK_PROCESSES => {
-                        trouble.send_if_modified(|trouble| !std::mem::replace(&mut trouble.remains, true));
+                        conditions.send_if_modified(|conditions| !std::mem::replace(&mut conditions.has_stuck_processes, true));
                     }
                     Ok(Some(record)) if record.kind() == PIDS_EXHAUSTED => {
-                        trouble.send_modify(|trouble| trouble.is_crowded = true);
+                        conditions.send_modify(|conditions| conditions.pids_exhausted = true);
                     }
                     Ok(Some(record)) => dispatch_response(&record, &mut waiting),
                     Ok(None) | Err(_) => break None,

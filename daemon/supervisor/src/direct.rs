@@ -147,8 +147,8 @@ impl Supervisor for Direct {
         Ok(adopted)
     }
 
-    async fn end_in_order(&self, state_directory: &Path, signal: Option<i32>, timeout: Duration) {
-        self.executors.end_in_order(state_directory, signal, timeout).await;
+    async fn stop_without_executor(&self, state_directory: &Path, signal: Option<i32>, timeout: Duration) {
+        self.executors.stop_without_executor(state_directory, signal, timeout).await;
     }
 
     async fn remove_leftovers(&self, id: &TaskHandleId, state_directory: &Path) {

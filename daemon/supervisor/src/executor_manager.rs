@@ -27,7 +27,7 @@ use crate::cgroup::Plan;
 use crate::connection::{self, Connection, Parentage, RESPONSE_TIMEOUT, Reader, Request, WARNING_INTERVAL};
 use crate::direct::{Config, Journal, SetupError};
 use crate::handle::Running;
-use crate::process::{AdoptError, Adopted, ExitStatus, Handle, LossReason, Trouble};
+use crate::process::{AdoptError, Adopted, ExitStatus, Handle, LossReason, TaskConditions};
 use crate::spec::{self, ProcessSpec, Rlimit, TaskHandleId};
 use crate::start::StartError;
 use crate::{container, locate, sys, users};
@@ -216,11 +216,11 @@ impl ExecutorManager {
         parentage: Parentage,
     ) -> Handle {
         let (requests, inbox) = mpsc::channel(16);
-        let ((exit, ended), (trouble, reported)) = (watch::channel(None), watch::channel(Trouble::default()));
+        let ((exit, ended), (conditions, reported)) = (watch::channel(None), watch::channel(TaskConditions::default()));
         let handle = self.handle(started.clone(), state_directory.clone(), requests, (ended, reported));
         let (clock, pool) = (self.runtime.clock.clone(), self.pool.clone());
         let connection = Connection { reader, writer, started, state_directory, parentage, clock, pool };
-        self.runtime.tasks.spawn(TaskKind::Supervision, connection.run(inbox, exit, trouble));
+        self.runtime.tasks.spawn(TaskKind::Supervision, connection.run(inbox, exit, conditions));
         handle
     }
 
@@ -229,7 +229,7 @@ impl ExecutorManager {
         started: Started,
         state_directory: PathBuf,
         requests: mpsc::Sender<Request>,
-        reported: (watch::Receiver<Option<ExitStatus>>, watch::Receiver<Trouble>),
+        reported: (watch::Receiver<Option<ExitStatus>>, watch::Receiver<TaskConditions>),
     ) -> Handle {
         let (executor, runtime) = (self.executor.clone(), self.runtime.clone());
         let pools = (self.pool.clone(), self.execs.clone());
@@ -338,11 +338,16 @@ impl ExecutorManager {
         }
         // With the receiver dropped, every request fails with `Ended`.
         let (requests, _) = mpsc::channel(1);
-        Adopted::Running(self.handle(started, state_directory, requests, (ended, watch::channel(Trouble::default()).1)))
+        Adopted::Running(self.handle(
+            started,
+            state_directory,
+            requests,
+            (ended, watch::channel(TaskConditions::default()).1),
+        ))
     }
 
     /// Stops a task without its executor: signals it, kills it after `deadline`, and waits until no process remains.
-    pub async fn end_in_order(&self, state_directory: &Path, signal: Option<i32>, deadline: Duration) {
+    pub async fn stop_without_executor(&self, state_directory: &Path, signal: Option<i32>, deadline: Duration) {
         let path = state_directory.join(STATE_FILE);
         let read = self.pool.run(move || connection::read_record(&path, Started::from_record)).await;
         let Ok(Ok(Some(started))) = read else { return };

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::connection::{RESPONSE_TIMEOUT, Request, kill_task, signal_task};
 use crate::exec::{self, ExecError, ExecRequest, ExecSession};
-use crate::process::{ExitStatus, Process, SignalError, Trouble};
+use crate::process::{ExitStatus, Process, SignalError, TaskConditions};
 use crate::usage::{self, StatsError, Usage};
 
 pub struct Running {
@@ -25,7 +25,7 @@ pub struct Running {
     state_directory: PathBuf,
     requests: mpsc::Sender<Request>,
     exit: watch::Receiver<Option<ExitStatus>>,
-    trouble: watch::Receiver<Trouble>,
+    conditions: watch::Receiver<TaskConditions>,
     executor: PathBuf,
     runtime: Runtime,
     pool: Pool,
@@ -37,12 +37,12 @@ impl Running {
         started: Started,
         state_directory: PathBuf,
         requests: mpsc::Sender<Request>,
-        (exit, trouble): (watch::Receiver<Option<ExitStatus>>, watch::Receiver<Trouble>),
+        (exit, conditions): (watch::Receiver<Option<ExitStatus>>, watch::Receiver<TaskConditions>),
         executor: PathBuf,
         runtime: Runtime,
         (pool, execs): (Pool, Pool),
     ) -> Self {
-        Self { started, state_directory, requests, exit, trouble, executor, runtime, pool, execs }
+        Self { started, state_directory, requests, exit, conditions, executor, runtime, pool, execs }
     }
 
     fn ended(&self) -> bool {
@@ -131,8 +131,8 @@ impl Process for Running {
         Some(self.started.pid)
     }
 
-    fn trouble(&self) -> watch::Receiver<Trouble> {
-        self.trouble.clone()
+    fn conditions(&self) -> watch::Receiver<TaskConditions> {
+        self.conditions.clone()
     }
 
     async fn destroy(&self) {

@@ -33,9 +33,11 @@ pub use direct::{Config, Direct, Journal};
 pub use disk::disk_of;
 pub use exec::{ExecError, ExecRequest, ExecSession, TerminalSize};
 pub use locate::{find as executor_program, launcher as launcher_program};
-pub use process::{AdoptError, Adopted, ExitStatus, Handle, LossReason, Process, SignalError, Supervisor, Trouble};
+pub use process::{
+    AdoptError, Adopted, ExitStatus, Handle, LossReason, Process, SignalError, Supervisor, TaskConditions,
+};
 pub use spec::{CgroupOverride, DiskLimit, DiskUse, Labels, Limits, LogSpec, ProcessSpec, Rlimit, TaskHandleId};
 pub use start::StartError;
-pub use sys::{landlock_version, mounts_by_descriptor, open_more_files, user_id};
+pub use sys::{has_mount_api, landlock_version, raise_nofile_limit, user_id};
 pub use systemd::{Systemd, SystemdError};
 pub use usage::{StatsError, Usage};

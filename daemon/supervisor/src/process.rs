@@ -31,20 +31,20 @@ pub trait Supervisor: Send + Sync {
     /// Stops a task whose executor is unresponsive. Signals its main process, unless `signal` is `None` because it was
     /// already sent, and kills the task after `timeout`. Resolves when no process remains, however long a disk blocks
     /// one.
-    async fn end_in_order(&self, state_directory: &Path, signal: Option<i32>, timeout: Duration);
+    async fn stop_without_executor(&self, state_directory: &Path, signal: Option<i32>, timeout: Duration);
 
     /// Kills whatever runs under this id and removes its cgroups and state directory. For allocations that are gone.
     async fn remove_leftovers(&self, id: &TaskHandleId, state_directory: &Path);
 
     /// Kills this node's tasks that belong to none of the known allocations, as after a loss of local state. Does
     /// nothing if tasks cannot be found without that state.
-    async fn remove_strangers(&self, _node: &str, _known: &BTreeSet<String>) {}
+    async fn remove_orphans(&self, _node: &str, _known: &BTreeSet<String>) {}
 
     /// Returns the limits that this host enforces.
     fn enforcement(&self) -> &Enforcement;
 
     /// Signals that the agent is stopping, so that later task starts do not wait for its stop to finish.
-    fn agent_ends(&self) {}
+    fn begin_shutdown(&self) {}
 }
 
 /// The state of a task after an agent restart.
@@ -137,13 +137,13 @@ impl ExitStatus {
 
 /// Abnormal conditions of a running task.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Trouble {
+pub struct TaskConditions {
     /// Output that could not be written to the log files.
     pub log_loss: Loss,
     /// Whether the main process has exited while other processes survive SIGKILL.
-    pub remains: bool,
+    pub has_stuck_processes: bool,
     /// Whether the task has hit its process limit.
-    pub is_crowded: bool,
+    pub pids_exhausted: bool,
 }
 
 /// An error in signalling, stopping or killing a task.
@@ -184,7 +184,7 @@ pub trait Process: Send + Sync {
     /// Returns the main process's ID, if there is a real process.
     fn pid(&self) -> Option<i32>;
     /// Returns a receiver for the task's conditions. They never change for a task without an executor.
-    fn trouble(&self) -> watch::Receiver<Trouble>;
+    fn conditions(&self) -> watch::Receiver<TaskConditions>;
     /// Kills it if it runs, and removes its cgroups and state directory.
     async fn destroy(&self);
 }
@@ -278,8 +278,8 @@ impl Handle {
     }
 
     /// Returns a receiver for the task's conditions.
-    pub fn trouble(&self) -> watch::Receiver<Trouble> {
-        self.0.trouble()
+    pub fn conditions(&self) -> watch::Receiver<TaskConditions> {
+        self.0.conditions()
     }
 
     /// Kills it if it runs, and removes its cgroups and state directory.

@@ -187,7 +187,7 @@ fn open_files(pid: i32) -> Option<Rlimit> {
 
 /// Raises this process's open file limit to the hard limit, and returns the previous limit if it was lower. Tasks get
 /// the previous one, because some programs iterate over all possible descriptors.
-pub fn open_more_files() -> Option<Rlimit> {
+pub fn raise_nofile_limit() -> Option<Rlimit> {
     let before = open_files(0).filter(|limit| limit.soft < limit.hard)?;
     let raised = libc::rlimit { rlim_cur: before.hard, rlim_max: before.hard };
     // SAFETY: the pointer is to a live local.
@@ -295,7 +295,7 @@ pub fn groups_of(name: &OsStr, gid: u32) -> io::Result<Vec<u32>> {
 }
 
 /// Returns whether the kernel has the descriptor-based mount API, which containers need.
-pub fn mounts_by_descriptor() -> bool {
+pub fn has_mount_api() -> bool {
     // SAFETY: the kernel rejects the descriptor before it reads anything.
     let result = unsafe {
         let none = std::ptr::null::<libc::c_void>();
@@ -320,12 +320,12 @@ mod tests {
 
     #[test]
     fn raising_the_nofile_limit_returns_the_previous_one() {
-        open_more_files();
+        raise_nofile_limit();
         let max = open_files(0).unwrap();
         let lower = libc::rlimit { rlim_cur: max.hard - 1, rlim_max: max.hard };
         // SAFETY: the pointer is to a live local.
         check(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &lower) }).unwrap();
-        assert_eq!(open_more_files(), Some(Rlimit { soft: max.hard - 1, ..max }));
-        assert_eq!((open_files(0), open_more_files()), (Some(max), None));
+        assert_eq!(raise_nofile_limit(), Some(Rlimit { soft: max.hard - 1, ..max }));
+        assert_eq!((open_files(0), raise_nofile_limit()), (Some(max), None));
     }
 }

@@ -102,7 +102,7 @@ pub struct Systemd {
     agent: Option<String>,
     /// Whether the agent's service is stopping. systemd would delay a unit ordered before it until the stop has
     /// finished.
-    agent_ends: AtomicBool,
+    is_agent_stopping: AtomicBool,
 }
 
 impl Systemd {
@@ -134,7 +134,7 @@ impl Systemd {
         tracing::info!(release, ?version, slice = parent, "tasks run as systemd units");
         let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let (agent, rlimits) = (name::own_service(&cgroups, &manager).map(str::to_owned), sys::resource_limits());
-        let (supports_slice_weights, agent_ends) = (supports_slice_weights(&release), AtomicBool::new(false));
+        let (supports_slice_weights, is_agent_stopping) = (supports_slice_weights(&release), AtomicBool::new(false));
         Ok(Self {
             executors,
             manager,
@@ -147,7 +147,7 @@ impl Systemd {
             cores,
             rlimits,
             agent,
-            agent_ends,
+            is_agent_stopping,
         })
     }
 
@@ -198,7 +198,7 @@ impl Systemd {
         let (frame, ours, theirs) = prepared.await.map_err(|_| StartError::ShuttingDown)??;
         let slice = self.slice.of_allocation(&spec.id.allocation);
         let deadline = Instant::now() + REMOVAL_TIMEOUT;
-        let agent = self.agent.as_deref().filter(|_| !self.agent_ends.load(Ordering::Acquire));
+        let agent = self.agent.as_deref().filter(|_| !self.is_agent_stopping.load(Ordering::Acquire));
         let mut placement = Placement { slice: &slice, agent, host: Host::Up };
         let weighed = self.supports_slice_weights.then(|| (slice.as_str(), properties::of_slice(&spec.limits)));
         let mut auxiliary: Vec<_> = weighed.into_iter().collect();
@@ -358,8 +358,8 @@ impl Supervisor for Systemd {
         Ok(adopted)
     }
 
-    async fn end_in_order(&self, state_directory: &Path, signal: Option<i32>, timeout: Duration) {
-        self.executors.end_in_order(state_directory, signal, timeout).await;
+    async fn stop_without_executor(&self, state_directory: &Path, signal: Option<i32>, timeout: Duration) {
+        self.executors.stop_without_executor(state_directory, signal, timeout).await;
     }
 
     async fn remove_leftovers(&self, id: &TaskHandleId, state_directory: &Path) {
@@ -381,7 +381,7 @@ impl Supervisor for Systemd {
         self.executors.remove(id, cgroups, state_directory).await;
     }
 
-    async fn remove_strangers(&self, node: &str, known: &BTreeSet<String>) {
+    async fn remove_orphans(&self, node: &str, known: &BTreeSet<String>) {
         match self.orphaned_units(node, known).await {
             Ok([own, others]) => {
                 // A node without allocations may be a new node that replaces an earlier one on this host.
@@ -405,8 +405,8 @@ impl Supervisor for Systemd {
         &self.enforcement
     }
 
-    fn agent_ends(&self) {
-        self.agent_ends.store(true, Ordering::Release);
+    fn begin_shutdown(&self) {
+        self.is_agent_stopping.store(true, Ordering::Release);
     }
 }
 

@@ -13,7 +13,7 @@ use nomadd_rpc::{
     NodeRegisterResponse, NodeSecret, TlsFiles, TlsRules,
 };
 use nomadd_runtime::Runtime;
-use nomadd_tests::cluster::More;
+use nomadd_tests::cluster::ExtraConfig;
 use nomadd_tests::load::http::{self, request};
 use nomadd_tests::load::simulated::Simulated;
 use nomadd_tests::{Agent, Cluster, until};
@@ -98,16 +98,16 @@ const COUNTED: Duration = Duration::from_secs(15);
 
 /// Writes of 1 KiB through a follower, 1,024 in flight: node events over RPC, and jobs over HTTP.
 pub async fn followed() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     for command in [
         ["tls", "ca", "create"].as_slice(),
         &["tls", "cert", "create", "-server"],
         &["tls", "cert", "create", "-client"],
     ] {
-        let made = nomadd_tests::ctl::ctl("http://127.0.0.1:1", command, folder.path()).await;
+        let made = nomadd_tests::ctl::ctl("http://127.0.0.1:1", command, directory.path()).await;
         assert_eq!(made.code, 0, "{}", made.err);
     }
-    let path = |name: &str| folder.path().join(name).display().to_string();
+    let path = |name: &str| directory.path().join(name).display().to_string();
     let (ca, certificate, key) = ("nomad-agent-ca.pem", "global-server-nomad.pem", "global-server-nomad-key.pem");
     let of_servers = format!(
         "limits {{\n  http_max_conns_per_client = 0\n}}\ntls {{\n  rpc = true\n  verify_server_hostname = true\n  \
@@ -116,13 +116,13 @@ pub async fn followed() {
         path(certificate),
         path(key),
     );
-    let cluster = Cluster::form_with(3, 0, &More { of_servers, ..More::default() }).await;
+    let cluster = Cluster::form_with(3, 0, &ExtraConfig { of_servers, ..ExtraConfig::default() }).await;
     let leader = cluster.leader().await;
     let follower = &cluster.servers[(leader + 1) % 3];
     let files = TlsFiles {
-        ca: folder.path().join(ca),
-        cert: folder.path().join("global-client-nomad.pem"),
-        key: folder.path().join("global-client-nomad-key.pem"),
+        ca: directory.path().join(ca),
+        cert: directory.path().join("global-client-nomad.pem"),
+        key: directory.path().join("global-client-nomad-key.pem"),
         rules: TlsRules::default(),
     };
     events(&follower.rpc_address(), files).await;
@@ -216,9 +216,9 @@ pub async fn client() {
     let begun = Instant::now();
     client.spawn();
     until("the client is ready", || async {
-        let about = nomadd_tests::cluster::asked(&client, "/v1/agent/self").await?;
+        let about = nomadd_tests::cluster::try_get(&client, "/v1/agent/self").await?;
         let id = about["stats"]["client"]["node_id"].as_str().unwrap_or_default().to_owned();
-        let node = nomadd_tests::cluster::asked(&cluster.servers[0], &format!("/v1/node/{id}?stale=true")).await?;
+        let node = nomadd_tests::cluster::try_get(&cluster.servers[0], &format!("/v1/node/{id}?stale=true")).await?;
         if node["Status"] == "ready" { Ok(()) } else { Err(node["Status"].to_string()) }
     })
     .await;

@@ -81,7 +81,7 @@ pub async fn vanished() {
 pub async fn lossy() {
     on_hosts(|lab| async move {
         let (server, clients) = form(&lab, 8, |_, host, _| host.drop_in("tcp dport 4646")).await;
-        let downs = || server.log("agent").matches("a node is gone").count();
+        let downs = || server.log("agent").matches("node missed its heartbeats").count();
         for (name, dropped) in
             [("at 10 % packet loss", "numgen random mod 10 0"), ("with all UDP dropped", "meta l4proto udp")]
         {

@@ -19,7 +19,7 @@ const ROUNDS: usize = 5;
 pub async fn started_and_adopted() {
     let mut agent = Agent::start(&[], DURABLE).await;
     agent.node_ready().await;
-    let (path, folder) = (agent.path().join("started"), agent.path().display().to_string());
+    let (path, directory) = (agent.path().join("started"), agent.path().display().to_string());
     let made = std::process::Command::new("mkfifo").arg("-m666").arg(&path).status();
     assert!(made.is_ok_and(|status| status.success()), "mkfifo works");
     let mut started = pipe::OpenOptions::new().read_write(true).open_receiver(&path).expect("the pipe opens");
@@ -41,7 +41,7 @@ pub async fn started_and_adopted() {
         let allocations = agent.allocations_until(&name, "all are running", running).await;
         let ids: Vec<&str> = allocations.iter().filter_map(|one| one["ID"].as_str()).collect();
 
-        let sleeping = || process::with_environment(&folder);
+        let sleeping = || process::with_environment(&directory);
         let before = sleeping();
         agent.kill();
         let begun = Instant::now();
@@ -67,7 +67,7 @@ pub async fn started_and_adopted() {
         agent.node_ready().await;
         agent.ctl(&["job", "stop", "-purge", "-detach", &name]).await.ok();
         nomadd_tests::until("all have ended", || async {
-            let left = process::with_environment(&folder).len();
+            let left = process::with_environment(&directory).len();
             if left == 0 { Ok(()) } else { Err(left) }
         })
         .await;

@@ -31,12 +31,12 @@ pub async fn isolated() {
 
 /// Each job's milliseconds until its process ran, and until the API reported it.
 async fn of_driver(driver: &str) -> (Vec<f64>, Vec<f64>) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let volume =
-        format!("client {{\n  host_volume \"pipes\" {{\n    path = \"{}\"\n  }}\n}}\n", folder.path().display());
+        format!("client {{\n  host_volume \"pipes\" {{\n    path = \"{}\"\n  }}\n}}\n", directory.path().display());
     let agent = Agent::start(&["-dev"], &volume).await;
     agent.node_ready().await;
-    let pipe_path = folder.path().join("started");
+    let pipe_path = directory.path().join("started");
     let made = std::process::Command::new("mkfifo").arg("-m666").arg(&pipe_path).status();
     assert!(made.is_ok_and(|status| status.success()), "mkfifo works");
     let mut started = pipe::OpenOptions::new().read_write(true).open_receiver(&pipe_path).expect("the pipe opens");
@@ -61,15 +61,15 @@ async fn of_driver(driver: &str) -> (Vec<f64>, Vec<f64>) {
             let _byte = started.read_u8().await.expect("the task writes");
             start.elapsed().as_secs_f64() * 1000.0
         };
-        let said = async {
+        let output = async {
             let path = format!("/v1/job/{name}/allocations");
             wait(&mut port, &path, |value| value[0]["ClientStatus"] == "running").await;
             start.elapsed().as_secs_f64() * 1000.0
         };
-        let (runs, said) = tokio::join!(runs, said);
+        let (runs, output) = tokio::join!(runs, output);
         if number >= WARM {
             process.push(runs);
-            api.push(said);
+            api.push(output);
         }
         let purge = request("DELETE", &format!("/v1/job/{name}?purge=true"), b"");
         connection.send(&purge).await.expect("an answer");

@@ -54,7 +54,7 @@ pub async fn job_list() {
     row("UI: cold load to job list, 10 jobs", "s", Better::Lower, &small["seconds"], 0.5, "Chromium, empty cache");
 
     // Only simulated nodes take the rest, so that no processes compete with the browser.
-    agent.order(&["node", "eligibility", "-disable", "-self"]).await;
+    agent.ctl_with_retry(&["node", "eligibility", "-disable", "-self"]).await;
     let nodes = Simulated::start(NODES, &[agent.rpc_address()]);
     assert!(nodes.reaches("subscribed", NODES as u64, SETUP_LIMIT).await, "{}", nodes.counts());
     let writers =

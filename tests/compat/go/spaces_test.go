@@ -61,7 +61,7 @@ func TestNamespaces(t *testing.T) {
 	_, err = namespaces.Register(&api.Namespace{Name: "bad name"}, nil)
 	refused(t, err, `invalid name "bad name". Must match regex ^[a-zA-Z0-9-]{1,128}$`)
 	_, err = namespaces.Register(&api.Namespace{Name: "q", Quota: "some"}, nil)
-	refused(t, err, "quotas are not there yet")
+	refused(t, err, "quotas are not supported")
 	docker := sleeper("docker")
 	docker.Namespace = to("team-go")
 	docker.TaskGroups[0].Tasks[0].Driver = "docker"

@@ -201,7 +201,7 @@ async fn a_call_that_hangs_times_out() {
     let client = node.start(node.path("csi.sock"), &[]).await.with_timeout(Duration::from_millis(100));
     node.inject("Probe", "hang");
     let error = fingerprint(&client, PluginKind::Node, None).await.unwrap_err();
-    assert_eq!(error.to_string(), "Probe failed (DeadlineExceeded): the plugin did not answer within 100ms");
+    assert_eq!(error.to_string(), "Probe failed (DeadlineExceeded): the plugin did not respond within 100ms");
 }
 
 #[tokio::test]

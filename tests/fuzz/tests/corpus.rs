@@ -116,11 +116,11 @@ fn run(name: &str, target: fn(&[u8]) -> bool, input: &[u8]) -> bool {
 
 fn check(name: &str) {
     let (_, target) = TARGETS.iter().find(|(known, _)| *known == name).expect("the target is listed");
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(name);
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(name);
     let mut files: Vec<_> =
-        std::fs::read_dir(&folder).expect("a corpus").map(|entry| entry.expect("a file").path()).collect();
+        std::fs::read_dir(&directory).expect("a corpus").map(|entry| entry.expect("a file").path()).collect();
     files.sort();
-    assert!(files.len() >= 2, "too few inputs in {}", folder.display());
+    assert!(files.len() >= 2, "too few inputs in {}", directory.display());
     let inputs: Vec<Vec<u8>> = files.iter().map(|path| std::fs::read(path).expect("a readable input")).collect();
     for input in &inputs {
         run(name, *target, input);

@@ -17,7 +17,7 @@ const KEEP: &str = "NOMADD_KEEP";
 /// The fixtures of one crate.
 #[derive(Debug)]
 pub struct Kept {
-    folder: PathBuf,
+    directory: PathBuf,
     /// The release in development: MAJOR.MINOR.
     release: String,
     checked: BTreeSet<String>,
@@ -27,7 +27,7 @@ impl Kept {
     /// Opens a crate's `tests/kept`. Pass the caller's `env!("CARGO_MANIFEST_DIR")` and `env!("CARGO_PKG_VERSION")`.
     pub fn of(manifest: &str, version: &str) -> Self {
         let release = version.split('.').take(2).collect::<Vec<_>>().join(".");
-        Self { folder: Path::new(manifest).join("tests/kept"), release, checked: BTreeSet::new() }
+        Self { directory: Path::new(manifest).join("tests/kept"), release, checked: BTreeSet::new() }
     }
 
     /// Reads the samples of `name` from every release and compares them. Samples are only ever added, at the end.
@@ -68,18 +68,18 @@ impl Kept {
     }
 
     fn releases(&self) -> BTreeMap<String, BTreeMap<String, PathBuf>> {
-        let entries = |folder: &Path| -> Vec<PathBuf> {
-            fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path()).collect()
+        let entries = |directory: &Path| -> Vec<PathBuf> {
+            fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path()).collect()
         };
         let named = |path: PathBuf| (path.file_name().unwrap().to_str().expect("a plain name").to_owned(), path);
-        let folders = entries(&self.folder).into_iter().filter(|path| path.is_dir()).map(named);
+        let folders = entries(&self.directory).into_iter().filter(|path| path.is_dir()).map(named);
         folders.map(|(release, path)| (release, entries(&path).into_iter().map(named).collect())).collect()
     }
 
     fn keep(&self, name: &str, samples: impl Iterator<Item = Vec<u8>>) {
-        let folder = self.folder.join(&self.release);
-        fs::create_dir_all(&folder).expect("a folder to keep samples in");
-        let path = folder.join(name);
+        let directory = self.directory.join(&self.release);
+        fs::create_dir_all(&directory).expect("a directory to keep samples in");
+        let path = directory.join(name);
         let mut bytes = fs::read(&path).unwrap_or_default();
         let have = if bytes.is_empty() { 0 } else { frames(&path).len() };
         for sample in samples.skip(have) {

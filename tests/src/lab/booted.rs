@@ -44,7 +44,7 @@ wait"#;
 /// A booted host; its power is cut when this is dropped.
 pub struct Booted {
     number: u8,
-    folder: PathBuf,
+    directory: PathBuf,
     cgroup: String,
     outside: Child,
     /// The PID of the host's init in this machine's PID namespace.
@@ -54,11 +54,11 @@ pub struct Booted {
 impl Booted {
     /// Boots a host with the next address and waits until systemd reports that it is running.
     pub async fn boot(lab: &Lab, name: &str) -> Self {
-        let (number, folder) = (lab.next_number(), lab.folder().join(name));
+        let (number, directory) = (lab.next_number(), lab.directory().join(name));
         for part in ["", "disk", "root", "own"] {
-            std::fs::create_dir(folder.join(part)).expect("names of hosts differ");
+            std::fs::create_dir(directory.join(part)).expect("names of hosts differ");
         }
-        Self::switch_on(number, folder, format!("{}-{number}", lab.token())).await
+        Self::switch_on(number, directory, format!("{}-{number}", lab.token())).await
     }
 
     /// Waits until the host has powered off, and boots it again with the same address and `/lab/own`.
@@ -72,52 +72,52 @@ impl Booted {
             if command.is_empty() { Ok(()) } else { Err((String::from_utf8_lossy(&command).into_owned(), log())) }
         })
         .await;
-        let (number, folder, cgroup) = (self.number, self.folder.clone(), self.cgroup.clone());
+        let (number, directory, cgroup) = (self.number, self.directory.clone(), self.cgroup.clone());
         drop(self);
         until("its cable is gone with it", || async {
             let shown = Command::new("ip").args(["link", "show", &format!("v{number}")]).output().expect("ip runs");
             if shown.status.success() { Err(shown) } else { Ok(()) }
         })
         .await;
-        Self::switch_on(number, folder, cgroup).await
+        Self::switch_on(number, directory, cgroup).await
     }
 
-    async fn switch_on(number: u8, folder: PathBuf, cgroup: String) -> Self {
-        let name = folder.file_name().expect("it has a name").to_owned();
+    async fn switch_on(number: u8, directory: PathBuf, cgroup: String) -> Self {
+        let name = directory.file_name().expect("it has a name").to_owned();
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/lab/boot.sh");
         let binaries = binary("nomadd");
         let mut outside = Command::new("bash")
             .args(["-c", OUTSIDE, "outside", &cgroup, "bash"])
             .arg(script)
-            .arg(&folder)
+            .arg(&directory)
             .arg(&name)
-            .arg(binaries.parent().expect("a folder of binaries"))
+            .arg(binaries.parent().expect("a directory of binaries"))
             .env_clear()
             .env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(std::fs::File::create(folder.join("own/boot.log")).expect("a log"))
+            .stderr(std::fs::File::create(directory.join("own/boot.log")).expect("a log"))
             .spawn()
             .expect("bash starts");
         let mut line = String::new();
         let mut stdout = std::io::BufReader::new(outside.stdout.take().expect("a pipe"));
         std::io::BufRead::read_line(&mut stdout, &mut line).expect("bash answers");
         let unshare: u32 = line.trim().parse().expect("a process id");
-        let said = folder.join("own/boot.log");
-        let said = || std::fs::read_to_string(&said).unwrap_or_default();
+        let reported = directory.join("own/boot.log");
+        let reported = || std::fs::read_to_string(&reported).unwrap_or_default();
         let inside = until("unshare has forked", || async {
             // Until it executes unshare, it is a shell with children of its own.
             let program = std::fs::read_to_string(format!("/proc/{unshare}/comm")).unwrap_or_default();
             let forked = process::children(unshare).first().copied().filter(|_| program == "unshare\n");
-            forked.ok_or_else(said)
+            forked.ok_or_else(reported)
         });
-        let host = Self { number, folder: folder.clone(), cgroup, outside, inside: inside.await };
+        let host = Self { number, directory: directory.clone(), cgroup, outside, inside: inside.await };
         until("systemd runs", || async {
             // Until then the host shows this machine's root, which may have its own systemd.
             let program = std::fs::read_to_string(format!("/proc/{}/comm", host.inside)).unwrap_or_default();
             let state = host.run(&["systemctl", "is-system-running"]).await;
             let runs = program == "systemd\n" && matches!(state.out.trim(), "running" | "degraded");
-            if runs { Ok(()) } else { Err((state, said())) }
+            if runs { Ok(()) } else { Err((state, reported())) }
         })
         .await;
         super::ip(&format!("link add v{number} type veth peer name eth0 netns {inside}", inside = host.inside));
@@ -134,7 +134,7 @@ impl Booted {
     }
     /// A path below the host's `/lab/own`, as the test sees it.
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.join("own").join(name)
+        self.directory.join("own").join(name)
     }
 
     /// Its network namespace file. A process started in it has the test's files and the host's addresses.

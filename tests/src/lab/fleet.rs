@@ -170,18 +170,18 @@ impl LabCluster {
             until(&format!("{count} of {name} run"), || async {
                 let stubs = server.get(&format!("/v1/job/{name}/allocations")).await?;
                 let stubs = stubs.as_array().into_iter().flatten();
-                let told = stubs.filter(|stub| stub["ClientStatus"] == "running" && stub["DesiredStatus"] == "run");
-                let mut told: Vec<(String, String)> =
-                    told.map(|stub| (text(&stub["ID"]), text(&stub["Name"]))).collect();
-                told.sort();
-                let mut names: Vec<&String> = told.iter().map(|(_, name)| name).collect();
+                let reported = stubs.filter(|stub| stub["ClientStatus"] == "running" && stub["DesiredStatus"] == "run");
+                let mut reported: Vec<(String, String)> =
+                    reported.map(|stub| (text(&stub["ID"]), text(&stub["Name"]))).collect();
+                reported.sort();
+                let mut names: Vec<&String> = reported.iter().map(|(_, name)| name).collect();
                 names.sort();
                 names.dedup();
                 let real = running(&token, name);
-                if told.len() == count && names.len() == count && real == told {
+                if reported.len() == count && names.len() == count && real == reported {
                     Ok(())
                 } else {
-                    Err(format!("{} says {told:?}; there run {real:?}", server.name()))
+                    Err(format!("{} says {reported:?}; there run {real:?}", server.name()))
                 }
             })
             .await;

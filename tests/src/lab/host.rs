@@ -47,7 +47,7 @@ const LINES: usize = 60;
 pub struct Host {
     name: String,
     number: u8,
-    folder: PathBuf,
+    directory: PathBuf,
     init: Child,
     /// The PID of the host's init in this machine's PID namespace.
     inside: u32,
@@ -58,20 +58,20 @@ pub struct Host {
 
 impl Host {
     pub(super) fn boot(lab: &Path, name: &str, number: u8) -> Self {
-        let folder = lab.join(name);
-        std::fs::create_dir(&folder).expect("names of hosts differ");
+        let directory = lab.join(name);
+        std::fs::create_dir(&directory).expect("names of hosts differ");
         let binaries = binary("nomadd");
         let mut init = Command::new("unshare")
             .args(["--net", "--mount", "--pid", "--uts", "--fork", "--kill-child", "--mount-proc", "bash", "-c", INIT])
             .arg("init")
-            .arg(&folder)
-            .arg(binaries.parent().expect("a folder of binaries"))
+            .arg(&directory)
+            .arg(binaries.parent().expect("a directory of binaries"))
             .arg(name)
             .env_clear()
             .env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(std::fs::File::create(folder.join("init.log")).expect("a log"))
+            .stderr(std::fs::File::create(directory.join("init.log")).expect("a log"))
             // Ctrl-C stops only the test; its hosts then exit because their pipes close.
             .process_group(0)
             .spawn()
@@ -81,7 +81,7 @@ impl Host {
         let mut host = Self {
             name: name.to_owned(),
             number,
-            folder,
+            directory,
             inside: 0,
             shell: Mutex::new((stdin, stdout)),
             agents: Mutex::new(BTreeMap::new()),
@@ -124,11 +124,11 @@ impl Host {
         loop {
             let mut next = String::new();
             let read = shell.read_line(&mut next).expect("init answers");
-            let said = || std::fs::read_to_string(self.folder.join("init.log")).unwrap_or_default();
-            assert!(read > 0, "host {} ended at {line:?}: {}", self.name, said());
+            let reported = || std::fs::read_to_string(self.directory.join("init.log")).unwrap_or_default();
+            assert!(read > 0, "host {} ended at {line:?}: {}", self.name, reported());
             match next.strip_prefix("@end ") {
                 Some(code) => {
-                    assert!(code.trim() == "0", "{line:?} on host {} ended with {code}: {}", self.name, said());
+                    assert!(code.trim() == "0", "{line:?} on host {} ended with {code}: {}", self.name, reported());
                     return printed;
                 }
                 None => printed.push_str(&next),
@@ -138,12 +138,12 @@ impl Host {
 
     /// Writes a file into the host's `/tmp`; the path as the host sees it.
     pub fn file(&self, name: &str, text: &str) -> String {
-        std::fs::write(self.folder.join("tmp").join(name), text).expect("the file is written");
+        std::fs::write(self.directory.join("tmp").join(name), text).expect("the file is written");
         format!("/tmp/{name}")
     }
     /// A path below the host's `/tmp`, as the test sees it.
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.join("tmp").join(name)
+        self.directory.join("tmp").join(name)
     }
     /// An agent's log so far.
     pub fn log(&self, agent: &str) -> String {
@@ -161,7 +161,7 @@ impl Host {
         let output = tokio::process::Command::new("nsenter")
             .args([&target, "-n", "-m", "-p", "-u", "env", "-i", "PATH=/tmp/bin:/usr/sbin:/usr/bin:/sbin:/bin"])
             .args(arguments)
-            .current_dir(&self.folder)
+            .current_dir(&self.directory)
             .stdin(Stdio::null())
             .kill_on_drop(true)
             .output();
@@ -211,16 +211,16 @@ impl Host {
     /// Runs `server join`, retrying on timeouts, and returns its output.
     pub async fn joins(&self, address: &str) -> String {
         until("it joins", || async {
-            let said = self.ctl(&["server", "join", address]).await;
-            if said.code == 0 { Ok(said.out) } else { Err(said) }
+            let reported = self.ctl(&["server", "join", address]).await;
+            if reported.code == 0 { Ok(reported.out) } else { Err(reported) }
         })
         .await
     }
     /// Waits until joining the server at an address fails with this message.
-    pub async fn cannot_join(&self, address: &str, sentence: &str) {
+    pub async fn cannot_join(&self, address: &str, message: &str) {
         until("it is refused", || async {
-            let said = self.ctl(&["server", "join", address]).await;
-            if said.code == 1 && said.err.contains(sentence) { Ok(()) } else { Err(said) }
+            let reported = self.ctl(&["server", "join", address]).await;
+            if reported.code == 1 && reported.err.contains(message) { Ok(()) } else { Err(reported) }
         })
         .await;
     }
@@ -266,18 +266,18 @@ impl Host {
     }
 
     /// Mounts a small disk at a directory of the host. Start agents that use it afterwards.
-    pub fn disk(&self, folder: &str, megabytes: u32) {
-        self.sh(&format!("mkdir -p {folder} && mount -t tmpfs -o size={megabytes}m tmpfs {folder}"));
+    pub fn disk(&self, directory: &str, megabytes: u32) {
+        self.sh(&format!("mkdir -p {directory} && mount -t tmpfs -o size={megabytes}m tmpfs {directory}"));
     }
     /// Fills a disk to the last byte.
-    pub fn fill(&self, folder: &str) {
+    pub fn fill(&self, directory: &str) {
         self.sh(&format!(
-            "cat /dev/zero >{folder}/filler 2>/dev/null; cat /dev/zero >{folder}/filler2 2>/dev/null; true"
+            "cat /dev/zero >{directory}/filler 2>/dev/null; cat /dev/zero >{directory}/filler2 2>/dev/null; true"
         ));
     }
     /// Frees the space that `fill` took.
-    pub fn unfill(&self, folder: &str) {
-        self.sh(&format!("rm -f {folder}/filler {folder}/filler2"));
+    pub fn unfill(&self, directory: &str) {
+        self.sh(&format!("rm -f {directory}/filler {directory}/filler2"));
     }
 }
 

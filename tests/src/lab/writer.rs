@@ -90,8 +90,8 @@ impl Writer {
         }
     }
 
-    fn read<T>(&self, look: impl FnOnce(&Acknowledged) -> T) -> T {
-        look(&self.known.lock().expect("notes"))
+    fn read<T>(&self, check: impl FnOnce(&Acknowledged) -> T) -> T {
+        check(&self.known.lock().expect("notes"))
     }
     /// The number of acknowledged writes.
     pub fn count(&self) -> usize {
@@ -139,8 +139,8 @@ impl Writer {
             let hosts = starts.hosts(job);
             assert!(!hosts.is_empty(), "{job} never ran");
             // A job runs again if its completion could not be reported.
-            let heard = hosts.iter().filter(|host| !fleet.lab.was_cut(host)).count();
-            assert!(heard <= 1, "{job} ran more than once: on {hosts:?}");
+            let received = hosts.iter().filter(|host| !fleet.lab.was_cut(host)).count();
+            assert!(received <= 1, "{job} ran more than once: on {hosts:?}");
         }
     }
 

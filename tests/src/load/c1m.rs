@@ -11,7 +11,7 @@ use super::cost::Cost;
 use super::http::{Connection, request};
 use super::simulated::Simulated;
 use crate::agent::Agent;
-use crate::cluster::{Cluster, asked};
+use crate::cluster::{Cluster, try_get};
 
 /// How large the test is.
 #[derive(Clone, Copy, Debug)]
@@ -84,7 +84,7 @@ impl std::fmt::Display for Outcome {
 }
 
 /// Runs the load test and reports its progress through the callback.
-pub async fn run(scale: Scale, say: impl Fn(&str)) -> Outcome {
+pub async fn run(scale: Scale, report: impl Fn(&str)) -> Outcome {
     let wanted = scale.allocations();
     assert!(scale.nodes * PER_NODE >= wanted, "{} nodes have no room for {wanted} allocations", scale.nodes);
     let mut cluster = Cluster::form(3, 0).await;
@@ -94,7 +94,7 @@ pub async fn run(scale: Scale, say: impl Fn(&str)) -> Outcome {
     let begun = Instant::now();
     let known = nodes.reaches("subscribed", scale.nodes as u64, scale.limit).await;
     assert!(known, "the nodes are not registered in time: {}", nodes.counts());
-    say(&format!(
+    report(&format!(
         "{} simulated nodes registered and subscribed in {:.1} s; they share connections and take no part in gossip",
         scale.nodes,
         begun.elapsed().as_secs_f64()
@@ -118,7 +118,7 @@ pub async fn run(scale: Scale, say: impl Fn(&str)) -> Outcome {
         }
         if now - shown >= 1.0 || running >= wanted {
             let rate = |now_has: usize, had: usize| (now_has.saturating_sub(had)) as f64 / (now - shown).max(0.001);
-            say(&format!(
+            report(&format!(
                 "{now:6.1} s  placed {placed:8} ({:7.0}/s)  running {running:8} ({:7.0}/s)  pushed {:8}",
                 rate(placed, last.0),
                 rate(running, last.1),
@@ -134,7 +134,7 @@ pub async fn run(scale: Scale, say: impl Fn(&str)) -> Outcome {
     }
     registering.abort();
     if let Ok(Err(error)) = registering.await {
-        say(&format!("jobs were not registered: {error}"));
+        report(&format!("jobs were not registered: {error}"));
     }
 
     let used: Vec<Cost> =
@@ -146,7 +146,7 @@ pub async fn run(scale: Scale, say: impl Fn(&str)) -> Outcome {
             _ if place == leader => format!("server {} (leader)", place + 1),
             _ => format!("server {}", place + 1),
         };
-        say(&format!(
+        report(&format!(
             "{who}: {:.1} CPU-µs per allocation ({}); memory +{:.0} MB, {} bytes per allocation; {:.0} MB written",
             cost.cpu() as f64 / 1e3 / each as f64,
             cost.per(each),
@@ -156,18 +156,18 @@ pub async fn run(scale: Scale, say: impl Fn(&str)) -> Outcome {
         ));
     }
     let all: u64 = used.iter().map(Cost::cpu).sum();
-    say(&format!("all processes: {:.1} CPU-µs per allocation", all as f64 / 1e3 / each as f64));
+    report(&format!("all processes: {:.1} CPU-µs per allocation", all as f64 / 1e3 / each as f64));
     let largest = used[..3].iter().map(|cost| cost.resident).max().unwrap_or(0);
     outcome.rss_bytes_per_allocation = largest as f64 / each as f64;
     let leader_now = cluster.leader().await;
     outcome.elections = self::term(&cluster.servers[leader_now]).await.saturating_sub(term);
     let synced: Vec<String> =
         self::syncs(&cluster.servers).await.iter().zip(&syncs).map(|(now, then)| (now - then).to_string()).collect();
-    say(&format!("fdatasyncs of the log: {}; elections: {}", synced.join(", "), outcome.elections));
-    say(&format!("simulated nodes: {}", nodes.counts()));
+    report(&format!("fdatasyncs of the log: {}; elections: {}", synced.join(", "), outcome.elections));
+    report(&format!("simulated nodes: {}", nodes.counts()));
 
     outcome.counted = count_all(&cluster, outcome.allocations, scale.limit).await;
-    say(&format!("running, as each server counts (stale): {:?}", outcome.counted));
+    report(&format!("running, as each server counts (stale): {:?}", outcome.counted));
     for server in &mut cluster.servers {
         server.kill();
     }
@@ -176,20 +176,20 @@ pub async fn run(scale: Scale, say: impl Fn(&str)) -> Outcome {
         server.spawn();
     }
     outcome.recounted = count_all(&cluster, outcome.allocations, scale.limit).await;
-    say(&format!(
+    report(&format!(
         "running, after SIGKILL of all three and restart, {:.1} s later: {:?}",
         killed.elapsed().as_secs_f64(),
         outcome.recounted
     ));
     let waited = Instant::now();
     until_idle(&nodes, &pids_of(&cluster), scale.limit).await;
-    say(&format!("the nodes have all they shall run again {:.1} s after that", waited.elapsed().as_secs_f64()));
+    report(&format!("the nodes have all they shall run again {:.1} s after that", waited.elapsed().as_secs_f64()));
     let leader = cluster.leader().await;
-    restart_one(&mut cluster.servers[(leader + 1) % 3], &say).await;
+    restart_one(&mut cluster.servers[(leader + 1) % 3], &report).await;
     until_idle(&nodes, &pids_of(&cluster), scale.limit).await;
-    snapshot(&cluster.servers[leader], &say).await;
+    snapshot(&cluster.servers[leader], &report).await;
     outcome.restored = count_all(&cluster, outcome.allocations, scale.limit).await;
-    say(&format!("running, after the snapshot was restored: {:?}", outcome.restored));
+    report(&format!("running, after the snapshot was restored: {:?}", outcome.restored));
     outcome
 }
 
@@ -214,7 +214,7 @@ async fn until_idle(nodes: &Simulated, pids: &[u32], limit: Duration) {
 }
 
 /// Kills a follower and measures how long it takes to recover all allocations.
-async fn restart_one(server: &mut Agent, say: impl Fn(&str)) {
+async fn restart_one(server: &mut Agent, report: impl Fn(&str)) {
     let had = counts(server).await.map_or(0, |(_, running)| running);
     server.kill();
     let begun = Instant::now();
@@ -224,11 +224,14 @@ async fn restart_one(server: &mut Agent, say: impl Fn(&str)) {
     {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    say(&format!("one server, killed and started again, has all {had} after {:.1} s", begun.elapsed().as_secs_f64()));
+    report(&format!(
+        "one server, killed and started again, has all {had} after {:.1} s",
+        begun.elapsed().as_secs_f64()
+    ));
 }
 
 /// Saves and restores a snapshot, and measures the longest read in the meantime.
-async fn snapshot(server: &Agent, say: impl Fn(&str)) {
+async fn snapshot(server: &Agent, report: impl Fn(&str)) {
     let file = server.path().join("c1m.snap").display().to_string();
     for what in ["save", "restore"] {
         let reading = tokio::spawn(keep_reading(server.host.clone(), server.port));
@@ -238,7 +241,7 @@ async fn snapshot(server: &Agent, say: impl Fn(&str)) {
         let took = begun.elapsed().as_secs_f64();
         reading.abort();
         let size = std::fs::metadata(&file).map_or(0, |metadata| metadata.len());
-        say(&format!(
+        report(&format!(
             "snapshot {what}: {took:.1} s, {:.0} MB, {}; the longest read meanwhile {:.0} ms",
             size as f64 / 1e6,
             if done.code == 0 { "succeeded" } else { &done.err },
@@ -307,7 +310,7 @@ fn job(number: usize, count: usize) -> Value {
 
 /// How many allocations are placed, and how many run, by the summaries of the jobs.
 async fn counts(server: &Agent) -> Result<(usize, usize), String> {
-    let jobs = asked(server, "/v1/jobs?stale=true").await?;
+    let jobs = try_get(server, "/v1/jobs?stale=true").await?;
     let (mut placed, mut running) = (0, 0);
     for job in jobs.as_array().into_iter().flatten() {
         for group in job["JobSummary"]["Summary"].as_object().into_iter().flat_map(|groups| groups.values()) {
@@ -341,7 +344,7 @@ async fn count_all(cluster: &Cluster, wanted: usize, limit: Duration) -> Vec<usi
 
 /// The Raft term.
 pub async fn term(server: &Agent) -> u64 {
-    let health = asked(server, "/v1/operator/autopilot/health?stale=true").await.unwrap_or_default();
+    let health = try_get(server, "/v1/operator/autopilot/health?stale=true").await.unwrap_or_default();
     health["Servers"].as_array().into_iter().flatten().filter_map(|one| one["LastTerm"].as_u64()).max().unwrap_or(0)
 }
 
@@ -349,7 +352,7 @@ pub async fn term(server: &Agent) -> u64 {
 async fn syncs(servers: &[Agent]) -> Vec<u64> {
     let mut all = Vec::new();
     for server in servers {
-        let metrics = asked(server, "/v1/metrics").await.unwrap_or_default();
+        let metrics = try_get(server, "/v1/metrics").await.unwrap_or_default();
         let counters = metrics["Counters"].as_array().into_iter().flatten();
         let found = counters.filter(|one| one["Name"] == "nomad.raft.log.sync").filter_map(|one| one["Sum"].as_f64());
         all.push(found.sum::<f64>() as u64);

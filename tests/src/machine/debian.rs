@@ -38,7 +38,7 @@ const MEMORY: u32 = 1536;
 /// A machine whose second disk has the files of a directory. `work` receives the generated images.
 pub fn debian(files: &Path, work: &Path) -> Hardware {
     let kernel = Kernel::find();
-    let root = binary("nomadd").ancestors().nth(2).expect("a folder of binaries").join("debian.img");
+    let root = binary("nomadd").ancestors().nth(2).expect("a directory of binaries").join("debian.img");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/fetch-root");
     let made = Command::new(script).arg(&root).status().expect("the tree has its scripts");
     assert!(made.success(), "there is no Debian for machines");

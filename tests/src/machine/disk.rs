@@ -49,8 +49,8 @@ pub struct Disk(Arc<Mutex<Storage>>);
 
 impl Disk {
     /// A disk of this size in MiB with an empty ext4, which `mkfs.ext4` creates in a directory.
-    pub fn ext4(megabytes: u64, folder: &Path) -> Self {
-        let image = folder.join("image");
+    pub fn ext4(megabytes: u64, directory: &Path) -> Self {
+        let image = directory.join("image");
         File::create(&image).and_then(|file| file.set_len(megabytes << 20)).expect("an image is made");
         let made = Command::new("mkfs.ext4")
             .args(["-q", "-F", "-b", &SECTOR.to_string(), "-E", "lazy_itable_init=0,lazy_journal_init=0"])
@@ -80,7 +80,7 @@ impl Disk {
 
     /// Serves the disk to one machine on a socket in a directory, until the machine exits, the power is cut, or the
     /// disk is attached elsewhere.
-    pub fn plug(&self, folder: &Path) -> PathBuf {
+    pub fn plug(&self, directory: &Path) -> PathBuf {
         static LAST: AtomicU64 = AtomicU64::new(0);
         let storage = Arc::clone(&self.0);
         let generation = {
@@ -89,7 +89,7 @@ impl Disk {
             (storage.armed, storage.done) = (None, None);
             storage.generation
         };
-        let socket = folder.join(format!("disk-{}", LAST.fetch_add(1, Ordering::Relaxed)));
+        let socket = directory.join(format!("disk-{}", LAST.fetch_add(1, Ordering::Relaxed)));
         let listener = UnixListener::bind(&socket).expect("a socket for the disk");
         std::thread::spawn(move || {
             let (stream, _) = listener.accept().expect("the machine opens its disk");

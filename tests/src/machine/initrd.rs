@@ -52,8 +52,8 @@ impl Initrd {
     /// An initramfs whose init sets up disks and network, and then runs `script` in BusyBox's shell.
     pub fn new(kernel: &Kernel, script: &str) -> Self {
         let mut made = Self { archive: Vec::new(), directories: BTreeSet::new(), files: BTreeSet::new() };
-        for folder in ["dev", "proc", "sys", "tmp"] {
-            made.folder(Path::new(folder));
+        for directory in ["dev", "proc", "sys", "tmp"] {
+            made.directory(Path::new(directory));
         }
         made.file("bin/busybox", &std::fs::read(BUSYBOX).expect("there is BusyBox: install busybox-static"));
         for name in MODULES {
@@ -74,7 +74,7 @@ impl Initrd {
     pub fn file(&mut self, path: &str, content: &[u8]) {
         let path = Path::new(path);
         if self.files.insert(path.to_owned()) {
-            self.folder(path.parent().expect("a path of a file"));
+            self.directory(path.parent().expect("a path of a file"));
             self.entry(path, PROGRAM, content);
         }
     }
@@ -100,12 +100,12 @@ impl Initrd {
         std::fs::write(path, self.archive).expect("the archive is written");
     }
 
-    fn folder(&mut self, path: &Path) {
+    fn directory(&mut self, path: &Path) {
         let mut missing: Vec<PathBuf> = path.ancestors().map(Path::to_owned).collect();
-        missing.retain(|folder| !folder.as_os_str().is_empty() && !self.directories.contains(folder));
-        for folder in missing.into_iter().rev() {
-            self.entry(&folder, DIRECTORY, &[]);
-            self.directories.insert(folder);
+        missing.retain(|directory| !directory.as_os_str().is_empty() && !self.directories.contains(directory));
+        for directory in missing.into_iter().rev() {
+            self.entry(&directory, DIRECTORY, &[]);
+            self.directories.insert(directory);
         }
     }
 

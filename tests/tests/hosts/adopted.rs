@@ -153,9 +153,9 @@ async fn adopted(lab: Lab) {
         let eat =
             ["nomadctl", "alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", "touch $NOMAD_TASK_DIR/eat"];
         until(&format!("{driver} is told"), || async {
-            let told = host.run(&eat).await;
+            let reported = host.run(&eat).await;
             // The command may be killed along with the task that it triggered.
-            if matches!(told.code, 0 | 137) { Ok(()) } else { Err(told) }
+            if matches!(reported.code, 0 | 137) { Ok(()) } else { Err(reported) }
         })
         .await;
         let failed = becomes(&host, driver, "failed").await;

@@ -79,8 +79,8 @@ async fn receives(host: &Host, port: u16, word: &str) {
     until(&format!("{url} says {word}"), || async {
         let asked =
             tokio::process::Command::new("curl").args(["-sS", "--http0.9", "--max-time", "5", &url]).output().await;
-        let heard = String::from_utf8_lossy(&asked.unwrap().stdout).into_owned();
-        if heard == word { Ok(()) } else { Err(heard) }
+        let received = String::from_utf8_lossy(&asked.unwrap().stdout).into_owned();
+        if received == word { Ok(()) } else { Err(received) }
     })
     .await;
 }
@@ -155,8 +155,8 @@ async fn apart(lab: Lab) {
     for (allocation, word) in [(&first, "first"), (&third, "third")] {
         let ask = ["alloc", "exec", &id(allocation), "/usr/bin/curl", "-sS", "--http0.9", "http://127.0.0.1:80/"];
         until("its program answers inside", || async {
-            let said = host.ctl(&ask).await;
-            if said.out == word { Ok(()) } else { Err(said) }
+            let printed = host.ctl(&ask).await;
+            if printed.out == word { Ok(()) } else { Err(printed) }
         })
         .await;
     }
@@ -205,8 +205,8 @@ async fn unit(lab: Lab) {
     let url = format!("http://{}:8080/", host.address());
     until("it is heard", || async {
         let asked = tokio::process::Command::new("curl").args(["-sS", "--http0.9", "--max-time", "5", &url]).output();
-        let heard = String::from_utf8_lossy(&asked.await.unwrap().stdout).into_owned();
-        if heard == "unit" { Ok(()) } else { Err((heard, host.agent_log().await)) }
+        let received = String::from_utf8_lossy(&asked.await.unwrap().stdout).into_owned();
+        if received == "unit" { Ok(()) } else { Err((received, host.agent_log().await)) }
     })
     .await;
     assert_eq!(host.units().await.len(), 1);
@@ -351,22 +351,23 @@ async fn taken(lab: Lab) {
     });
     register(&host, &job("web", &groups)).await;
     for (group, port, _, protocol) in ports {
-        let is_told = |allocation: &Value| {
+        let is_reported = |allocation: &Value| {
             let events = allocation["TaskStates"]["t"]["Events"].as_array().cloned().unwrap_or_default();
             events.iter().any(|event| {
                 let text = event["DisplayMessage"].as_str().unwrap_or_default();
                 let listens = format!("process {} (python3) listens on 0.0.0.0:{port}", pid.trim());
                 if protocol == "udp" {
                     // A task that wants TCP can have it.
-                    return text
-                        .contains(&format!("port {port} (label \"http\") can be had for TCP only: {listens} for UDP"));
+                    return text.contains(&format!(
+                        "port {port} (label \"http\") is available for TCP only: {listens} for UDP"
+                    ));
                 }
                 event["Type"] == "Setup Failure"
                     && text.contains(&format!("port {port} (label \"http\") on 10.77.0.1"))
                     && text.contains(&format!("{listens}{protocol}"))
             })
         };
-        becomes(&host, "web", group, "tells who has its port", is_told).await;
+        becomes(&host, "web", group, "tells who has its port", is_reported).await;
     }
     // After the program exits, the next attempt gets the port.
     host.sh(&format!("kill {}", pid.trim()));

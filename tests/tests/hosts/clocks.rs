@@ -55,9 +55,9 @@ async fn jumps(lab: Lab) {
 async fn seen(host: &Host, seconds: i64) {
     nomadd_tests::until("the agent has seen its clock", || async {
         let metrics = host.get("/v1/metrics").await?;
-        let told = metrics["Timestamp"].as_str().unwrap_or_default().split('.').next().unwrap_or_default();
-        let off = host.sh(&format!("echo $(($(date -u -d '{told}' +%s) - $(date +%s)))"));
-        let off: i64 = off.trim().parse().map_err(|error| format!("{told:?} {off:?}: {error}"))?;
+        let reported = metrics["Timestamp"].as_str().unwrap_or_default().split('.').next().unwrap_or_default();
+        let off = host.sh(&format!("echo $(($(date -u -d '{reported}' +%s) - $(date +%s)))"));
+        let off: i64 = off.trim().parse().map_err(|error| format!("{reported:?} {off:?}: {error}"))?;
         if (off - seconds).abs() < 120 { Ok(()) } else { Err(format!("it is {off} s off")) }
     })
     .await;

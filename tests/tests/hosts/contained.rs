@@ -46,8 +46,8 @@ async fn contained(lab: Lab) {
     });
     register(&host, &job("web", &config)).await;
     until("it has its terminal", || async {
-        let said = host.sh(LOGS).await;
-        if said.trim() == "/dev/console" { Ok(()) } else { Err((said, host.get("/v1/allocations").await)) }
+        let output = host.sh(LOGS).await;
+        if output.trim() == "/dev/console" { Ok(()) } else { Err((output, host.get("/v1/allocations").await)) }
     })
     .await;
     let unit = host.units().await.remove(0);
@@ -95,8 +95,8 @@ async fn allowed(lab: Lab) {
         "network_mode": "host" });
     register(&host, &job("free", &config)).await;
     until("it has mounted something", || async {
-        let said = host.sh(LOGS).await;
-        if said == "123\nmounted\n" { Ok(()) } else { Err((said, host.get("/v1/allocations").await)) }
+        let output = host.sh(LOGS).await;
+        if output == "123\nmounted\n" { Ok(()) } else { Err((output, host.get("/v1/allocations").await)) }
     })
     .await;
     let unit = host.units().await.remove(0);

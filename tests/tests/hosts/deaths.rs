@@ -114,8 +114,8 @@ async fn full_disk(lab: Lab) {
             let acknowledged = writer.count();
             until("writes are refused with a reason, or another leads", || async {
                 let new = writer.failures().split_off(failed);
-                let told = new.iter().any(|failure| failure.contains("disk") || failure.contains("space"));
-                if told || (fleet.leader().await != leader && writer.count() > acknowledged + 3) {
+                let reported = new.iter().any(|failure| failure.contains("disk") || failure.contains("space"));
+                if reported || (fleet.leader().await != leader && writer.count() > acknowledged + 3) {
                     Ok(())
                 } else {
                     Err(new)

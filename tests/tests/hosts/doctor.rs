@@ -17,21 +17,21 @@ async fn doctor(lab: Lab) {
     // Writes to it are quick, whatever else the machine writes.
     host.disk("/tmp/data", 512);
     host.file("agent.hcl", AGENT);
-    let said = host.ctl(&DOCTOR).await.code(0).out;
+    let output = host.ctl(&DOCTOR).await.code(0).out;
     for wanted in [
         "ok       kernel         Linux ",
         "ok       overlayfs      available",
         "ok       seccomp        available",
-        "ok       cni            bridges and the plugins for them are there",
+        "ok       cni            bridge support and the CNI plugins are available",
         "ok       iptables       iptables v",
         "ok       ports          http 0.0.0.0:4646 is free",
-        "ok       configuration  an agent starts with /tmp/agent.hcl",
+        "ok       configuration  /tmp/agent.hcl is valid",
         "ok       fsync          a synced write to /tmp/data takes ",
         "\n0 problems, ",
     ] {
-        assert!(said.contains(wanted), "no {wanted:?} in:\n{said}");
+        assert!(output.contains(wanted), "no {wanted:?} in:\n{output}");
     }
-    assert!(!said.contains('\u{1b}'), "colours in a pipe: {said}");
+    assert!(!output.contains('\u{1b}'), "colours in a pipe: {output}");
 
     let pid = host.sh("setsid python3 -m http.server 4646 </dev/null >/dev/null 2>&1 & echo $!");
     until("the port is held", || async {
@@ -39,9 +39,9 @@ async fn doctor(lab: Lab) {
         if held.is_empty() { Err("not yet") } else { Ok(()) }
     })
     .await;
-    let said = host.ctl(&DOCTOR).await.code(1).out;
-    let taken = format!("problem  ports          http 0.0.0.0:4646 is taken: process {} (python3)", pid.trim());
-    assert!(said.contains(&taken) && said.contains("repair: end that program"), "{said}");
+    let output = host.ctl(&DOCTOR).await.code(1).out;
+    let taken = format!("problem  ports          http 0.0.0.0:4646 is in use: process {} (python3)", pid.trim());
+    assert!(output.contains(&taken) && output.contains("repair: stop that process"), "{output}");
     let json = host.ctl(&[DOCTOR[0], DOCTOR[1], "-json"]).await.code(1).out;
     let answer: Value = serde_json::from_str(&json).unwrap();
     let problems: Vec<&Value> =
@@ -56,18 +56,18 @@ async fn doctor(lab: Lab) {
 
     host.start("agent", "-config=/tmp/agent.hcl");
     until("the agent answers", || host.get("/v1/agent/health")).await;
-    let said = host.ctl(&DOCTOR).await.code(0).out;
+    let output = host.ctl(&DOCTOR).await.code(0).out;
     for port in ["http 0.0.0.0:4646: the agent, process ", "rpc 0.0.0.0:4647: the agent, process "] {
-        assert!(said.contains(port), "no {port:?} in:\n{said}");
+        assert!(output.contains(port), "no {port:?} in:\n{output}");
     }
 
     host.file("agent.hcl", &AGENT.replace("server {", "server {\n  encrypt = \"cg8StVXbQJ0gPvMd9o7yrg==\""));
     host.sh("chmod 644 /tmp/agent.hcl && chmod 755 /tmp");
-    let said = host.ctl(&DOCTOR).await.code(1).out;
-    assert!(said.contains("repair: chmod o-rwx /tmp/agent.hcl") && !said.contains("cg8StVXb"), "{said}");
+    let output = host.ctl(&DOCTOR).await.code(1).out;
+    assert!(output.contains("repair: chmod o-rwx /tmp/agent.hcl") && !output.contains("cg8StVXb"), "{output}");
     host.file("agent.hcl", "data_dir = 7\n");
-    let said = host.ctl(&DOCTOR).await.code(1).out;
-    assert!(said.contains("problem  configuration") && said.contains("agent.hcl:1:"), "{said}");
-    let said = host.ctl(&["doctor", "-config=/nowhere"]).await.code(2).out;
-    assert!(said.contains("unknown  configuration"), "{said}");
+    let output = host.ctl(&DOCTOR).await.code(1).out;
+    assert!(output.contains("problem  configuration") && output.contains("agent.hcl:1:"), "{output}");
+    let output = host.ctl(&["doctor", "-config=/nowhere"]).await.code(2).out;
+    assert!(output.contains("unknown  configuration"), "{output}");
 }

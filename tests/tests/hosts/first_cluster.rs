@@ -256,8 +256,8 @@ async fn answers(host: &Host, flags: &[&str]) {
     until("the API answers", || async {
         let mut command = vec!["agent-info"];
         command.extend(flags);
-        let said = host.ctl(&command).await;
-        if said.code == 0 { Ok(()) } else { Err(format!("{said:?} {}", host.log("agent"))) }
+        let output = host.ctl(&command).await;
+        if output.code == 0 { Ok(()) } else { Err(format!("{output:?} {}", host.log("agent"))) }
     })
     .await;
 }

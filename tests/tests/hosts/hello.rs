@@ -47,11 +47,11 @@ async fn hello(lab: Lab) {
 
     host.file("hello.nomad", &job);
     let ran = host.ctl(&["run", "hello.nomad"]).await;
-    let said = format!("{}{}", ran.out, ran.err);
-    assert_eq!(ran.code, 0, "{said}");
+    let output = format!("{}{}", ran.out, ran.err);
+    assert_eq!(ran.code, 0, "{output}");
     assert!(
-        said.contains("mbits") || said.to_lowercase().contains("deprecated"),
-        "no warning about the old block: {said}"
+        output.contains("mbits") || output.to_lowercase().contains("deprecated"),
+        "no warning about the old block: {output}"
     );
     let shown = host.ctl(&["job", "status", "hello"]).await.ok();
     let rows = table(shown.split("Allocations\n").last().unwrap(), "ID");
@@ -71,8 +71,8 @@ async fn hello(lab: Lab) {
     .await;
     until("its log tells of the request", || async {
         let logs = host.ctl(&["alloc", "logs", "-stderr", id]).await.ok();
-        let told = logs.starts_with("[INFO] server is listening on :5678\n") && logs.contains("url:/");
-        if told { Ok(()) } else { Err(logs) }
+        let reported = logs.starts_with("[INFO] server is listening on :5678\n") && logs.contains("url:/");
+        if reported { Ok(()) } else { Err(logs) }
     })
     .await;
 

@@ -48,8 +48,8 @@ async fn limits(lab: Lab) {
     let reads = read("blkio.throttle.read_iops_device", "io.max").await;
     assert!(reads.contains("900"), "{reads}");
     until("the task says how it was started", || async {
-        let said = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
-        if said.trim() == "7 100 200" { Ok(()) } else { Err(said) }
+        let output = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
+        if output.trim() == "7 100 200" { Ok(()) } else { Err(output) }
     })
     .await;
     // Few hosts have an I/O scheduler with weights; the others report that the limit is not enforced.
@@ -57,8 +57,8 @@ async fn limits(lab: Lab) {
     if !schedulers.contains("[bfq]")
         && !host.sh("cat /sys/fs/cgroup/io.cost.qos 2>/dev/null; true").await.contains("enable=1")
     {
-        let told = event(&allocation, "t", "Not Enforced")["DisplayMessage"].to_string();
-        assert!(told.contains("not enforced: io_weight"), "{told}");
+        let reported = event(&allocation, "t", "Not Enforced")["DisplayMessage"].to_string();
+        assert!(reported.contains("not enforced: io_weight"), "{reported}");
     }
 }
 
@@ -77,8 +77,8 @@ async fn cores(lab: Lab) {
     let whole = host.get(&format!("/v1/allocation/{}", allocation["ID"].as_str().unwrap())).await.unwrap();
     let core = whole["AllocatedResources"]["Tasks"]["t"]["Cpu"]["ReservedCores"][0].as_u64().unwrap();
     until("it says where it runs", || async {
-        let said = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
-        if said == format!("Cpus_allowed_list:\t{core}\n") { Ok(()) } else { Err(said) }
+        let output = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
+        if output == format!("Cpus_allowed_list:\t{core}\n") { Ok(()) } else { Err(output) }
     })
     .await;
     let unit = unit_of(&host, &allocation, "t").await;

@@ -105,7 +105,7 @@ async fn by_time(lab: Lab) {
     second.sh("rm -f /run/systemd/journal/socket").await;
     let refused = ctl(&["-since=1h", "web"]).await.code(1).err;
     assert!(refused.contains("this host has no journal"), "{refused}");
-    assert!(refused.contains("'nomadctl job logs web' shows what the log files have"), "{refused}");
+    assert!(refused.contains("'nomadctl job logs web' shows the log files"), "{refused}");
 }
 
 #[test]
@@ -137,8 +137,8 @@ async fn full(lab: Lab) {
     let id = allocation["ID"].as_str().unwrap();
     until("the task is told while it runs", || async {
         let found = host.get(&format!("/v1/allocation/{id}")).await?.to_string();
-        let told = found.contains("of output could not be written to the log files so far: the disk is full");
-        if told { Ok(()) } else { Err(found) }
+        let reported = found.contains("of output could not be written to the log files so far: the disk is full");
+        if reported { Ok(()) } else { Err(found) }
     })
     .await;
     let files = format!("/lab/full/{id}/alloc/logs");

@@ -151,8 +151,8 @@ async fn traffic(lab: Lab) {
     let fleet = LabCluster::form(lab, 3, 1, |_| ()).await;
     let _nodes = simulate(&fleet, 5000).await;
     let bytes = || -> u64 {
-        let told = fleet.clients[0].sh("cat /sys/class/net/eth0/statistics/?x_bytes");
-        told.lines().map(|line| line.parse::<u64>().unwrap()).sum()
+        let reported = fleet.clients[0].sh("cat /sys/class/net/eth0/statistics/?x_bytes");
+        reported.lines().map(|line| line.parse::<u64>().unwrap()).sum()
     };
     // The load of 5,000 registrations has passed by then.
     tokio::time::sleep(Duration::from_secs(10)).await;

@@ -63,13 +63,13 @@ async fn migrate(lab: Lab) {
     let (fourth_id, fourth) = moved(&fleet, &third_id).await;
     assert_eq!(fourth, first);
     finds(&fleet, &format!("{first} finds \n")).await;
-    let told = until("the event is told", || async {
+    let reported = until("the event is told", || async {
         let shown = server.get(&format!("/v1/allocation/{fourth_id}")).await?;
         let events = shown["TaskStates"]["t"]["Events"].to_string();
-        if events.contains("stay behind") { Ok(events) } else { Err(shown.to_string()) }
+        if events.contains("could not be migrated") { Ok(events) } else { Err(shown.to_string()) }
     })
     .await;
-    assert!(told.contains("bytes that ephemeral_disk grants"), "{told}");
+    assert!(reported.contains("exceed the ephemeral_disk size"), "{reported}");
     assert!(!host(&fleet, &fourth).sh(&format!("ls -a /tmp/data/alloc/{fourth_id}")).contains(".previous"));
 }
 

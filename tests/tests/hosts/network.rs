@@ -34,15 +34,15 @@ async fn assert_stable(fleet: &LabCluster) {
 /// The same for a given duration.
 pub async fn assert_stable_for(fleet: &LabCluster, watched: Duration) {
     let begin = Instant::now();
-    let mut looks = 0;
+    let mut samples = 0;
     // A busy machine needs longer to take enough samples.
-    while begin.elapsed() < watched || looks <= 10 {
+    while begin.elapsed() < watched || samples <= 10 {
         assert!(begin.elapsed() < 4 * watched, "the servers hardly answer");
         for server in &fleet.servers {
             let Ok(nodes) = server.get("/v1/nodes?stale").await else { continue };
             let bad: Vec<_> = nodes.as_array().unwrap().iter().filter(|node| node["Status"] != "ready").collect();
             assert!(bad.is_empty(), "{} lost nodes: {bad:?}", server.name());
-            looks += 1;
+            samples += 1;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -52,9 +52,9 @@ pub async fn assert_stable_for(fleet: &LabCluster, watched: Duration) {
 async fn leader_loops(fleet: &LabCluster) -> Result<Vec<u64>, String> {
     let mut counts = Vec::new();
     for server in &fleet.servers {
-        let told = server.get("/v1/agent/tasks").await?;
-        let row = told["Tasks"].as_array().into_iter().flatten().find(|row| row["Kind"] == "LeaderDuty");
-        counts.push(row.and_then(|row| row["Count"].as_u64()).ok_or_else(|| told.to_string())?);
+        let reported = server.get("/v1/agent/tasks").await?;
+        let row = reported["Tasks"].as_array().into_iter().flatten().find(|row| row["Kind"] == "LeaderDuty");
+        counts.push(row.and_then(|row| row["Count"].as_u64()).ok_or_else(|| reported.to_string())?);
     }
     counts.sort_unstable();
     Ok(counts)
@@ -269,8 +269,8 @@ async fn closed(lab: Lab) {
         if logs.out == "hello\n" { Ok(()) } else { Err(logs) }
     })
     .await;
-    let said = server.ctl(&["alloc", "exec", "-i=false", "-t=false", id, "/bin/echo", "over there"]).await;
-    assert_eq!(said.ok().trim(), "over there");
+    let output = server.ctl(&["alloc", "exec", "-i=false", "-t=false", id, "/bin/echo", "over there"]).await;
+    assert_eq!(output.ok().trim(), "over there");
 }
 
 #[test]
@@ -289,8 +289,8 @@ async fn late(lab: Lab) {
     host.file("agent.hcl", &format!("data_dir = \"/tmp/data\"\nadvertise {{\n{advertised}}}\n{halves}"));
     host.start("agent", "-config=/tmp/agent.hcl");
     until("the node is known", || async {
-        let said = host.ctl(&["node", "status", "-self"]).await;
-        if said.code == 0 { Ok(()) } else { Err(said) }
+        let output = host.ctl(&["node", "status", "-self"]).await;
+        if output.code == 0 { Ok(()) } else { Err(output) }
     })
     .await;
     host.sh(&format!("ip addr add {address}/24 dev eth0 && ip route add default via 10.77.0.254"));
@@ -301,5 +301,5 @@ async fn late(lab: Lab) {
         if *found == *address { Ok(()) } else { Err(found.to_string()) }
     })
     .await;
-    assert!(!host.log("agent").contains("the servers refuse this node"), "it is no copy of itself");
+    assert!(!host.log("agent").contains("the servers reject this node"), "it is no copy of itself");
 }

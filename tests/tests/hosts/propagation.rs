@@ -60,19 +60,19 @@ async fn propagation(lab: Lab) {
                 (task["Config"]["image"], task["Config"]["privileged"]) = (json!(image), json!(true));
                 task["Config"]["network_mode"] = "host".into();
             }
-            let folder = format!("/srv/data/{id}");
-            host.sh(&format!("mkdir -m 777 {folder} {folder}/in {folder}/out")).await;
+            let directory = format!("/srv/data/{id}");
+            host.sh(&format!("mkdir -m 777 {directory} {directory}/in {directory}/out")).await;
             register(&host, &body).await;
             until("the task runs", || async {
-                let runs = host.run(&["test", "-e", &format!("{folder}/runs")]).await.code == 0;
+                let runs = host.run(&["test", "-e", &format!("{directory}/runs")]).await.code == 0;
                 if runs { Ok(()) } else { Err(host.get(&format!("/v1/job/{id}/allocations")).await) }
             })
             .await;
             let out = host
-                .sh(&format!("cd {folder}; mount -t tmpfs none in && touch in/of-host && ls out && touch go"))
+                .sh(&format!("cd {directory}; mount -t tmpfs none in && touch in/of-host && ls out && touch go"))
                 .await;
             becomes(&host, &id, "complete").await;
-            let seen = host.sh(&format!("cat {folder}/seen")).await;
+            let seen = host.sh(&format!("cat {directory}/seen")).await;
             assert_eq!((seen == "of-host\n", out == "of-task\n"), (comes_in, goes_out), "{id}");
         }
     }

@@ -83,8 +83,8 @@ async fn user_service(lab: Lab) {
     let units = as_user(&host, list).await;
     assert!(units.starts_with("mine.g.t.") && units.lines().count() == 1, "{units}");
     until("it says who it is", || async {
-        let said = host.run(&["nomadctl", "alloc", "logs", id]).await;
-        if said.out == "I am alice\n" { Ok(()) } else { Err(said) }
+        let output = host.run(&["nomadctl", "alloc", "logs", id]).await;
+        if output.out == "I am alice\n" { Ok(()) } else { Err(output) }
     })
     .await;
 
@@ -165,7 +165,7 @@ fn without_a_cgroup_unkillable_processes_are_reported() {
         std::fs::write(host.path("agent.hcl"), AGENT).unwrap();
         host.sh("systemd-run --unit alices --uid alice /lab/bin/nomadd agent -config /lab/own/agent.hcl").await;
         ready(&host).await;
-        let told = leave_a_process_of_root(&host).await["DisplayMessage"].to_string();
-        assert!(told.contains("are another user's, whom this agent may not end"), "{told}");
+        let reported = leave_a_process_of_root(&host).await["DisplayMessage"].to_string();
+        assert!(reported.contains("processes of another user, which the agent is not permitted to kill"), "{reported}");
     });
 }

@@ -80,9 +80,9 @@ async fn shuts_down(lab: Lab, supervisor: &str, order: &str) {
          plugin \"raw_exec\" {{\n  config {{\n    enabled = true\n  }}\n}}\n"
     );
     let host = Booted::boot(&lab, "host").await;
-    let folder = "/run/systemd/system/nomadd.service.d";
+    let directory = "/run/systemd/system/nomadd.service.d";
     let hurry = format!(
-        "mkdir -p {folder} && printf '[Service]\\nTimeoutStopSec=10\\nStandardOutput=append:/lab/own/agent.log\\nStandardError=append:/lab/own/agent.log\\n' >{folder}/hurry.conf"
+        "mkdir -p {directory} && printf '[Service]\\nTimeoutStopSec=10\\nStandardOutput=append:/lab/own/agent.log\\nStandardError=append:/lab/own/agent.log\\n' >{directory}/hurry.conf"
     );
     host.sh(&hurry).await;
     host.start_agent(&agent).await;

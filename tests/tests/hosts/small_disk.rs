@@ -60,19 +60,22 @@ async fn full(lab: Lab) {
     host.file("agent.hcl", AGENT);
     host.start("agent", "-config=/tmp/agent.hcl");
 
-    let told = ends(&host, "large", &job("large", &large, "true")).await;
-    assert!(told.contains("the disk of the image store is full"), "{told}");
+    let reported = ends(&host, "large", &job("large", &large, "true")).await;
+    assert!(reported.contains("the disk of the image store is full"), "{reported}");
     let script =
         "cat /dev/zero > /alloc/filler; echo the disk is full for me, too; rm /alloc/filler; echo there is room";
-    let told = ends(&host, "fills", &job("fills", &small, script)).await;
-    assert!(told.contains("Exit Code: 0"), "{told}");
+    let reported = ends(&host, "fills", &job("fills", &small, script)).await;
+    assert!(reported.contains("Exit Code: 0"), "{reported}");
     let id = host.get("/v1/job/fills/allocations").await.unwrap()[0]["ID"].as_str().unwrap().to_owned();
     let errors = host.ctl(&["alloc", "logs", "-stderr", &id]).await;
     let logs = host.ctl(&["alloc", "logs", &id]).await.ok();
     assert!(logs.contains("there is room"), "{logs} {errors:?}");
     // A task that leaves the disk full blocks others only until it is collected.
-    let told = ends(&host, "leaves", &job("leaves", &small, "cat /dev/zero > /alloc/filler; exit 3")).await;
-    assert!(told.contains("Exit Code: 3") && told.contains("the disk of the allocations is full"), "{told}");
+    let reported = ends(&host, "leaves", &job("leaves", &small, "cat /dev/zero > /alloc/filler; exit 3")).await;
+    assert!(
+        reported.contains("Exit Code: 3") && reported.contains("the disk of the allocation directory is full"),
+        "{reported}"
+    );
     host.ctl(&["job", "stop", "-purge", "leaves"]).await.ok();
     host.ctl(&["system", "gc"]).await.ok();
     until("its files are gone", || async {
@@ -80,6 +83,6 @@ async fn full(lab: Lab) {
         if used.trim().trim_end_matches('%').parse::<u32>().unwrap() < 50 { Ok(()) } else { Err(used) }
     })
     .await;
-    let told = ends(&host, "again", &job("again", &small, "true")).await;
-    assert!(told.contains("Exit Code: 0"), "{told}");
+    let reported = ends(&host, "again", &job("again", &small, "true")).await;
+    assert!(reported.contains("Exit Code: 0"), "{reported}");
 }

@@ -5,7 +5,7 @@ use nomadd_tests::until;
 
 #[test]
 fn untrusted_peers_are_rejected_with_the_setting_to_fix() {
-    on_hosts(strangers);
+    on_hosts(outsiders);
 }
 
 /// Creates an expired certificate of the cluster's CA, which nomadctl cannot do.
@@ -18,9 +18,9 @@ const EXPIRED: &str = "mkdir -p /tmp/shared/expired && (cd /tmp/shared/expired &
     while openssl x509 -checkend -1 -noout -in global-client-nomad.pem; do sleep 0.1; done) >/dev/null 2>&1";
 
 /// The `tls` block with files from a directory that all hosts share.
-fn tls(ca: &str, folder: &str, role: &str) -> String {
+fn tls(ca: &str, directory: &str, role: &str) -> String {
     format!(
-        "tls {{\n  rpc = true\n  verify_server_hostname = true\n  ca_file = \"/tmp/shared/{ca}/nomad-agent-ca.pem\"\n  cert_file = \"/tmp/shared/{folder}/global-{role}-nomad.pem\"\n  key_file = \"/tmp/shared/{folder}/global-{role}-nomad-key.pem\"\n}}\n"
+        "tls {{\n  rpc = true\n  verify_server_hostname = true\n  ca_file = \"/tmp/shared/{ca}/nomad-agent-ca.pem\"\n  cert_file = \"/tmp/shared/{directory}/global-{role}-nomad.pem\"\n  key_file = \"/tmp/shared/{directory}/global-{role}-nomad-key.pem\"\n}}\n"
     )
 }
 
@@ -39,8 +39,8 @@ fn start(lab: &Lab, name: &str, configuration: &str) -> Host {
 async fn until_logged(host: &Host, words: &[&str]) {
     until(&format!("{} says {words:?}", host.name()), || async {
         let log = host.log("agent");
-        let said = log.lines().any(|line| words.iter().all(|word| line.contains(word)));
-        if said { Ok(()) } else { Err(log) }
+        let output = log.lines().any(|line| words.iter().all(|word| line.contains(word)));
+        if output { Ok(()) } else { Err(log) }
     })
     .await;
 }
@@ -48,8 +48,9 @@ async fn until_logged(host: &Host, words: &[&str]) {
 async fn untrusted_peers(lab: Lab) {
     // The first host gets 10.77.0.1, and makes the certificates before its server starts.
     let first = lab.host("s1");
-    let make = |folder: &str, command: &str| {
-        first.sh(&format!("mkdir -p /tmp/shared/{folder} && (cd /tmp/shared/{folder} && nomadctl {command} 2>&1)"))
+    let make = |directory: &str, command: &str| {
+        first
+            .sh(&format!("mkdir -p /tmp/shared/{directory} && (cd /tmp/shared/{directory} && nomadctl {command} 2>&1)"))
     };
     make("ca", "tls ca create");
     make("ca", "tls cert create -server");
@@ -100,9 +101,9 @@ async fn untrusted_peers(lab: Lab) {
     let other = make("ca", "operator gossip keyring generate");
     let deaf = start(&lab, "s8", &server_text("s8", 0, &encrypt(&other), &secure));
     let open = start(&lab, "s9", &server_text("s9", 0, "", &secure));
-    for (stranger, sentence) in [(&deaf, "`encrypt`"), (&open, "set `encrypt`")] {
-        until("it answers", || stranger.get("/v1/agent/self")).await;
-        stranger.cannot_join("10.77.0.1", sentence).await;
+    for (outsider, message) in [(&deaf, "`encrypt`"), (&open, "set `encrypt`")] {
+        until("it answers", || outsider.get("/v1/agent/self")).await;
+        outsider.cannot_join("10.77.0.1", message).await;
     }
     until("what does not open is counted", || async {
         let now = dropped().await;

@@ -121,9 +121,9 @@ async fn limits_and_ends(lab: Lab) {
     );
     assert_eq!(host.sh(&limit).await.trim(), (32 << 20).to_string());
     let first = format!("$(cat $(find /sys/fs/cgroup -path '*{path}/task/cgroup.procs') | head -n1)");
-    let look = format!("pid={first}; tr '\\0' ' ' </proc/$pid/cmdline; cat /proc/$pid/cgroup; true");
+    let check = format!("pid={first}; tr '\\0' ' ' </proc/$pid/cmdline; cat /proc/$pid/cgroup; true");
     let line = until("the shell has become the program", || async {
-        let line = host.sh(&look).await;
+        let line = host.sh(&check).await;
         if line.starts_with("sleep 100000") { Ok(line) } else { Err(line) }
     })
     .await;
@@ -144,10 +144,10 @@ async fn limits_and_ends(lab: Lab) {
     for (id, _, code, signal, out_of_memory) in ends {
         let allocation = becomes(&host, id, "failed").await;
         let details = &event(&allocation, "t", "Terminated")["Details"];
-        let told = (details["exit_code"].as_str(), details["oom_killed"].as_str());
+        let reported = (details["exit_code"].as_str(), details["oom_killed"].as_str());
         let oom = out_of_memory.to_string();
         // A shell exits with 137 when the kernel kills its child.
-        assert_eq!(told, (Some(&*code.to_string()), Some(&*oom)), "{id}: {details}");
+        assert_eq!(reported, (Some(&*code.to_string()), Some(&*oom)), "{id}: {details}");
         if id == "killed" {
             assert_eq!(details["signal"], signal.to_string(), "{details}");
         }
@@ -182,7 +182,7 @@ async fn limits_and_ends(lab: Lab) {
         }
         let details = &event(&allocation, "t", "Terminated")["Details"];
         assert_eq!(details["signal"], "9");
-        assert_eq!(details["exit_message"], "killed: it did not end within its kill_timeout");
+        assert_eq!(details["exit_message"], "killed: it did not exit within its kill_timeout");
         Ok(())
     })
     .await;
@@ -211,8 +211,8 @@ async fn isolated(lab: Lab) {
     let unit = unit_of(&host, &allocation, "t").await;
     let path = host.property(&unit, "ControlGroup").await;
     until("it says where it is", || async {
-        let said = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
-        if said.trim() == format!("up 1 nobody {}", 32 << 20) { Ok(()) } else { Err(said) }
+        let output = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
+        if output.trim() == format!("up 1 nobody {}", 32 << 20) { Ok(()) } else { Err(output) }
     })
     .await;
     let main = format!("cat $(find /sys/fs/cgroup -path '*{path}/task/cgroup.procs')");
@@ -379,8 +379,8 @@ async fn hangs(lab: Lab) {
     let script = "echo $$ >>/lab/own/pids; exec sleep 10000";
     register(&host, &job("stays", "service", &[("t", script)])).await;
     becomes(&host, "stays", "running").await;
-    let folder = "/run/systemd/system/nomadd.service.d";
-    let sooner = format!("mkdir {folder} && printf '[Service]\\nWatchdogSec=10\\n' >{folder}/sooner.conf");
+    let directory = "/run/systemd/system/nomadd.service.d";
+    let sooner = format!("mkdir {directory} && printf '[Service]\\nWatchdogSec=10\\n' >{directory}/sooner.conf");
     host.sh(&format!("{sooner} && systemctl daemon-reload && systemctl restart nomadd")).await;
     let before = host.property("nomadd", "MainPID").await;
     host.sh("systemctl kill -s STOP --kill-whom=main nomadd").await;
@@ -428,7 +428,7 @@ async fn no_bus(lab: Lab) {
     let allocation = becomes(&host, "cannot", "failed").await;
     let text = event(&allocation, "t", "Driver Failure")["DisplayMessage"].to_string();
     assert!(text.contains("cannot start the task as systemd unit cannot.g.t."), "{text}");
-    assert!(text.contains("the bus or systemd does not answer"), "{text}");
+    assert!(text.contains("D-Bus or systemd does not respond"), "{text}");
     becomes(&host, "stays", "running").await;
     host.sh("systemctl start dbus.socket").await;
     register(&host, &job("can", "batch", &[("t", "true")])).await;
@@ -458,7 +458,7 @@ async fn no_sockets(lab: Lab) {
     assert_eq!(host.units().await, [unit]);
     until("the log says why", || async {
         let log = host.agent_log().await;
-        if log.contains("the bus passes no socket on to systemd") { Ok(()) } else { Err(log) }
+        if log.contains("D-Bus cannot pass a socket to systemd") { Ok(()) } else { Err(log) }
     })
     .await;
 }
@@ -470,16 +470,16 @@ fn an_agent_whose_service_has_mounts_of_its_own_says_so_and_does_not_start() {
 
 async fn apart(lab: Lab) {
     let host = boot(&lab, AGENT).await;
-    let folder = "/run/systemd/system/nomadd.service.d";
-    let harden = format!("mkdir {folder} && printf '[Service]\\nProtectSystem=yes\\n' >{folder}/harden.conf");
+    let directory = "/run/systemd/system/nomadd.service.d";
+    let harden = format!("mkdir {directory} && printf '[Service]\\nProtectSystem=yes\\n' >{directory}/harden.conf");
     // systemd keeps retrying the start.
     host.sh(&format!("{harden} && systemctl daemon-reload && systemctl restart --no-block nomadd")).await;
     until("the log says what is in the way", || async {
         let log = host.agent_log().await;
-        if log.contains("nomadd.service has mounts of its own") { Ok(()) } else { Err(log) }
+        if log.contains("nomadd.service has a private mount namespace") { Ok(()) } else { Err(log) }
     })
     .await;
-    host.sh(&format!("rm {folder}/harden.conf && systemctl daemon-reload && systemctl restart nomadd")).await;
+    host.sh(&format!("rm {directory}/harden.conf && systemctl daemon-reload && systemctl restart nomadd")).await;
 }
 
 #[test]
@@ -531,9 +531,9 @@ async fn journal(lab: Lab) {
         let printed = printed.await.out;
         let missing =
             |line: &str| line.strip_prefix("nomadd: ")?.strip_suffix(" lines only in the file")?.parse::<usize>().ok();
-        let told: usize = printed.lines().filter_map(missing).sum();
+        let reported: usize = printed.lines().filter_map(missing).sum();
         let there = printed.lines().filter(|line| line.parse::<u32>().is_ok()).count();
-        if there + told == 50_000 { Ok(()) } else { Err((there, told)) }
+        if there + reported == 50_000 { Ok(()) } else { Err((there, reported)) }
     })
     .await;
 }
@@ -584,8 +584,8 @@ async fn taken(lab: Lab) {
     .await;
     until("the event tells of the name that is taken", || async {
         let found = host.get(&format!("/v1/allocation/{id}")).await?.to_string();
-        let told = format!("systemd has a unit {} that is not this task's", usual(2));
-        if found.contains(&told) { Ok(()) } else { Err(found) }
+        let reported = format!("systemd unit {} exists and belongs to another task", usual(2));
+        if found.contains(&reported) { Ok(()) } else { Err(found) }
     })
     .await;
     for unit in both.iter().chain([&usual(1)]) {

@@ -39,7 +39,9 @@ async fn upgrade(lab: Lab) {
                 // This must hold after each leader change, also to a server of the old release.
                 lead(&fleet, &fleet.servers[0]).await;
                 match note(&fleet.servers[0], "too early").await {
-                    Err(refused) if old.iter().all(|old| refused.contains(&format!("{old} knows sets up to 2"))) => {
+                    Err(refused)
+                        if old.iter().all(|old| refused.contains(&format!("{old} supports command sets up to 2"))) =>
+                    {
                         Ok(refused)
                     }
                     other => Err(format!("{other:?}")),
@@ -80,8 +82,8 @@ async fn upgrade(lab: Lab) {
     LabCluster::start(&late);
     until("the leader says why a newcomer is not taken in", || async {
         let logs: Vec<String> = fleet.servers.iter().map(|server| server.log("agent")).collect();
-        let told = logs.iter().any(|log| log.contains("late.global runs an older release"));
-        if told { Ok(()) } else { Err(logs) }
+        let reported = logs.iter().any(|log| log.contains("late.global runs an older release"));
+        if reported { Ok(()) } else { Err(logs) }
     })
     .await;
     drop(late);

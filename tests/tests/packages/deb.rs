@@ -136,8 +136,8 @@ fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
             .unwrap();
         let text = String::from_utf8_lossy(&verify.stderr);
         // This root has no kill.
-        let told = |line: &&str| line.contains("nomadd.service:") && !line.contains("/bin/kill");
-        let ours: Vec<&str> = text.lines().filter(told).collect();
+        let reported = |line: &&str| line.contains("nomadd.service:") && !line.contains("/bin/kill");
+        let ours: Vec<&str> = text.lines().filter(reported).collect();
         assert!(unit.is_file() && ours.is_empty(), "{ours:#?}");
     }
     agent_serves(&root);

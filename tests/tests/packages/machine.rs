@@ -41,12 +41,12 @@ async fn the_debian_package_passes_its_life_cycle_on_cgroup_v2() {
     let expected: usize = ["1", "2"].iter().map(|boot| fs::read_dir(steps.join(boot)).unwrap().count()).sum();
     let mut machine = Machine::boot(&machine::debian(&steps, work.path()), &console);
     let begun = Instant::now();
-    let mut told = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     loop {
         let text = machine.console();
         // The last line may be half written.
         for line in text.split_inclusive('\n').filter(|line| line.starts_with("STEP ") && line.ends_with('\n')) {
-            if told.insert(line.trim().to_owned()) {
+            if reported.insert(line.trim().to_owned()) {
                 println!("{:4} s {}", begun.elapsed().as_secs(), line.trim());
             }
         }
@@ -61,6 +61,6 @@ async fn the_debian_package_passes_its_life_cycle_on_cgroup_v2() {
         assert!(begun.elapsed() < TIMEOUT, "the machine does not come to an end: {}", machine.console_tail());
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let well = told.iter().filter(|line| line.starts_with("STEP ok")).count();
-    assert_eq!(well, expected, "{told:#?}");
+    let well = reported.iter().filter(|line| line.starts_with("STEP ok")).count();
+    assert_eq!(well, expected, "{reported:#?}");
 }

@@ -82,8 +82,8 @@ async fn upgrade_at_work(lab: Lab, first: String, second: String) {
     host.sh("rpm -i --nodeps /lab/own/first.rpm && cp /lab/own/site.hcl /etc/nomad.d && systemctl start nomadd").await;
     let works = async |line: &str| {
         until(line, || async {
-            let said = host.run(&["sh", "-c", line]).await;
-            if said.code == 0 { Ok(said.out) } else { Err((said, host.agent_log().await)) }
+            let output = host.run(&["sh", "-c", line]).await;
+            if output.code == 0 { Ok(output.out) } else { Err((output, host.agent_log().await)) }
         })
         .await
     };

@@ -68,10 +68,10 @@ fn needrestart_restarts_the_agent_after_an_upgrade_and_no_task() {
         return;
     }
     // Evaluates the package's override as needrestart does.
-    let look = r"%nrconf = (override_rc => {}); do shift; die $@ if $@;
+    let check = r"%nrconf = (override_rc => {}); do shift; die $@ if $@;
         for my $unit (@ARGV) { print qq($unit\n) unless grep { $unit =~ /$_/ } keys %{$nrconf{override_rc}} }";
     let mut perl = Command::new("perl");
-    perl.args(["-e", look]).arg(tree().join("debian/needrestart.conf"));
+    perl.args(["-e", check]).arg(tree().join("debian/needrestart.conf"));
     let tasks = ["web.g.server.0a1b2c3d1111.3.service", "web_api.g.a_b.0a1b2c3d1111.0.service"];
     assert_eq!(output_of(perl.args(tasks).args(["nomadd.service", "ssh.service"])), "nomadd.service\nssh.service\n");
 }

@@ -169,7 +169,7 @@ impl Server {
         let console = self.machine.as_ref().map(Machine::console).unwrap_or_default();
         console
             .lines()
-            .find_map(|line| line.split_once("log is open: "))
+            .find_map(|line| line.split_once("opened the Raft log: "))
             .map_or_else(String::new, |(_, what)| what.to_owned())
     }
     /// How often its disk was flushed.

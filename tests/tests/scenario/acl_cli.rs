@@ -136,7 +136,7 @@ async fn a_jwt_is_exchanged_for_a_token_that_reads_its_keys() {
 #[ignore = "slow: installs npm's oidc-provider"]
 async fn login_takes_a_browser_through_a_real_oidc_provider() {
     let agent = agent().await;
-    let root = value(&agent.order(&["acl", "bootstrap"]).await, "Secret ID");
+    let root = value(&agent.ctl_with_retry(&["acl", "bootstrap"]).await, "Secret ID");
     let (port, callback) = (free_port().to_string(), format!("localhost:{}", free_port()));
     let redirect = format!("http://{callback}/oidc/callback");
     agent.file("package.json", "{}");

@@ -20,7 +20,7 @@ async fn connections_over_the_limit_are_rejected_with_a_message() {
     let agent = Agent::start(&["-dev"], "limits {\n  http_max_conns_per_client = 3\n}\n").await;
     let held: Vec<TcpStream> = (0..30).map(|_| TcpStream::connect(("127.0.0.1", agent.port)).unwrap()).collect();
     // Which three are served is unspecified, since simultaneous connections are handled concurrently.
-    let told = |stream: &&TcpStream| {
+    let reported = |stream: &&TcpStream| {
         let mut head = [0; 512];
         stream.set_nonblocking(true).unwrap();
         let length = stream.peek(&mut head).unwrap_or(0);
@@ -28,7 +28,7 @@ async fn connections_over_the_limit_are_rejected_with_a_message() {
         answer.starts_with("HTTP/1.1 429") && answer.contains("http_max_conns_per_client")
     };
     nomadd_tests::until("all but three are told so", || async {
-        let count = held.iter().filter(told).count();
+        let count = held.iter().filter(reported).count();
         if count >= 27 { Ok(()) } else { Err(count) }
     })
     .await;
@@ -53,7 +53,7 @@ async fn broken_requests_are_answered_and_change_nothing() {
         ("PUT", "/v1/jobs", deep.as_str(), 400, "expected an object"),
         ("PUT", "/v1/jobs", "{\"Job\":{\"ID\":\"a\",\"Priority\":1e400}}", 400, "Priority"),
         ("POST", "/v1/jobs/parse", "{\"JobHCL\":\"a{a{a\"}", 400, "input.hcl:1"),
-        ("POST", "/v1/jobs/parse", long.as_str(), 400, "a name may have 1024"),
+        ("POST", "/v1/jobs/parse", long.as_str(), 400, "the limit for a name is 1024"),
         ("GET", "/v1/jobs?filter=ID+matches+%22(%22", "", 400, "unclosed group"),
         ("GET", "/v1/jobs?next_token=%ff", "", 400, "not UTF-8"),
         ("GET", "/v1/evaluations?per_page=1&next_token=x", "", 400, "invalid next_token"),
@@ -138,6 +138,9 @@ async fn a_job_whose_id_ends_like_a_path_of_the_api_is_shown_and_stopped() {
 fn a_configuration_without_an_end_is_refused() {
     let mut validate = std::process::Command::new(nomadd_tests::agent::binary("nomadd"));
     let ended = validate.args(["config", "validate", "/dev/zero"]).output().unwrap();
-    let said = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
-    assert!(ended.status.code() == Some(1) && said.contains("/dev/zero") && said.contains("more than"), "{said}");
+    let printed = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
+    assert!(
+        ended.status.code() == Some(1) && printed.contains("/dev/zero") && printed.contains("larger than"),
+        "{printed}"
+    );
 }

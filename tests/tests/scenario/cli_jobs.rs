@@ -52,7 +52,7 @@ async fn rolling_updates_go_as_recorded() {
     session.reach(8, &canary, &[]).await;
     session.reach(7, "", &[]).await;
     let mut monitor = agent.follow("monitor", &["job", "run", "roll-v3-canary.nomad.hcl"]);
-    monitor.prints("To go on, run: nomadctl job promote roll").await;
+    monitor.prints("To continue, run: nomadctl job promote roll").await;
     session.play(&[11, 13]).await;
     assert!(monitor.ends().await.success());
     session.play_on(12, &canary, &[]).await;

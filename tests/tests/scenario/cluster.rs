@@ -2,7 +2,7 @@
 
 use nomadd_api::Request;
 use nomadd_tests::agent::free_port;
-use nomadd_tests::cluster::{More, asked, client, server, tls};
+use nomadd_tests::cluster::{ExtraConfig, client, server, tls, try_get};
 use nomadd_tests::ctl::{ctl, table};
 use nomadd_tests::{Agent, Cluster, until};
 use serde_json::Value;
@@ -30,7 +30,7 @@ const SPREAD: &str = r#"job "spread" {
 
 /// The running allocations of a job: id and node, sorted.
 async fn running(agent: &Agent, job: &str) -> Result<Vec<(String, String)>, String> {
-    let stubs = asked(agent, &format!("/v1/job/{job}/allocations")).await?;
+    let stubs = try_get(agent, &format!("/v1/job/{job}/allocations")).await?;
     let running = stubs.as_array().into_iter().flatten().filter(|stub| stub["ClientStatus"] == "running");
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let mut found: Vec<_> = running.map(|stub| (text(&stub["ID"]), text(&stub["NodeName"]))).collect();
@@ -50,7 +50,7 @@ pub async fn until_running(agent: &Agent, job: &str, count: usize) -> Vec<(Strin
 /// Waits until an agent reports this many voters.
 pub async fn until_peers(agent: &Agent, voters: usize) {
     until("the servers vote", || async {
-        let found = asked(agent, "/v1/operator/raft/configuration").await?;
+        let found = try_get(agent, "/v1/operator/raft/configuration").await?;
         let count = found["Servers"].as_array().into_iter().flatten().filter(|server| server["Voter"] == true).count();
         if count == voters { Ok(()) } else { Err(found.to_string()) }
     })
@@ -60,11 +60,11 @@ pub async fn until_peers(agent: &Agent, voters: usize) {
 /// Waits until an agent shows `count` live servers with one leader. Each server learns of the others independently.
 pub async fn until_members(agent: &Agent, count: usize) {
     until("all servers are shown", || async {
-        let said = agent.ctl(&["server", "members"]).await;
-        let members = said.rows("Name");
+        let output = agent.ctl(&["server", "members"]).await;
+        let members = output.rows("Name");
         let alive = members.iter().filter(|row| row["Status"] == "alive").count();
         let leading = members.iter().filter(|row| row["Leader"] == "true").count();
-        if (members.len(), alive, leading) == (count, count, 1) { Ok(()) } else { Err(said) }
+        if (members.len(), alive, leading) == (count, count, 1) { Ok(()) } else { Err(output) }
     })
     .await;
 }
@@ -72,17 +72,17 @@ pub async fn until_members(agent: &Agent, count: usize) {
 /// Runs `server join`, retrying on timeouts, and returns its output.
 pub async fn joined(server: &Agent, to: &Agent) -> String {
     until("it joins", || async {
-        let said = server.ctl(&["server", "join", &to.serf_address()]).await;
-        if said.code == 0 { Ok(said.out) } else { Err(said) }
+        let output = server.ctl(&["server", "join", &to.serf_address()]).await;
+        if output.code == 0 { Ok(output.out) } else { Err(output) }
     })
     .await
 }
 
 /// Waits until a join between two servers fails with this message.
-async fn until_refused(server: &Agent, by: &Agent, sentence: &str) {
+async fn until_refused(server: &Agent, by: &Agent, message: &str) {
     until("it is refused", || async {
-        let said = server.ctl(&["server", "join", &by.serf_address()]).await;
-        if said.code == 1 && said.err.contains(sentence) { Ok(()) } else { Err(said) }
+        let output = server.ctl(&["server", "join", &by.serf_address()]).await;
+        if output.code == 1 && output.err.contains(message) { Ok(()) } else { Err(output) }
     })
     .await;
 }
@@ -100,7 +100,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     // A client's own API takes the job; its allocations run on both clients.
     let second = &cluster.clients[1];
     second.file("spread.nomad.hcl", SPREAD);
-    second.order(&["job", "run", "-detach", "spread.nomad.hcl"]).await;
+    second.ctl_with_retry(&["job", "run", "-detach", "spread.nomad.hcl"]).await;
     let before = until_running(second, "spread", 4).await;
     for name in ["c1", "c2"] {
         assert_eq!(before.iter().filter(|(_, node)| node == name).count(), 2, "{before:?}");
@@ -115,20 +115,21 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
             if logs.out.contains("hello from spread.g[") { Ok(()) } else { Err(logs) }
         })
         .await;
-        let files = agent.order(&["alloc", "fs", id, "alloc/logs"]).await;
+        let files = agent.ctl_with_retry(&["alloc", "fs", id, "alloc/logs"]).await;
         assert!(files.contains("t.stdout.0"), "{files}");
-        let said =
-            agent.order(&["alloc", "exec", "-i=false", "-t=false", "-task", "t", id, "/bin/echo", "over there"]).await;
-        assert_eq!(said.trim(), "over there");
+        let output = agent
+            .ctl_with_retry(&["alloc", "exec", "-i=false", "-t=false", "-task", "t", id, "/bin/echo", "over there"])
+            .await;
+        assert_eq!(output.trim(), "over there");
     }
     let status = cluster.servers[0].ctl(&["alloc", "status", "-stats", id]).await.ok();
     assert!(status.contains("Memory Stats") || status.contains("Memory"), "{status}");
 
     // Every server has the root key by now, so the next leader needs no other.
-    let keys = asked(second, "/.well-known/jwks.json").await.unwrap();
+    let keys = try_get(second, "/.well-known/jwks.json").await.unwrap();
     until("the root key is handed over to those who did not make it", || async {
         let logs: Vec<String> = cluster.servers.iter().map(Agent::log).collect();
-        let got = logs.iter().filter(|log| log.contains("got root keys from another server")).count();
+        let got = logs.iter().filter(|log| log.contains("replicated root keys from another server")).count();
         if got >= 2 { Ok(()) } else { Err(logs) }
     })
     .await;
@@ -147,7 +148,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     assert_eq!(until_running(follower, "spread", 4).await, before);
     let new = cluster.leader().await;
     assert_ne!(new, leader);
-    assert_eq!(asked(second, "/.well-known/jwks.json").await.unwrap(), keys);
+    assert_eq!(try_get(second, "/.well-known/jwks.json").await.unwrap(), keys);
     let follower = (0..3).find(|place| *place != new && *place != leader).unwrap();
     until("the dead server shows as failed", || async {
         let members = table(&cluster.servers[follower].ctl(&["server", "members"]).await.ok(), "Name");
@@ -160,7 +161,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     // An operator can remove it before it is reaped.
     let dead = format!("s{}.global", leader + 1);
     let unknown = cluster.servers[follower].ctl(&["server", "force-leave", "s9"]).await.code(0);
-    assert!(unknown.err.contains("No server is called \"s9\""), "{unknown:?}");
+    assert!(unknown.err.contains("No server is named \"s9\""), "{unknown:?}");
     assert_eq!(cluster.servers[follower].ctl(&["server", "force-leave", &dead]).await.code(0).err, "");
     until_peers(&cluster.servers[follower], 2).await;
     let members = table(&cluster.servers[follower].ctl(&["server", "members"]).await.ok(), "Name");
@@ -183,7 +184,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     cluster.ready(client, 2).await;
     assert_eq!(until_running(client, "spread", 4).await, before);
     until_running(client, "after", 2).await;
-    client.order(&["job", "stop", "-detach", "spread"]).await;
+    client.ctl_with_retry(&["job", "stop", "-detach", "spread"]).await;
     until_running(client, "spread", 0).await;
 }
 
@@ -203,7 +204,7 @@ async fn servers_that_all_come_back_at_other_addresses_are_a_cluster_again() {
     let mut now: Vec<String> = cluster.servers.iter().map(Agent::rpc_address).collect();
     now.sort();
     until("the leader has noted where they are", || async {
-        let peers = asked(&cluster.servers[0], "/v1/status/peers").await?;
+        let peers = try_get(&cluster.servers[0], "/v1/status/peers").await?;
         let mut peers: Vec<_> = peers.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
         peers.sort_unstable();
         if peers == now { Ok(()) } else { Err(format!("{peers:?}")) }
@@ -215,11 +216,12 @@ async fn servers_that_all_come_back_at_other_addresses_are_a_cluster_again() {
 async fn the_client_of_a_server_without_its_log_follows_the_other_servers() {
     let client = "client {\n  enabled = true\n  network_interface = \"lo\"\n}\n\
         plugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
-    let mut cluster = Cluster::form_with(3, 0, &More { of_servers: client.to_owned(), ..More::default() }).await;
+    let mut cluster =
+        Cluster::form_with(3, 0, &ExtraConfig { of_servers: client.to_owned(), ..ExtraConfig::default() }).await;
     let leader = cluster.leader().await;
     cluster.ready(&cluster.servers[leader], 3).await;
     cluster.servers[leader].file("spread.nomad.hcl", &SPREAD.replace("count = 4", "count = 3"));
-    cluster.servers[leader].order(&["job", "run", "-detach", "spread.nomad.hcl"]).await;
+    cluster.servers[leader].ctl_with_retry(&["job", "run", "-detach", "spread.nomad.hcl"]).await;
     let before = until_running(&cluster.servers[leader], "spread", 3).await;
     let lost = (leader + 1) % 3;
     assert!(before.iter().any(|(_, node)| *node == format!("s{}", lost + 1)), "{before:?}");
@@ -233,7 +235,7 @@ async fn the_client_of_a_server_without_its_log_follows_the_other_servers() {
     })
     .await;
     let leader = &cluster.servers[leader];
-    leader.order(&["job", "stop", "-detach", "spread"]).await;
+    leader.ctl_with_retry(&["job", "stop", "-detach", "spread"]).await;
     let is_over = |found: &[Value]| found.iter().all(|allocation| allocation["ClientStatus"] == "complete");
     leader.allocations_until("spread", "all of them have ended in order", is_over).await;
 }
@@ -300,7 +302,8 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     })
     .await;
     until_peers(&cluster.servers[leader], 2).await;
-    let config = cluster.servers[there].order(&["operator", "autopilot", "set-config", "-min-quorum", "3"]).await;
+    let config =
+        cluster.servers[there].ctl_with_retry(&["operator", "autopilot", "set-config", "-min-quorum", "3"]).await;
     assert!(config.contains("Configuration updated!"), "{config}");
     let config = cluster.servers[there].ctl(&["operator", "autopilot", "get-config"]).await.ok();
     assert!(config.contains("MinQuorum = 3"), "{config}");
@@ -345,35 +348,35 @@ async fn a_client_drains_before_a_graceful_stop() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
-    let folder = tempfile::tempdir().unwrap();
-    let made = |arguments: &'static [&'static str]| ctl("http://127.0.0.1:1", arguments, folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let made = |arguments: &'static [&'static str]| ctl("http://127.0.0.1:1", arguments, directory.path());
     made(&["tls", "ca", "create"]).await.ok();
     made(&["tls", "cert", "create", "-server"]).await.ok();
     made(&["tls", "cert", "create", "-client"]).await.ok();
     let key = made(&["operator", "gossip", "keyring", "generate"]).await.ok();
-    let more = More {
+    let more = ExtraConfig {
         server: format!("  encrypt = \"{}\"\n", key.trim()),
-        of_servers: tls(folder.path(), "server"),
-        of_clients: tls(folder.path(), "client"),
+        of_servers: tls(directory.path(), "server"),
+        of_clients: tls(directory.path(), "client"),
     };
     let cluster = Cluster::form_with(3, 1, &more).await;
     let first = &cluster.servers[0];
 
     // A client without a certificate is told which setting it lacks, and its node is not registered.
-    let mut stranger = client("stranger", &cluster.servers);
-    stranger.restart().await;
+    let mut outsider = client("stranger", &cluster.servers);
+    outsider.restart().await;
     until("the client says what it lacks", || async {
-        let log = stranger.log();
-        if log.contains("it takes only TLS connections: set tls { rpc = true }") { Ok(()) } else { Err(log) }
+        let log = outsider.log();
+        if log.contains("it accepts only TLS connections: set tls { rpc = true }") { Ok(()) } else { Err(log) }
     })
     .await;
     cluster.ready(first, 1).await;
-    assert_eq!(asked(first, "/v1/nodes").await.unwrap().as_array().map(Vec::len), Some(1));
+    assert_eq!(try_get(first, "/v1/nodes").await.unwrap().as_array().map(Vec::len), Some(1));
 
     // So is a server without the key of gossip.
     let mut other = server("s9", 3, "");
     other.restart().await;
-    until_refused(&other, first, "wants encrypted gossip and this agent has no key: set `encrypt`").await;
+    until_refused(&other, first, "requires encrypted gossip and this agent has no key: set `encrypt`").await;
 
     // The key is changed while all run.
     for server in &cluster.servers {
@@ -383,8 +386,8 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
     for (operation, key) in [("install", &next), ("use", &next), ("remove", &key)] {
         // A slow server fails the operation, which can be retried.
         until(operation, || async {
-            let said = first.ctl(&["operator", "gossip", "keyring", operation, key.trim()]).await;
-            if said.code == 0 { Ok(()) } else { Err(said) }
+            let output = first.ctl(&["operator", "gossip", "keyring", operation, key.trim()]).await;
+            if output.code == 0 { Ok(()) } else { Err(output) }
         })
         .await;
     }
@@ -401,12 +404,13 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
 async fn a_stale_answer_says_how_old_it_may_be() {
     let mut cluster = Cluster::form(3, 1).await;
     let leader = cluster.leader().await;
-    let told = async |agent: &Agent, path: &str| agent.api().bytes(Request::get(path)).await.map(|answer| answer.meta);
+    let reported =
+        async |agent: &Agent, path: &str| agent.api().bytes(Request::get(path)).await.map(|answer| answer.meta);
     for (number, server) in cluster.servers.iter().enumerate() {
         until("the answer is as new as it says", || async {
             let leads = cluster.leader().await == number;
-            let fresh = told(server, "/v1/jobs").await.map_err(|error| error.to_string())?;
-            let stale = told(server, "/v1/jobs?stale").await.map_err(|error| error.to_string())?;
+            let fresh = reported(server, "/v1/jobs").await.map_err(|error| error.to_string())?;
+            let stale = reported(server, "/v1/jobs?stale").await.map_err(|error| error.to_string())?;
             let is_new = fresh.known_leader && fresh.last_contact == 0;
             let is_known = stale.known_leader && (!leads || stale.last_contact == 0);
             if is_new && is_known { Ok(()) } else { Err(format!("{fresh:?} {stale:?}")) }
@@ -420,12 +424,12 @@ async fn a_stale_answer_says_how_old_it_may_be() {
     }
     for agent in [&cluster.servers[last], &cluster.clients[0]] {
         until("the answer is old and says so", || async {
-            let stale = told(agent, "/v1/jobs?stale").await.map_err(|error| error.to_string())?;
+            let stale = reported(agent, "/v1/jobs?stale").await.map_err(|error| error.to_string())?;
             if !stale.known_leader && stale.last_contact >= 3000 { Ok(()) } else { Err(format!("{stale:?}")) }
         })
         .await;
     }
-    assert!(told(&cluster.servers[last], "/v1/jobs").await.is_err(), "nobody can say what is new");
+    assert!(reported(&cluster.servers[last], "/v1/jobs").await.is_err(), "nobody can say what is new");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -446,23 +450,23 @@ async fn servers_that_do_not_belong_together_say_so() {
         agent.restart().await;
         agent
     };
-    let tells = async |agents: [&Agent; 2], sentence: &str| {
-        until(sentence, || async {
+    let tells = async |agents: [&Agent; 2], message: &str| {
+        until(message, || async {
             let logs = agents.map(Agent::log);
-            if logs.iter().any(|log| log.contains(sentence)) { Ok(()) } else { Err(logs) }
+            if logs.iter().any(|log| log.contains(message)) { Ok(()) } else { Err(logs) }
         })
         .await;
     };
     let (two, three) = (start("two", 2).await, start("three", 3).await);
     joined(&two, &three).await;
-    tells([&two, &three], "no cluster is formed before both have the same").await;
+    tells([&two, &three], "the cluster cannot bootstrap until both match").await;
 
     let (one, other) = (start("one", 1).await, start("other", 1).await);
     for agent in [&one, &other] {
         until_peers(agent, 1).await;
     }
     joined(&one, &other).await;
-    tells([&one, &other], "belongs to another cluster already and is not taken in").await;
+    tells([&one, &other], "belongs to another cluster and is not added").await;
     for agent in [&one, &other] {
         until_peers(agent, 1).await;
     }
@@ -478,5 +482,5 @@ async fn servers_that_do_not_belong_together_say_so() {
         until_peers(agent, 1).await;
     }
     joined(&first, &copy).await;
-    tells([&first, &copy], "has the same id as this server").await;
+    tells([&first, &copy], "has the same ID as this server").await;
 }

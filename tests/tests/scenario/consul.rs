@@ -137,7 +137,7 @@ async fn with_acls_the_api_serves_only_what_a_token_allows() {
     }
 
     let file = agent.file("web.hcl", SERVICE);
-    agent.order(&["job", "run", "-detach", "-token", &root, file.to_str().unwrap()]).await;
+    agent.ctl_with_retry(&["job", "run", "-detach", "-token", &root, file.to_str().unwrap()]).await;
     until("the service is listed", || async {
         let reply = send(&api, "GET /v1/health/service/web", &team, "").await;
         if reply.json()[0]["Service"]["Service"] == "web" { Ok(()) } else { Err(reply) }

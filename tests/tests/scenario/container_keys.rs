@@ -107,7 +107,7 @@ async fn an_image_says_which_signal_ends_it_and_how_it_is_asked_for_its_health()
     let config = ["--config.stopsignal", "SIGUSR1", "--config.env", "KIND=image"];
     let image = registry.push_as_docker("careful:1", "", &config, &check);
     let script = "trap 'echo told by the image; exit 0' USR1\ntrap 'echo told by the job; exit 0' USR2\necho up\nwhile :; do sleep 0.02; done";
-    let text = jobs::patient(&docker(&jobs::service("image", 1, "", script), &image, ""));
+    let text = jobs::with_long_kill_timeout(&docker(&jobs::service("image", 1, "", script), &image, ""));
     let job = text.replace("job \"image\"", "job \"job\"").replace("driver =", "kill_signal = \"SIGUSR2\"\ndriver =");
     let silent = "config {\nhealthchecks {\n disable = true\n}\n";
     run(&agent, "image", &text).await;
@@ -122,14 +122,15 @@ async fn an_image_says_which_signal_ends_it_and_how_it_is_asked_for_its_health()
         .await;
         ids.push(id);
     }
-    let told = |text: &'static str| {
+    let reported = |text: &'static str| {
         let agent = &agent;
         until(text, move || async move {
             let events = events(&agent.allocations("image").await[0]);
             if events.contains(text) { Ok(()) } else { Err(events) }
         })
     };
-    told("Container is unhealthy: its image's HEALTHCHECK failed 2 times in a row: exit code 1: looked as image").await;
+    reported("Container is unhealthy: its image's HEALTHCHECK failed 2 times in a row: exit code 1: looked as image")
+        .await;
     // The stop signal and health check survive an agent restart.
     agent.kill();
     agent.restart().await;

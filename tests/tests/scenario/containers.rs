@@ -68,7 +68,7 @@ async fn a_container_is_pulled_runs_and_supports_all_task_operations() {
     assert_eq!(node[0]["Drivers"]["docker"]["Healthy"], true, "{node}");
 
     let script = "cat /etc/motd; pwd; echo $KIND $OWN $NOMAD_TASK_DIR; trap 'echo told to end; exit 0' TERM\necho here > /local/file; touch /new\nwhile :; do sleep 0.1; done";
-    let job = docker(&jobs::patient(&jobs::service("web", 1, "", script)), &image, "")
+    let job = docker(&jobs::with_long_kill_timeout(&jobs::service("web", 1, "", script)), &image, "")
         .replace("resources {", "env {\n OWN = \"task\"\n}\nresources {");
     run(&agent, "web", &job).await;
     let running = until_status(&agent, "web", "running").await;
@@ -173,8 +173,8 @@ async fn container_start_failures_are_reported() {
     }
     // Errors that can be detected statically are reported at registration.
     for (more, expected) in [
-        ("mac_address = \"02:00:00:00:00:01\"", "leave it out, the network gives one"),
-        ("sysctl = {\n \"vm.swappiness\" = \"1\"\n}", "which is the whole host's"),
+        ("mac_address = \"02:00:00:00:00:01\"", "the network assigns one"),
+        ("sysctl = {\n \"vm.swappiness\" = \"1\"\n}", "which would affect the whole host"),
     ] {
         agent.file("refused.nomad.hcl", &job("refused", &image, more));
         let refused = agent.ctl(&["job", "run", "refused.nomad.hcl"]).await.code(1);
@@ -231,10 +231,10 @@ async fn stopping_a_job_cancels_its_image_pull() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let image = format!("{}/x:1", silent.local_addr().unwrap());
     run(&agent, "waits", &docker(&jobs::service("waits", 1, "", "true"), &image, "")).await;
-    let told = |all: &[Value]| {
+    let reported = |all: &[Value]| {
         all.iter().any(|one| one["TaskStates"]["t"].is_object() && events(one).contains("Downloading image"))
     };
-    agent.allocations_until("waits", "it downloads", told).await;
+    agent.allocations_until("waits", "it downloads", reported).await;
     agent.ctl(&["job", "stop", "-detach", "waits"]).await.ok();
     let over = |all: &[Value]| all.iter().any(|one| one["TaskStates"]["t"]["State"] == "dead");
     agent.allocations_until("waits", "it is over", over).await;

@@ -160,7 +160,7 @@ async fn until_released(agent: &Agent) {
 }
 
 async fn purge(agent: &Agent, job: &str) {
-    agent.order(&["job", "stop", "-purge", "-detach", job]).await;
+    agent.ctl_with_retry(&["job", "stop", "-purge", "-detach", job]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -320,7 +320,7 @@ async fn create_blocks_make_a_volume_for_each_index_which_outlives_the_job() {
         }
         agent.kill();
         agent.restart().await;
-        agent.order(&["system", "gc"]).await;
+        agent.ctl_with_retry(&["system", "gc"]).await;
     }
 }
 
@@ -355,6 +355,6 @@ async fn the_mounts_of_a_plugin_in_a_container_reach_other_tasks() {
     assert_eq!(provider.writers().len(), 1);
 
     // A container would outlive this agent.
-    agent.order(&["job", "stop", "-detach", "plugin"]).await;
+    agent.ctl_with_retry(&["job", "stop", "-detach", "plugin"]).await;
     containers::until_status(&agent, "plugin", "complete").await;
 }

@@ -40,15 +40,15 @@ fn unpacked(agent: &Agent, printed: &str) -> (PathBuf, PathBuf) {
     (archive.with_extension("").with_extension(""), archive)
 }
 
-fn json(folder: &Path, name: &str) -> Value {
-    let text = std::fs::read_to_string(folder.join(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
+fn json(directory: &Path, name: &str) -> Value {
+    let text = std::fs::read_to_string(directory.join(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
     serde_json::from_str(&text).unwrap()
 }
 
 /// Every file below a directory.
-fn files(folder: &Path) -> Vec<PathBuf> {
+fn files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder).unwrap().flatten() {
+    for entry in std::fs::read_dir(directory).unwrap().flatten() {
         if entry.path().is_dir() { found.extend(files(&entry.path())) } else { found.push(entry.path()) }
     }
     found
@@ -63,18 +63,18 @@ async fn a_debug_archive_has_the_diagnostics_and_no_secret() {
     let words = ["operator", "debug", "-duration=2s", "-interval=1s", "-log-level=TRACE", "-token=hunter-token"];
     let words = [&words[..], &["-event-topic=all", "-event-index=1"]].concat();
     // On a slow machine two seconds may pass before the first events arrive.
-    let (printed, folder, archive) = until("the events are captured", || async {
+    let (printed, directory, archive) = until("the events are captured", || async {
         let printed = agent.ctl(&words).await.ok();
-        let (folder, archive) = unpacked(&agent, &printed);
-        let events = std::fs::read_to_string(folder.join("cluster/eventstream.json")).unwrap();
-        if events.contains("night-watch") { Ok((printed, folder, archive)) } else { Err(events) }
+        let (directory, archive) = unpacked(&agent, &printed);
+        let events = std::fs::read_to_string(directory.join("cluster/eventstream.json")).unwrap();
+        if events.contains("night-watch") { Ok((printed, directory, archive)) } else { Err(events) }
     })
     .await;
     assert!(printed.contains("          Servers: (1/1) ["), "{printed}");
     assert!(printed.contains("    Capture interval 0001\n") && !printed.contains('\u{1b}'), "{printed}");
     assert_eq!(std::fs::metadata(&archive).unwrap().permissions().mode() & 0o777, 0o600);
 
-    let index = json(&folder, "index.json");
+    let index = json(&directory, "index.json");
     assert_eq!(index["Missing"], serde_json::json!([]), "{index:#}");
     assert_eq!((&index["Flags"]["token"], &index["Interrupted"]), (&Value::Bool(true), &Value::Bool(false)));
     let server = format!("server/{}", index["Servers"][0].as_str().unwrap());
@@ -99,19 +99,19 @@ async fn a_debug_archive_has_the_diagnostics_and_no_secret() {
         (format!("interval/0001/{server}/tasks.json"), "/Tasks/0/Kind"),
         (format!("interval/0001/{client}/stats.json"), "/Memory/Total"),
     ] {
-        let value = json(&folder, &name);
+        let value = json(&directory, &name);
         assert!(value.pointer(pointer).is_some_and(|value| !value.is_null()), "{name} lacks {pointer}: {value:#}");
     }
-    assert!(folder.join(&server).join("monitor.log").is_file());
-    let task = json(&folder, "cluster/jobs/default/web.json")["TaskGroups"][0]["Tasks"][0].clone();
+    assert!(directory.join(&server).join("monitor.log").is_file());
+    let task = json(&directory, "cluster/jobs/default/web.json")["TaskGroups"][0]["Tasks"][0].clone();
     assert_eq!(task["Env"]["ANYTHING"], "<masked>");
     assert_eq!(
         task["Config"]["args"],
         serde_json::json!(["-c", "exec sleep 1000", "app", "-password", "<masked>", "--secret=<masked>"])
     );
-    let events = std::fs::read_to_string(folder.join("cluster/eventstream.json")).unwrap();
+    let events = std::fs::read_to_string(directory.join("cluster/eventstream.json")).unwrap();
     assert!(events.contains("<masked>"), "{events}");
-    for file in files(&folder) {
+    for file in files(&directory) {
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(!text.contains("hunter-"), "{}: {text}", file.display());
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o077, 0, "{}", file.display());
@@ -123,7 +123,7 @@ async fn missing_data_is_named_and_an_interrupted_capture_is_kept() {
     // In development enable_debug is on.
     let agent = Agent::durable().await;
     // The client learns a moment later than the servers that its node is registered.
-    until("the agent is well", || nomadd_tests::cluster::asked(&agent, "/v1/agent/health")).await;
+    until("the agent is well", || nomadd_tests::cluster::try_get(&agent, "/v1/agent/health")).await;
     // A directory instead of an archive; host data is omitted without enable_debug.
     let words = ["operator", "debug", "-duration=1s", "-interval=1s", "-output=out", "-node-id=none"];
     let printed = agent.ctl(&words).await.ok();
@@ -146,8 +146,8 @@ async fn missing_data_is_named_and_an_interrupted_capture_is_kept() {
     .await;
     long.interrupt();
     assert_eq!(long.ends().await.code(), Some(0));
-    let (folder, _) = unpacked(&agent, &long.printed());
-    assert_eq!(json(&folder, "index.json")["Interrupted"], true);
+    let (directory, _) = unpacked(&agent, &long.printed());
+    assert_eq!(json(&directory, "index.json")["Interrupted"], true);
 
     let refused = |code: i32, words: &'static [&'static str], expected: &'static str| {
         let asked = agent.ctl(words);
@@ -156,7 +156,7 @@ async fn missing_data_is_named_and_an_interrupted_capture_is_kept() {
             assert!(asked.err.contains(expected), "{}", asked.err);
         }
     };
-    refused(1, &["operator", "debug", "-server-id=nobody"], "no server \"nobody\" is known").await;
+    refused(1, &["operator", "debug", "-server-id=nobody"], "unknown server \"nobody\"").await;
     refused(1, &["operator", "debug", "-duration=1s"], "interval: 30s is greater than duration 1s").await;
     refused(2, &["operator", "debug", "-duration=1s", "-interval=1s", "-output=agent.hcl"], "Error collecting data: ")
         .await;
@@ -176,32 +176,32 @@ async fn every_agent_of_a_cluster_is_asked_from_any_of_them() {
     }
     let words = ["operator", "debug", "-duration=1s", "-interval=1s"];
     let printed = cluster.clients[0].ctl(&words).await.ok();
-    let (folder, _) = unpacked(&cluster.clients[0], &printed);
-    let index = json(&folder, "index.json");
+    let (directory, _) = unpacked(&cluster.clients[0], &printed);
+    let index = json(&directory, "index.json");
     for name in ["s1.global", "s2.global", "s3.global"] {
-        let own = json(&folder, &format!("server/{name}/agent-self.json"));
+        let own = json(&directory, &format!("server/{name}/agent-self.json"));
         assert_eq!(own["member"]["Name"], *name, "{index:#}");
-        let metrics = json(&folder, &format!("interval/0000/server/{name}/metrics.json"));
+        let metrics = json(&directory, &format!("interval/0000/server/{name}/metrics.json"));
         assert!(!metrics["Gauges"].as_array().unwrap().is_empty());
-        assert_eq!(json(&folder, &format!("interval/0000/server/{name}/tasks.json"))["Name"], *name);
+        assert_eq!(json(&directory, &format!("interval/0000/server/{name}/tasks.json"))["Name"], *name);
         assert_eq!(
-            json(&folder, &format!("server/{name}/agent-members.json"))["ServerName"],
+            json(&directory, &format!("server/{name}/agent-members.json"))["ServerName"],
             name.trim_end_matches(".global")
         );
     }
     let node = index["Clients"][0].as_str().unwrap();
-    let tasks = json(&folder, &format!("interval/0000/client/{node}/tasks.json"));
+    let tasks = json(&directory, &format!("interval/0000/client/{node}/tasks.json"));
     assert!(tasks["Tasks"].as_array().unwrap().iter().any(|task| task["Kind"] == "ClientLoop"), "{tasks}");
 
     // The rest is captured even if a server is dead and not yet detected.
     cluster.servers[2].kill();
     let printed = cluster.servers[0].ctl(&words).await.ok();
-    let (folder, _) = unpacked(&cluster.servers[0], &printed);
-    let index = json(&folder, "index.json");
-    assert_eq!(json(&folder, "server/s1.global/agent-self.json")["member"]["Name"], "s1.global");
+    let (directory, _) = unpacked(&cluster.servers[0], &printed);
+    let index = json(&directory, "index.json");
+    assert_eq!(json(&directory, "server/s1.global/agent-self.json")["member"]["Name"], "s1.global");
     let about = format!("{}{}", index["Missing"], index["NotAsked"]);
     assert!(about.contains("s3.global"), "{index:#}");
-    let health = json(&folder, "interval/0000/autopilot-health.json");
+    let health = json(&directory, "interval/0000/autopilot-health.json");
     assert!(health["Servers"].is_array(), "{health}");
 
     // Without a leader the last server returns its stale state.
@@ -215,7 +215,7 @@ async fn every_agent_of_a_cluster_is_asked_from_any_of_them() {
     })
     .await;
     let printed = last.ctl(&words).await.ok();
-    let (folder, _) = unpacked(last, &printed);
+    let (directory, _) = unpacked(last, &printed);
     assert!(printed.contains("There is no leader"), "{printed}");
-    assert_eq!(json(&folder, "interval/0000/nodes.json")[0]["Name"], "c1");
+    assert_eq!(json(&directory, "interval/0000/nodes.json")[0]["Name"], "c1");
 }

@@ -103,11 +103,11 @@ async fn configuration_as_nomads_users_write_it_is_understood() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn foreign_plugins_are_named_and_left_alone() {
-    let folder = tempfile::tempdir().unwrap();
-    let plugin = folder.path().join("nomad-driver-podman");
+    let directory = tempfile::tempdir().unwrap();
+    let plugin = directory.path().join("nomad-driver-podman");
     std::fs::write(&plugin, "#!/bin/sh\ntouch \"$0.ran\"\n").unwrap();
     std::fs::set_permissions(&plugin, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    let agent = Agent::start(&["-dev"], &format!("plugin_dir = \"{}\"\n", folder.path().display())).await;
+    let agent = Agent::start(&["-dev"], &format!("plugin_dir = \"{}\"\n", directory.path().display())).await;
     agent.node_ready().await;
     assert!(agent.log().contains("nomad-driver-podman"), "{}", agent.log());
     assert!(!plugin.with_extension("ran").exists());

@@ -60,9 +60,9 @@ async fn podmans_forms_and_mounted_file_systems_reach_the_container() {
     let script =
         "cat /seeded/file /share/file; df -k /seeded | awk 'NR > 1 { print $2 }'; touch /share/x || echo read-only
         touch /anonymous/x && echo written; if [ -c /dev/net/tun ]; then true < /dev/net/tun && echo tun; fi";
-    let said = output(&agent, "volumes", &docker(&jobs::batch("volumes", 1, script), &image, &keys.concat())).await;
+    let printed = output(&agent, "volumes", &docker(&jobs::batch("volumes", 1, script), &image, &keys.concat())).await;
     let tun = if std::path::Path::new("/dev/net/tun").exists() { "\ntun" } else { "" };
-    assert_eq!(said.trim(), format!("seed\nshared\n8192\nread-only\nwritten{tun}"));
+    assert_eq!(printed.trim(), format!("seed\nshared\n8192\nread-only\nwritten{tun}"));
     let id = agent.allocations("volumes").await[0]["ID"].as_str().unwrap().to_owned();
     until("its file systems are unmounted", || async {
         let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();

@@ -96,8 +96,8 @@ async fn a_slow_subscriber_is_dropped_with_the_reason() {
     socket.read_to_end(&mut text).await.unwrap();
     let text = String::from_utf8_lossy(&text);
     let last = text.lines().rev().find(|line| line.starts_with('{')).unwrap();
-    let told: Value = serde_json::from_str(last).unwrap();
-    assert!(told["Error"].as_str().is_some_and(|error| error.contains("it read too slowly")), "{last:.200}");
+    let reported: Value = serde_json::from_str(last).unwrap();
+    assert!(reported["Error"].as_str().is_some_and(|error| error.contains("it read too slowly")), "{last:.200}");
 }
 
 /// Writes a node pool again and again over one connection.

@@ -38,8 +38,8 @@ async fn a_task_that_cannot_start_says_what_is_missing() {
         let events = all[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
         let failure =
             events.iter().find(|event| event["Type"] == "Driver Failure").unwrap_or_else(|| panic!("{events:?}"));
-        let said = failure["DisplayMessage"].as_str().unwrap();
-        assert!(said.contains(missing), "{said}");
+        let output = failure["DisplayMessage"].as_str().unwrap();
+        assert!(output.contains(missing), "{output}");
         let status = agent.ctl(&["alloc", "status", all[0]["ID"].as_str().unwrap()]).await.ok();
         assert!(status.contains("Driver Failure") && status.contains(missing), "{status}");
     }
@@ -54,7 +54,7 @@ async fn a_stop_waits_for_a_graceful_exit_and_kills_after_the_timeout() {
     let agent = Agent::dev().await;
     let orderly = "trap 'echo in order; exit 0' INT\necho up\nwhile :; do sleep 0.02; done";
     let stubborn = "trap '' INT\necho up\nwhile :; do sleep 0.02; done";
-    let orderly = jobs::patient(&jobs::service("orderly", 1, "", orderly));
+    let orderly = jobs::with_long_kill_timeout(&jobs::service("orderly", 1, "", orderly));
     let stubborn = jobs::service("stubborn", 1, "", stubborn);
     for (job, text, code, signal) in [("orderly", orderly, 0, 0), ("stubborn", stubborn, 137, 9)] {
         let file = format!("{job}.nomad.hcl");

@@ -1,6 +1,6 @@
 //! Server diagnostics with the real binaries: why a cluster has no leader, and the log lines of a node's life cycle.
 
-use nomadd_tests::cluster::{asked, server};
+use nomadd_tests::cluster::{server, try_get};
 use nomadd_tests::{Agent, until};
 
 use super::cluster::joined;
@@ -25,7 +25,7 @@ async fn servers_of_different_regions_name_the_regions_as_the_cause() {
     joined(&north, &south).await;
     wait_for_log(&north, "servers of other regions do not count: b.south").await;
     wait_for_log(&south, "servers of other regions do not count: a.north").await;
-    let error = asked(&north, "/v1/status/leader").await.unwrap_err();
+    let error = try_get(&north, "/v1/status/leader").await.unwrap_err();
     assert!(error.contains("No cluster leader") && error.contains("other regions"), "{error}");
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nomadd_api::Request;
-use nomadd_tests::cluster::{Cluster, asked};
+use nomadd_tests::cluster::{Cluster, try_get};
 use nomadd_tests::lab::{CLIENT, Host, Lab, on_hosts, server_text};
 use nomadd_tests::until;
 use serde_json::Value;
@@ -200,7 +200,7 @@ async fn lossy(lab: Lab) {
         clients.iter().for_each(|client| [Host::drop_in, Host::drop_out].iter().for_each(|drop| drop(client, dropped)));
         tokio::time::sleep(Duration::from_secs(15)).await;
         nodes_are(&server, &["c1 ready", "c2 ready", "c3 ready", "c4 ready"]).await;
-        assert!(!server.log("agent").contains("a node is gone"), "with {dropped}: {}", server.log("agent"));
+        assert!(!server.log("agent").contains("node missed its heartbeats"), "with {dropped}: {}", server.log("agent"));
     }
 }
 
@@ -236,7 +236,7 @@ async fn agents_that_share_a_host_gossip_without_any_setting_and_server_members_
     until("the client lists all hosts and has saved its credentials", || async {
         let saved = std::fs::read(client.path().join("data/client/hosts.json")).map_err(|error| error.to_string())?;
         let saved: Value = serde_json::from_slice(&saved).unwrap();
-        let hosts = lines(&asked(client, "/v1/agent/hosts").await?, &["Name", "Role"]);
+        let hosts = lines(&try_get(client, "/v1/agent/hosts").await?, &["Name", "Role"]);
         if saved["credentials"].is_object() && hosts == ["c1 client", "c2 client", "s1 server"] {
             Ok(())
         } else {
@@ -244,11 +244,11 @@ async fn agents_that_share_a_host_gossip_without_any_setting_and_server_members_
         }
     })
     .await;
-    let address = asked(client, "/v1/agent/hosts").await.unwrap()[0]["Address"].clone();
+    let address = try_get(client, "/v1/agent/hosts").await.unwrap()[0]["Address"].clone();
     cluster.clients[0].kill();
     cluster.clients[0].restart().await;
     assert_eq!(
-        asked(&cluster.clients[0], "/v1/agent/hosts").await.unwrap()[0]["Address"],
+        try_get(&cluster.clients[0], "/v1/agent/hosts").await.unwrap()[0]["Address"],
         address,
         "it keeps its port"
     );

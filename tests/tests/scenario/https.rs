@@ -5,12 +5,12 @@ use nomadd_tests::{Agent, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_with_https_is_asked_with_certificates() {
-    let folder = tempfile::tempdir().unwrap();
-    let at = |name: &str| folder.path().join(name).display().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    let at = |name: &str| directory.path().join(name).display().to_string();
     for words in
         [&["tls", "ca", "create"][..], &["tls", "cert", "create", "-server"], &["tls", "cert", "create", "-cli"]]
     {
-        ctl("http://127.0.0.1:9", words, folder.path()).await.ok();
+        ctl("http://127.0.0.1:9", words, directory.path()).await.ok();
     }
     let configuration = format!(
         "enable_debug = true\ntls {{\n  http = true\n  verify_https_client = true\n  ca_file = \"{}\"\n  cert_file = \"{}\"\n  key_file = \"{}\"\n}}\n",
@@ -35,39 +35,41 @@ async fn an_agent_with_https_is_asked_with_certificates() {
     let members = ask(&address, &["server", "members"], &all).await.ok();
     assert!(members.contains("alive"), "{members}");
 
-    let told = async |address: &str, flags: &[&str], expected: &str| {
+    let reported = async |address: &str, flags: &[&str], expected: &str| {
         let asked = ask(address, &["server", "members"], flags).await.code(1);
         assert!(asked.err.starts_with(&format!("Error querying servers: {expected}")), "{}", asked.err);
     };
     let request = format!("Get \"{address}/v1/agent/members\": ");
-    told(
+    reported(
         &address,
         &[],
         &format!(
-            "{request}tls: failed to verify certificate: x509: certificate signed by unknown authority; name the CA"
+            "{request}tls: failed to verify certificate: x509: certificate signed by unknown authority; specify the CA"
         ),
     )
     .await;
-    let wanted = format!("{request}remote error: tls: certificate required; the agent wants a certificate of its CA");
-    told(&address, &["-ca-cert", &ca], &wanted).await;
-    told(&address, &["-tls-skip-verify"], &wanted).await;
-    told(
+    let wanted = format!(
+        "{request}remote error: tls: certificate required; the agent requires a client certificate from its CA"
+    );
+    reported(&address, &["-ca-cert", &ca], &wanted).await;
+    reported(&address, &["-tls-skip-verify"], &wanted).await;
+    reported(
         &address,
         &["-ca-cert", &ca, "-client-cert", &cert, "-client-key", &key, "-tls-server-name", "server.west.nomad"],
         &format!("{request}tls: failed to verify certificate: x509: certificate is valid for "),
     )
     .await;
-    told(
+    reported(
         &agent.address(),
         &[],
-        "Unexpected response code: 400 (Client sent an HTTP request to an HTTPS server.); use https:// in -address or NOMAD_ADDR",
+        "Client sent an HTTP request to an HTTPS server.; use https:// in -address or NOMAD_ADDR",
     )
     .await;
     let plain = Agent::start(&["-dev"], "").await;
     let spoken = plain.address().replace("http://", "https://");
     let asked = ask(&spoken, &["server", "members"], &all).await.code(1);
     assert!(
-        asked.err.contains("the agent does not speak TLS there: use http:// in -address or NOMAD_ADDR"),
+        asked.err.contains("the agent does not use TLS at this address: use http:// in -address or NOMAD_ADDR"),
         "{}",
         asked.err
     );
@@ -95,17 +97,17 @@ async fn an_agent_with_https_is_asked_with_certificates() {
     for file in
         ["nomad-agent-ca.pem", "nomad-agent-ca-key.pem", "global-server-nomad.pem", "global-server-nomad-key.pem"]
     {
-        std::fs::remove_file(folder.path().join(file)).unwrap();
+        std::fs::remove_file(directory.path().join(file)).unwrap();
     }
     agent.reload();
     until("the agent says that it keeps the old ones", || async {
         let log = agent.log();
-        if log.contains("the certificates were not read again, the old ones stay") { Ok(()) } else { Err(log) }
+        if log.contains("cannot reload the certificates; keeping the old ones") { Ok(()) } else { Err(log) }
     })
     .await;
     ask(&address, &["server", "members"], &["-ca-cert", &cert, "-tls-skip-verify"]).await.code(1);
     for words in [&["tls", "ca", "create"][..], &["tls", "cert", "create", "-server"]] {
-        ctl("http://127.0.0.1:9", words, folder.path()).await.ok();
+        ctl("http://127.0.0.1:9", words, directory.path()).await.ok();
     }
     agent.reload();
     until("the agent shows the new ones", || async {

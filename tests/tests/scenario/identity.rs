@@ -55,7 +55,7 @@ async fn a_secret_block_waits_for_its_variable_and_stays_out_of_events() {
     run(&agent, "app", &job("app", &format!("printf %s \"$PASSWORD\" > local/seen; {IDLE}"), &env("password"))).await;
     run(&agent, "typo", &job("typo", IDLE, &env("pasword"))).await;
     run(&agent, "leak", &job("leak", IDLE, secret).replace("/bin/sh", "/missing/${secret.db.password}")).await;
-    agent.order(&["var", "put", "db", "password=hunter2 #\"x\"\ny"]).await;
+    agent.ctl_with_retry(&["var", "put", "db", "password=hunter2 #\"x\"\ny"]).await;
 
     let allocation = until_status(&agent, "app", "running").await;
     until_file(&agent, &allocation, "local/seen", |text| text == "hunter2 #\"x\"\ny").await;

@@ -84,9 +84,9 @@ async fn each_task_may_have_its_own_user_and_cannot_gain_privileges() {
 
     // Invalid settings are reported at registration.
     for (more, expected) in [
-        ("nice = 30", "\"nice\" of driver \"exec\" must be in -20 … 19, not 30"),
+        ("nice = 30", "\"nice\" of driver \"exec\" must be between -20 and 19, not 30"),
         ("ulimit = { files = 5 }", "there is no such limit"),
-        ("io_write_bandwidth_max = { \"/srv\" = \"fast\" }", "no number like 5000000 or 5M"),
+        ("io_write_bandwidth_max = { \"/srv\" = \"fast\" }", "not a number like 5000000 or 5M"),
         ("seccomp = \"strict\"", "must be \"default\" or \"unconfined\""),
     ] {
         agent.file("wrong.nomad.hcl", &exec(&jobs::batch("wrong", 1, "exit 0"), more));
@@ -153,9 +153,9 @@ async fn isolated_tasks_outlive_a_killed_agent_and_everything_works_on_them() {
     agent.file("stays.nomad.hcl", &exec(&jobs::service("stays", 1, "", script), ""));
     agent.ctl(&["job", "run", "stays.nomad.hcl"]).await.ok();
     let id = agent.allocations("stays").await[0]["ID"].as_str().unwrap().to_owned();
-    let folder = agent.path().join("data/alloc").join(&id).join("t/local");
+    let directory = agent.path().join("data/alloc").join(&id).join("t/local");
     until("it has told its process id", || async {
-        match std::fs::read_to_string(folder.join("pid")) {
+        match std::fs::read_to_string(directory.join("pid")) {
             Ok(text) if text.trim() == "1" => Ok(()),
             other => Err(format!("{other:?}")),
         }
@@ -219,10 +219,10 @@ async fn a_class_runs_by_the_hosts_java_in_a_root_of_its_own() {
         |all: &[Value]| all.iter().any(|one| matches!(one["ClientStatus"].as_str(), Some("complete" | "failed")));
     let all = agent.allocations_until("runs", "it has ended", ended).await;
     let id = all[0]["ID"].as_str().unwrap();
-    let said = agent.ctl(&["alloc", "logs", "-stderr", id]).await.ok();
+    let printed = agent.ctl(&["alloc", "logs", "-stderr", id]).await.ok();
     let out = agent.ctl(&["alloc", "logs", id]).await.ok();
-    assert!(said.contains("user.dir = /\n") && said.contains("user.name = nobody"), "{said}");
-    assert!(all[0]["ClientStatus"] == "complete" || out.contains("eystore"), "{out}\n{said}");
+    assert!(printed.contains("user.dir = /\n") && printed.contains("user.name = nobody"), "{printed}");
+    assert!(all[0]["ClientStatus"] == "complete" || out.contains("eystore"), "{out}\n{printed}");
     // A missing class or JAR is reported at the start, because either may be created later.
     agent.file(
         "none.nomad.hcl",

@@ -11,7 +11,7 @@ pub fn batch(name: &str, count: usize, script: &str) -> String {
 }
 
 /// The same job with a very long `kill_timeout`.
-pub fn patient(job: &str) -> String {
+pub fn with_long_kill_timeout(job: &str) -> String {
     job.replace("kill_timeout = \"2s\"", "kill_timeout = \"30s\"")
 }
 
@@ -23,7 +23,7 @@ pub const ONCE: &str =
 pub fn job(name: &str, kind: &str, count: usize, inner: &str, script: &str) -> String {
     let task = task("t", script);
     format!(
-        "job \"{name}\" {{\n  type = \"{kind}\"\n  group \"g\" {{\n    count = {count}\n    ephemeral_disk {{\n      size = 10\n    }}\n{inner}\n{task}  }}\n}}\n"
+        "job \"{name}\" {{\n  type = \"{kind}\"\n  group \"g\" {{\n    count = {count}\n    ephemeral_disk {{\n      size = 16\n    }}\n{inner}\n{task}  }}\n}}\n"
     )
 }
 

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use nomadd_api::{ApiError, Request};
 use nomadd_tests::agent::free_port;
-use nomadd_tests::cluster::{asked, server, tls};
+use nomadd_tests::cluster::{server, tls, try_get};
 use nomadd_tests::ctl::ctl;
 use nomadd_tests::{Agent, until};
 use serde_json::{Value, json};
@@ -160,7 +160,7 @@ async fn a_region_copies_global_tokens_and_sends_their_writes_to_the_authoritati
     until("the regions know each other", || async {
         let join = Request::put("/v1/agent/join").query("address", east.serf_address());
         send(&west, ROOT, join).await.map_err(|(_, message)| message)?;
-        let regions = asked(&east, "/v1/regions").await?;
+        let regions = try_get(&east, "/v1/regions").await?;
         if regions == json!(["east", "west"]) { Ok(()) } else { Err(regions.to_string()) }
     })
     .await;

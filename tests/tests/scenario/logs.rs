@@ -23,10 +23,10 @@ async fn job_logs_are_searched_and_time_filters_need_a_journal() {
     for time in ["-since=10m", "-until=now", "-journal"] {
         let refused = logs(&[time]).await.code(1).err;
         assert!(refused.contains("client.journal is false"), "{refused}");
-        assert!(refused.contains("'nomadctl job logs web' shows what the log files have"), "{refused}");
+        assert!(refused.contains("'nomadctl job logs web' shows the log files"), "{refused}");
     }
     let wrong = logs(&["-since", "soon"]).await.code(1).err;
-    assert!(wrong.contains("\"soon\" is no time: say how long ago (10m, 2h30m, 3d)"), "{wrong}");
+    assert!(wrong.contains("\"soon\" is not a time: use a duration (10m, 2h30m, 3d)"), "{wrong}");
     let wrong = logs(&["-grep", "("]).await.code(1).err;
     assert!(wrong.contains("unclosed group"), "{wrong}");
     let wrong = logs(&["-f", "-until=now"]).await.code(1).err;
@@ -39,8 +39,8 @@ async fn job_logs_are_searched_and_time_filters_need_a_journal() {
         ("", "must provide the job's id"),
         ("job=web&type=all", "must provide log type"),
         ("job=web&since=x", "a number is expected"),
-        ("job=web&grep=(", "is no regular expression"),
-        (&long, "has more than 1000 bytes"),
+        ("job=web&grep=(", "is not a valid regular expression"),
+        (&long, "is longer than 1000 bytes"),
     ] {
         let request = nomadd_api::Request::get(format!("/v1/client/journal?{query}"));
         let error = api.call::<serde_json::Value>(request).await.unwrap_err().to_string();

@@ -29,9 +29,9 @@ async fn skip(agent: &Agent) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_runs_its_image_answers_on_its_ports_and_is_asked_to_power_down() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("guest.img"), image()).unwrap();
-    let place = folder.path().display();
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("guest.img"), image()).unwrap();
+    let place = directory.path().display();
     let agent = Agent::start(
         &["-dev"],
         &format!("plugin \"qemu\" {{\n  config {{\n    image_paths = [\"{place}\"]\n  }}\n}}\n"),
@@ -49,7 +49,7 @@ async fn a_machine_runs_its_image_answers_on_its_ports_and_is_asked_to_power_dow
             "Tasks": [{"Name": "t", "Driver": "qemu", "Config": config, "KillTimeout": timeout,
                 "LogConfig": {"MaxFiles": 1, "MaxFileSizeMB": 2}, "Resources": {"CPU": 10, "MemoryMB": 32}}]}]}})
     };
-    let image = folder.path().join("guest.img").display().to_string();
+    let image = directory.path().join("guest.img").display().to_string();
     // This guest ignores its power button, so only a graceful shutdown waits for it.
     let runs = |name: &'static str, graceful: bool, timeout: u64| {
         let config = json!({"image_path": image, "accelerator": "tcg", "graceful_shutdown": graceful,
@@ -79,7 +79,7 @@ async fn a_machine_runs_its_image_answers_on_its_ports_and_is_asked_to_power_dow
         let all = agent.allocations_until(name, "it has ended", ended).await;
         let events = all[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
         let last = events.iter().find(|event| event["Type"] == "Terminated").unwrap();
-        let waited = last["DisplayMessage"].as_str().unwrap().contains("did not end within its kill_timeout");
+        let waited = last["DisplayMessage"].as_str().unwrap().contains("did not exit within its kill_timeout");
         assert_eq!(waited, graceful, "{name}: {last}");
     }
     agent.file("bad.json", &job("bad", json!({"image_path": "/etc/passwd"}), 1_500_000_000).to_string());
@@ -87,7 +87,9 @@ async fn a_machine_runs_its_image_answers_on_its_ports_and_is_asked_to_power_dow
     let failed = |all: &[Value]| all.iter().any(|one| one["ClientStatus"] == "failed");
     let all = agent.allocations_until("bad", "it has failed", failed).await;
     assert!(
-        all[0]["TaskStates"].to_string().contains("neither in the task's folder nor in the agent's image_paths"),
+        all[0]["TaskStates"]
+            .to_string()
+            .contains("outside the task directory, the shared alloc directory and the agent's image_paths"),
         "{all:?}"
     );
 }
@@ -111,9 +113,9 @@ done
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_has_volumes_and_its_agent_shuts_it_down() {
-    let folder = tempfile::tempdir().unwrap();
-    let place = folder.path().display();
-    std::fs::write(folder.path().join("guest.img"), image()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let place = directory.path().display();
+    std::fs::write(directory.path().join("guest.img"), image()).unwrap();
     let text = format!(
         "client {{\n  host_volume \"data\" {{\n    path = \"{place}\"\n  }}\n}}\nplugin \"qemu\" {{\n  config {{\n    \
          image_paths = [\"{place}\"]\n  }}\n}}\n"
@@ -126,9 +128,9 @@ async fn a_machine_has_volumes_and_its_agent_shuts_it_down() {
     let kernel = Kernel::find();
     let mut initrd = Initrd::new(&kernel, GUEST);
     initrd.module(&kernel, "virtio_console");
-    let initrd_file = folder.path().join("initrd");
+    let initrd_file = directory.path().join("initrd");
     initrd.write(&initrd_file);
-    let config = json!({"image_path": folder.path().join("guest.img"), "accelerator": "tcg", "guest_agent": true,
+    let config = json!({"image_path": directory.path().join("guest.img"), "accelerator": "tcg", "guest_agent": true,
         "args": ["-kernel", kernel.image(), "-initrd", initrd_file, "-no-reboot",
             "-append", "console=ttyS0 quiet panic=-1 tsc=reliable no_timer_check"]});
     let job = json!({"Job": {"ID": "agent", "Name": "agent", "Type": "service", "Datacenters": ["*"], "TaskGroups": [{

@@ -45,7 +45,7 @@ async fn a_drain_moves_what_may_move_and_takes_the_rest_at_its_deadline() {
     let sooner = ["node", "drain", "-enable", "-deadline=1ms", "-m", "new kernel", "-self", "-yes", "-detach"];
     agent.ctl(&sooner).await.ok();
     assert!(monitor.ends().await.success());
-    let told = monitor.printed();
+    let reported = monitor.printed();
     for part in [
         "marked for migration",
         "draining",
@@ -53,7 +53,7 @@ async fn a_drain_moves_what_may_move_and_takes_the_rest_at_its_deadline() {
         &format!("Drain complete for node {node}"),
         &format!("All allocations on node {node:?} have stopped"),
     ] {
-        assert!(told.contains(part), "{part:?} is missing:\n{told}");
+        assert!(reported.contains(part), "{part:?} is missing:\n{reported}");
     }
     agent.allocations_until("web", "both have left", |all| running(all) == 0).await;
 

@@ -1,6 +1,6 @@
 //! Periodic jobs with the real programs: the example, and launches across the loss of the leader.
 
-use nomadd_tests::cluster::asked;
+use nomadd_tests::cluster::try_get;
 use nomadd_tests::{Agent, Cluster, until};
 
 use super::jobs;
@@ -10,7 +10,7 @@ const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/cron/dis
 /// The IDs of a job's launches, once there are at least `count`.
 async fn children(agent: &Agent, parent: &str, count: usize) -> Vec<String> {
     until("the job has launched", || async {
-        let all = asked(agent, &format!("/v1/jobs?prefix={parent}/periodic-")).await?;
+        let all = try_get(agent, &format!("/v1/jobs?prefix={parent}/periodic-")).await?;
         let ids: Vec<String> =
             all.as_array().unwrap().iter().map(|job| job["ID"].as_str().unwrap().to_owned()).collect();
         if ids.len() >= count { Ok(ids) } else { Err(all.to_string()) }
@@ -33,7 +33,7 @@ async fn the_cron_example_is_forced_once_and_its_child_is_collected() {
     let status = agent.ctl(&["job", "status", "disk-report"]).await.ok();
     assert!(status.contains("Next Periodic Launch") && status.contains(&child), "{status}");
     agent.ctl(&["system", "gc"]).await.ok();
-    assert!(asked(&agent, &format!("/v1/job/{child}")).await.is_err());
+    assert!(try_get(&agent, &format!("/v1/job/{child}")).await.is_err());
     assert_eq!(agent.get("/v1/job/disk-report").await["Status"], "running");
 }
 
@@ -45,7 +45,7 @@ async fn no_second_is_lost_when_the_leader_dies() {
     let text =
         jobs::batch("tick", 1, "true").replacen("group ", "periodic {\n crons = [\"* * * * * * *\"]\n }\n group ", 1);
     cluster.servers[survivor].file("tick.nomad.hcl", &text);
-    cluster.servers[survivor].order(&["job", "run", "tick.nomad.hcl"]).await;
+    cluster.servers[survivor].ctl_with_retry(&["job", "run", "tick.nomad.hcl"]).await;
     children(&cluster.servers[survivor], "tick", 1).await;
     cluster.servers[leader].kill();
     cluster.leader().await;

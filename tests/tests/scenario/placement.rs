@@ -70,6 +70,6 @@ async fn a_follower_places_for_a_leader_that_has_no_workers() {
     .await;
     let client = &cluster.clients[0];
     client.file("web.nomad.hcl", &jobs::service("web", 1, "", "exec sleep 1000"));
-    client.order(&["job", "run", "-detach", "web.nomad.hcl"]).await;
+    client.ctl_with_retry(&["job", "run", "-detach", "web.nomad.hcl"]).await;
     until_running(client, "web", 1).await;
 }

@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 
-use nomadd_tests::cluster::{More, asked, client, server, tls};
+use nomadd_tests::cluster::{ExtraConfig, client, server, tls, try_get};
 use nomadd_tests::ctl::{ctl, table};
 use nomadd_tests::{Agent, Cluster, until};
 
@@ -27,7 +27,7 @@ async fn write(agent: &Agent, name: &str) {
 /// Waits until an agent shows `count` namespaces in addition to the default one.
 async fn until_written(agent: &Agent, count: usize) {
     until("all that was acknowledged is there", || async {
-        let listed = asked(agent, "/v1/namespaces").await?;
+        let listed = try_get(agent, "/v1/namespaces").await?;
         if listed.as_array().map(Vec::len) == Some(count + 1) { Ok(()) } else { Err(listed.to_string()) }
     })
     .await;
@@ -42,11 +42,11 @@ async fn until_healthy(agent: &Agent) {
 }
 
 /// Creates a CA and server and client certificates in a directory.
-async fn certificates(folder: &Path) {
+async fn certificates(directory: &Path) {
     let nobody = "http://127.0.0.1:1";
-    ctl(nobody, &["tls", "ca", "create"], folder).await.ok();
+    ctl(nobody, &["tls", "ca", "create"], directory).await.ok();
     for role in ["-server", "-client"] {
-        ctl(nobody, &["tls", "cert", "create", role], folder).await.ok();
+        ctl(nobody, &["tls", "cert", "create", role], directory).await.ok();
     }
 }
 
@@ -58,10 +58,10 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// A client with the certificates of a directory.
-fn client_with(name: &str, servers: &[Agent], folder: &Path) -> Agent {
+fn client_with(name: &str, servers: &[Agent], directory: &Path) -> Agent {
     let agent = client(name, servers);
     let text = std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap();
-    agent.file("agent.hcl", &(tls(folder, "client") + &text));
+    agent.file("agent.hcl", &(tls(directory, "client") + &text));
     agent
 }
 
@@ -71,7 +71,7 @@ async fn reload(cluster: &Cluster, time: usize) {
         agent.reload();
         until("the agent has read its files again", || async {
             let log = agent.log();
-            assert!(!log.contains("the certificates were not read again"), "{log}");
+            assert!(!log.contains("cannot reload the certificates"), "{log}");
             if log.matches("configuration reloaded").count() == time { Ok(()) } else { Err(log) }
         })
         .await;
@@ -118,21 +118,21 @@ async fn the_last_of_three_servers_leads_again_and_takes_a_new_one_in() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_cluster_is_moved_to_tls_one_agent_after_the_other() {
     // The client keeps its tasks however long it is away.
-    let more = More { server: "  heartbeat_grace = \"10m\"\n".to_owned(), ..More::default() };
+    let more = ExtraConfig { server: "  heartbeat_grace = \"10m\"\n".to_owned(), ..ExtraConfig::default() };
     let Cluster { servers, clients } = Cluster::form_with(3, 1, &more).await;
     let mut agents: Vec<Agent> = servers.into_iter().chain(clients).collect();
     agents[3].file("held.nomad.hcl", &jobs::service("held", 1, "", "exec sleep 1000"));
-    agents[3].order(&["job", "run", "-detach", "held.nomad.hcl"]).await;
+    agents[3].ctl_with_retry(&["job", "run", "-detach", "held.nomad.hcl"]).await;
     let held = until_running(&agents[3], "held", 1).await;
-    let folder = tempfile::tempdir().unwrap();
-    certificates(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    certificates(directory.path()).await;
 
     let read = |agent: &Agent| std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap();
     let before: Vec<String> = agents.iter().map(read).collect();
     let mut written = 0;
     for begin in ["tls {\n  rpc_upgrade_mode = true\n", "tls {\n"] {
         for (at, text) in before.iter().enumerate() {
-            let block = tls(folder.path(), if at < 3 { "server" } else { "client" });
+            let block = tls(directory.path(), if at < 3 { "server" } else { "client" });
             agents[at].file("agent.hcl", &(block.replace("tls {\n", begin) + text));
             agents[at].interrupt();
             // Agents with and without TLS reach the leader, also when the leader was the one restarted.
@@ -152,12 +152,12 @@ async fn a_running_cluster_is_moved_to_tls_one_agent_after_the_other() {
     let all = agents[3].allocations("held").await;
     assert_eq!((all.len(), &all[0]["TaskStates"]["t"]["Restarts"]), (1, &0.into()), "{all:?}");
     for server in &agents[..3] {
-        let mut stranger = TcpStream::connect(server.rpc_address()).unwrap();
-        stranger.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
+        let mut outsider = TcpStream::connect(server.rpc_address()).unwrap();
+        outsider.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
         let mut answer = Vec::new();
-        stranger.read_to_end(&mut answer).unwrap();
+        outsider.read_to_end(&mut answer).unwrap();
         let answer = String::from_utf8_lossy(&answer);
-        assert!(answer.contains("it takes only TLS connections"), "{answer}");
+        assert!(answer.contains("it accepts only TLS connections"), "{answer}");
     }
 }
 
@@ -167,12 +167,15 @@ async fn a_new_ca_takes_the_place_of_the_old_one_while_connections_go_on() {
     certificates(old.path()).await;
     certificates(new.path()).await;
     copy(old.path(), used.path());
-    let more =
-        More { of_servers: tls(used.path(), "server"), of_clients: tls(used.path(), "client"), ..More::default() };
+    let more = ExtraConfig {
+        of_servers: tls(used.path(), "server"),
+        of_clients: tls(used.path(), "client"),
+        ..ExtraConfig::default()
+    };
     let mut cluster = Cluster::form_with(3, 1, &more).await;
     let first = &cluster.servers[0];
     first.file("held.nomad.hcl", &jobs::service("held", 1, "", "exec sleep 1000"));
-    first.order(&["job", "run", "-detach", "held.nomad.hcl"]).await;
+    first.ctl_with_retry(&["job", "run", "-detach", "held.nomad.hcl"]).await;
     let running = until_running(first, "held", 1).await;
     let id = running[0].0.as_str();
     let in_task = |script: &'static str| ["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", script];
@@ -186,7 +189,7 @@ async fn a_new_ca_takes_the_place_of_the_old_one_while_connections_go_on() {
     let session = first.follow("session", &in_task(waits));
     session.prints("open").await;
 
-    let ca = |folder: &Path| std::fs::read_to_string(folder.join(CA)).unwrap();
+    let ca = |directory: &Path| std::fs::read_to_string(directory.join(CA)).unwrap();
     let both = ca(old.path()) + &ca(new.path());
     std::fs::write(used.path().join(CA), &both).unwrap();
     reload(&cluster, 1).await;

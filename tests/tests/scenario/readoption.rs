@@ -27,9 +27,9 @@ async fn tasks_outlive_a_killed_agent_and_are_adopted() {
     let counts = id(&agent.allocations_until("counts", "it runs", running).await);
     let ends = id(&agent.allocations_until("ends", "it runs", running).await);
     let all = agent.path().join("data/alloc");
-    let folder = |id: &str| all.join(id).join("t/local");
-    let (counting, ending) = (pid(&folder(&counts)).await, pid(&folder(&ends)).await);
-    let go = folder(&ends).join("go");
+    let directory = |id: &str| all.join(id).join("t/local");
+    let (counting, ending) = (pid(&directory(&counts)).await, pid(&directory(&ends)).await);
+    let go = directory(&ends).join("go");
 
     agent.kill();
     assert!(process::runs(counting) && process::runs(ending), "both tasks go on without nomadd");
@@ -50,7 +50,7 @@ async fn tasks_outlive_a_killed_agent_and_are_adopted() {
     assert_eq!(words.trim(), "last words");
 
     // The one that runs is the same process, and everything works on it.
-    assert_eq!(pid(&folder(&counts)).await, counting);
+    assert_eq!(pid(&directory(&counts)).await, counting);
     assert!(process::runs(counting));
     let answered = agent
         .ctl(&["alloc", "exec", "-i=false", "-t=false", &counts, "/bin/sh", "-c", "cat $NOMAD_TASK_DIR/pid"])
@@ -79,8 +79,8 @@ fn id(all: &[Value]) -> String {
 }
 
 /// The PID that a task has written into its directory.
-async fn pid(folder: &std::path::Path) -> u32 {
-    let file = folder.join("pid");
+async fn pid(directory: &std::path::Path) -> u32 {
+    let file = directory.join("pid");
     until("the task has told its process id", || async {
         std::fs::read_to_string(&file)
             .map_err(|error| error.to_string())?

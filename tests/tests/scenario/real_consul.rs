@@ -102,7 +102,7 @@ async fn services_and_templates_use_the_sites_consul_and_outlast_its_outage() {
     let _process = consul(port).unwrap();
     until_passing(port, 1).await;
     assert_eq!(agent.allocations("app").await[0]["TaskStates"]["t"]["Restarts"], 0);
-    agent.order(&["job", "stop", "-detach", "app"]).await;
+    agent.ctl_with_retry(&["job", "stop", "-detach", "app"]).await;
     until("the service is deregistered", || async {
         let (_, body) = curl(&[&format!("http://127.0.0.1:{port}/v1/agent/services")]).await;
         if body.trim() == "{}" { Ok(()) } else { Err(body) }

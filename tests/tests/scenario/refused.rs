@@ -12,20 +12,20 @@ fn start(arguments: &[&str]) -> Output {
 
 #[track_caller]
 fn refused(output: &Output, parts: &[&str]) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{printed}");
     for part in parts {
-        assert!(said.contains(part), "{part:?} is missing: {said}");
+        assert!(printed.contains(part), "{part:?} is missing: {printed}");
     }
-    assert!(!said.contains("panicked"), "{said}");
+    assert!(!printed.contains("panicked"), "{printed}");
 }
 
 #[test]
 fn a_port_in_use_is_refused() {
     let foreign = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = foreign.local_addr().unwrap().port();
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("agent.hcl");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("agent.hcl");
     std::fs::write(&file, format!("ports {{\n  http = {port}\n}}\n")).unwrap();
     let output = start(&["-dev", &format!("-config={}", file.display())]);
     refused(&output, &[&format!("127.0.0.1:{port}"), "in use", "ports.http"]);
@@ -46,8 +46,8 @@ async fn a_data_directory_in_use_is_refused() {
 
 #[test]
 fn a_wrong_configuration_is_refused_with_its_place() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("agent.hcl");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("agent.hcl");
     let cases = [
         ("server {\n  enabled = \"perhaps\"\n}\n", vec!["agent.hcl:2", "enabled", "perhaps"]),
         ("audit {\n  enabled = true\n}\n", vec!["audit"]),
@@ -63,11 +63,11 @@ fn a_wrong_configuration_is_refused_with_its_place() {
 
 #[test]
 fn an_unwritable_data_directory_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let blocker = folder.path().join("file");
+    let directory = tempfile::tempdir().unwrap();
+    let blocker = directory.path().join("file");
     std::fs::write(&blocker, "").unwrap();
     let (http, rpc) = (free_port(), free_port());
-    let file = folder.path().join("agent.hcl");
+    let file = directory.path().join("agent.hcl");
     let text = format!(
         "data_dir = \"{}/data\"\nbind_addr = \"127.0.0.1\"\nports {{\n  http = {http}\n  rpc = {rpc}\n}}\nserver {{\n  enabled = true\n}}\n",
         blocker.display()

@@ -1,7 +1,7 @@
 //! Two federated regions: requests are forwarded between them, and their servers stay in separate Raft clusters.
 
 use nomadd_api::Request;
-use nomadd_tests::cluster::{asked, client, server};
+use nomadd_tests::cluster::{client, server, try_get};
 use nomadd_tests::{Agent, until};
 use serde_json::Value;
 
@@ -36,7 +36,7 @@ fn of_region(mut agent: Agent, region: &str) -> Agent {
 
 async fn leads(agent: &Agent) {
     until("it leads", || async {
-        match asked(agent, "/v1/status/leader").await? {
+        match try_get(agent, "/v1/status/leader").await? {
             Value::String(leader) if !leader.is_empty() => Ok(()),
             other => Err(other.to_string()),
         }
@@ -52,7 +52,7 @@ async fn a_request_for_another_region_is_answered_there() {
     leads(&east).await;
     let worker = of_region(client("c1", std::slice::from_ref(&west)), "west");
     until("the client is ready", || async {
-        let nodes = asked(&west, "/v1/nodes").await?;
+        let nodes = try_get(&west, "/v1/nodes").await?;
         if nodes[0]["Status"] == "ready" { Ok(()) } else { Err(nodes.to_string()) }
     })
     .await;
@@ -64,7 +64,7 @@ async fn a_request_for_another_region_is_answered_there() {
     joined(&east, &west).await;
     until("both know both regions", || async {
         for agent in [&east, &west] {
-            let regions = asked(agent, "/v1/regions").await?;
+            let regions = try_get(agent, "/v1/regions").await?;
             if regions != serde_json::json!(["east", "west"]) {
                 return Err(regions.to_string());
             }
@@ -77,12 +77,12 @@ async fn a_request_for_another_region_is_answered_there() {
     let file = east.file("there.nomad.hcl", JOB);
     east.ctl(&["job", "run", "-detach", file.to_str().unwrap()]).await.ok();
     let stubs = until("it runs in the west", || async {
-        let found = asked(&east, "/v1/job/there/allocations?region=west").await?;
+        let found = try_get(&east, "/v1/job/there/allocations?region=west").await?;
         if found[0]["ClientStatus"] == "running" { Ok(found) } else { Err(found.to_string()) }
     })
     .await;
     assert_eq!(stubs[0]["NodeName"], "c1");
-    assert_eq!(asked(&east, "/v1/jobs").await.unwrap(), serde_json::json!([]));
+    assert_eq!(try_get(&east, "/v1/jobs").await.unwrap(), serde_json::json!([]));
     let id = stubs[0]["ID"].as_str().unwrap();
     until("its log is read through the east", || async {
         let log = east.ctl(&["alloc", "logs", "-region", "west", id]).await;
@@ -90,17 +90,17 @@ async fn a_request_for_another_region_is_answered_there() {
     })
     .await;
     // The client of the west answers for the east, too.
-    let own = asked(&worker, "/v1/jobs?region=east").await.unwrap();
+    let own = try_get(&worker, "/v1/jobs?region=east").await.unwrap();
     assert_eq!(own, serde_json::json!([]));
 
     for (agent, name) in [(&east, "e1.east"), (&west, "w1.west")] {
-        let servers = asked(agent, "/v1/operator/raft/configuration").await.unwrap();
+        let servers = try_get(agent, "/v1/operator/raft/configuration").await.unwrap();
         let servers = servers["Servers"].as_array().unwrap();
         assert!(servers.len() == 1 && servers[0]["Node"] == name, "{servers:?}");
     }
     east.ctl(&["job", "stop", "-region", "west", "-detach", "there"]).await.ok();
     until("it ended in the west", || async {
-        let found = asked(&west, "/v1/job/there/allocations").await?;
+        let found = try_get(&west, "/v1/job/there/allocations").await?;
         if found[0]["ClientStatus"] == "complete" { Ok(()) } else { Err(found.to_string()) }
     })
     .await;
@@ -109,7 +109,7 @@ async fn a_request_for_another_region_is_answered_there() {
     let join = format!("  start_join = [\"{}\"]\n", west.serf_address());
     let north = of_region(server("n1", 1, &join), "north");
     until("the new one knows all regions", || async {
-        let regions = asked(&north, "/v1/regions").await?;
+        let regions = try_get(&north, "/v1/regions").await?;
         if regions == serde_json::json!(["east", "north", "west"]) { Ok(()) } else { Err(regions.to_string()) }
     })
     .await;

@@ -85,7 +85,7 @@ async fn the_canary_example_is_promoted_and_a_later_canary_is_rolled_back() {
     assert!(before.iter().any(|one| one["ID"] == waiting["TaskGroups"]["web"]["PlacedCanaries"][0]));
     tags(&agent, &["live"; 3]).await;
     let again = agent.ctl(&["job", "promote", "canary"]).await.code(1).err;
-    assert!(again.contains("500 (can't promote terminal deployment)"), "{again}");
+    assert!(again.contains(": can't promote terminal deployment"), "{again}");
 
     agent.ctl(&["job", "run", "-detach", "-var", "version=3", EXAMPLE]).await.ok();
     let third = deployment(&agent, "canary", 2, |_| true).await;
@@ -122,7 +122,7 @@ async fn manual_health_decides_a_deployment() {
         submit(&agent, "service", update, &format!("exec sleep 100{version}")).await;
         let running = runs(&agent, "web", &[version; 2]).await;
         let why = agent.ctl(&["job", "why", "web"]).await.out;
-        assert!(why.contains("health to be set by hand"), "{why}");
+        assert!(why.contains("health to be set manually"), "{why}");
         let found = ends(&agent, version, "running").await;
         let body = json!({ "DeploymentID": found["ID"], list: running.iter().map(id).collect::<Vec<_>>() });
         assert_eq!(

@@ -13,9 +13,9 @@ const CLEAR_KEY: [u8; 9] = [0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20
 /// The length of the keystore file's header.
 const KEYSTORE_HEAD: usize = 8;
 
-fn files(folder: &Path) -> Vec<PathBuf> {
+fn files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for path in std::fs::read_dir(folder).unwrap().flatten().map(|entry| entry.path()) {
+    for path in std::fs::read_dir(directory).unwrap().flatten().map(|entry| entry.path()) {
         if path.is_dir() && !path.is_symlink() { found.extend(files(&path)) } else { found.push(path) }
     }
     found

@@ -26,9 +26,12 @@ async fn a_restored_snapshot_brings_back_what_was_there() {
         waiting.push(tokio::spawn(async move { api.bytes(news).await.unwrap().meta.index > seen }));
     }
     agent.ctl(&["operator", "snapshot", "restore", "state.snap"]).await.ok();
-    for told in waiting {
-        let told = tokio::time::timeout(Duration::from_secs(60), told).await;
-        assert!(told.unwrap().unwrap(), "who waits for news is told at once, also of what is as old as the snapshot");
+    for reported in waiting {
+        let reported = tokio::time::timeout(Duration::from_secs(60), reported).await;
+        assert!(
+            reported.unwrap().unwrap(),
+            "who waits for news is told at once, also of what is as old as the snapshot"
+        );
     }
     until("the old state is back", || async {
         let listed = agent.ctl(&["job", "status"]).await.ok();

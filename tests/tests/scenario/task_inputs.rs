@@ -64,7 +64,7 @@ async fn the_payload_and_artifacts_are_written_once_also_across_an_agent_restart
 
     agent.kill();
     agent.restart().await;
-    agent.order(&["alloc", "restart", allocation["ID"].as_str().unwrap()]).await;
+    agent.ctl_with_retry(&["alloc", "restart", allocation["ID"].as_str().unwrap()]).await;
     until_file(&agent, &allocation, "local/starts", |text| text == "work datahello\nwork edited hello\n").await;
     assert_eq!(requests.load(Ordering::SeqCst), 1);
 }

@@ -26,7 +26,7 @@ fn template(destination: &str, data: &str, more: &str) -> String {
 }
 
 async fn put(agent: &Agent, value: &str) {
-    agent.order(&["var", "put", "-force", "app", &format!("value={value}")]).await;
+    agent.ctl_with_retry(&["var", "put", "-force", "app", &format!("value={value}")]).await;
 }
 
 async fn until_event(agent: &Agent, name: &str, text: &str) -> serde_json::Value {

@@ -41,14 +41,14 @@ async fn a_destructive_update_replaces_no_more_at_once_than_max_parallel() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_is_restarted_one_allocation_after_the_other() {
     let agent = Agent::dev().await;
-    let folder = tempfile::tempdir().unwrap();
-    let log = folder.path().join("log");
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("log");
     let place = log.display();
     let script = format!(
         "trap 'echo told >> {place}; sleep 1; echo ends >> {place}; exit 0' INT TERM\necho up >> {place}\n\
          while :; do sleep 0.05; done"
     );
-    agent.file("web.nomad.hcl", &jobs::patient(&jobs::service("web", 2, "", &script)));
+    agent.file("web.nomad.hcl", &jobs::with_long_kill_timeout(&jobs::service("web", 2, "", &script)));
     agent.ctl(&["job", "run", "web.nomad.hcl"]).await.ok();
     until("both have set their traps", || async {
         let written = std::fs::read_to_string(&log).unwrap_or_default();
@@ -65,8 +65,8 @@ async fn a_job_is_restarted_one_allocation_after_the_other() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_version_begins_on_a_node_when_the_one_before_has_ended() {
     let agent = Agent::dev().await;
-    let folder = tempfile::tempdir().unwrap();
-    let place = folder.path().display();
+    let directory = tempfile::tempdir().unwrap();
+    let place = directory.path().display();
     // Both use the same port and directory, as databases do, and each is slow to stop.
     let network =
         format!("network {{\n  port \"db\" {{\n    static = {}\n  }}\n}}\n", nomadd_tests::agent::free_port());
@@ -75,12 +75,12 @@ async fn a_new_version_begins_on_a_node_when_the_one_before_has_ended() {
             "mkdir {place}/lock || echo twice >> {place}/log\ntrap 'sleep 1; rmdir {place}/lock; exit 0' INT TERM\n\
              echo {word} >> {place}/log\nwhile :; do sleep 0.05; done"
         );
-        jobs::patient(&jobs::service("db", 1, &network, &script))
+        jobs::with_long_kill_timeout(&jobs::service("db", 1, &network, &script))
     };
     // A process runs a little before it has set its trap, and then written something.
     let written = async |expected: &str| {
         until("each has written once", || async {
-            let log = std::fs::read_to_string(folder.path().join("log")).unwrap_or_default();
+            let log = std::fs::read_to_string(directory.path().join("log")).unwrap_or_default();
             if log == expected { Ok(()) } else { Err(log) }
         })
         .await;

@@ -77,19 +77,19 @@ async fn an_upgrade_from_the_previous_release_replaces_no_task() {
         let lines = log(&agent, id, log(&agent, id, before.len()).await.len() + 2).await;
         assert!(lines.iter().enumerate().all(|(n, line)| *line == format!("{first_run} {n}")), "{name}: {lines:?}");
         let session = ["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", "cat $NOMAD_TASK_DIR/run"];
-        assert_eq!(agent.order(&session).await.trim(), first_run, "{name}");
+        assert_eq!(agent.ctl_with_retry(&session).await.trim(), first_run, "{name}");
         let all = agent.allocations(name).await;
         assert_eq!((all.len(), &all[0]["ClientStatus"]), (1, &"running".into()), "{name}");
         assert_eq!(all[0]["TaskStates"]["t"]["Restarts"], 0, "{name}: {}", events(&all[0]));
 
         // The next run is this release's, in the directories and under the cgroup names of the old one.
-        agent.order(&["alloc", "restart", id]).await;
+        agent.ctl_with_retry(&["alloc", "restart", id]).await;
         until("the task runs again", || async {
             let last = log(&agent, id, 1).await.pop().unwrap();
             if last.starts_with(first_run) { Err(last) } else { Ok(()) }
         })
         .await;
-        agent.order(&["job", "stop", "-detach", name]).await;
+        agent.ctl_with_retry(&["job", "stop", "-detach", name]).await;
         until_status(&agent, name, "complete").await;
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use nomadd_tests::cluster::asked;
+use nomadd_tests::cluster::try_get;
 use nomadd_tests::hosts::{Host, Network};
 use nomadd_tests::{Agent, Cluster, until};
 use serde_json::Value;
@@ -60,11 +60,11 @@ async fn hosts(clients: usize, more: &str) -> Hosts {
         all.push((host, client));
     }
     for (_, client) in &all {
-        until("the client's API answers", || async { asked(client, "/v1/agent/self").await }).await;
+        until("the client's API answers", || async { try_get(client, "/v1/agent/self").await }).await;
     }
     let hosts = Hosts { network, server, clients: all };
     until("all nodes are ready", || async {
-        let nodes = asked(&hosts.server, "/v1/nodes").await?;
+        let nodes = try_get(&hosts.server, "/v1/nodes").await?;
         let ready = nodes.as_array().into_iter().flatten().filter(|node| node["Status"] == "ready").count();
         if ready == clients { Ok(()) } else { Err(nodes.to_string()) }
     })
@@ -73,14 +73,14 @@ async fn hosts(clients: usize, more: &str) -> Hosts {
 }
 
 async fn node(server: &Agent, name: &str) -> Result<Value, String> {
-    let nodes = asked(server, "/v1/nodes").await?;
+    let nodes = try_get(server, "/v1/nodes").await?;
     let found = nodes.as_array().into_iter().flatten().find(|node| node["Name"] == name).cloned();
     found.ok_or_else(|| nodes.to_string())
 }
 
 /// Where the job's allocation runs.
 async fn runs_on(server: &Agent) -> Result<String, String> {
-    let listed = asked(server, "/v1/job/one/allocations").await?;
+    let listed = try_get(server, "/v1/job/one/allocations").await?;
     let runs = |stub: &&Value| stub["ClientStatus"] == "running" && stub["DesiredStatus"] == "run";
     let running = listed.as_array().into_iter().flatten().find(runs);
     running.and_then(|stub| stub["NodeName"].as_str()).map(str::to_owned).ok_or_else(|| listed.to_string())
@@ -148,11 +148,11 @@ async fn an_agent_that_restarts_is_waited_for_and_nothing_is_replaced() {
         assert!(killed.elapsed() < Duration::from_secs(300), "{events}");
         hosts.clients[place].1.interrupt();
         hosts.clients[place].1.restart().await;
-        events = asked(&hosts.server, &format!("/v1/node/{id}")).await.unwrap()["Events"].to_string();
+        events = try_get(&hosts.server, &format!("/v1/node/{id}")).await.unwrap()["Events"].to_string();
         assert!(!events.contains("Node heartbeat missed"), "{events}");
     }
     assert_eq!(runs_on(&hosts.server).await.unwrap(), name);
-    let allocations = asked(&hosts.server, "/v1/job/one/allocations").await.unwrap();
+    let allocations = try_get(&hosts.server, "/v1/job/one/allocations").await.unwrap();
     assert_eq!(allocations.as_array().unwrap().len(), 1, "{allocations}");
 }
 
@@ -161,7 +161,7 @@ async fn a_server_that_does_not_come_back_is_removed() {
     let mut cluster = Cluster::form(3, 0).await;
     let leader = cluster.leader().await;
     let soon = ["operator", "autopilot", "set-config", "-server-stabilization-time", "1s"];
-    cluster.servers[leader].order(&soon).await;
+    cluster.servers[leader].ctl_with_retry(&soon).await;
     cluster.servers[(leader + 1) % 3].kill();
     until_peers(&cluster.servers[leader], 2).await;
 }

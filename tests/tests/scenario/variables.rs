@@ -54,9 +54,9 @@ async fn a_lock_has_one_holder_whose_command_stops_when_it_is_lost() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_with_its_exported_keys_is_readable_on_a_new_server() {
     let old = Agent::durable().await;
-    old.order(&["var", "put", "app/first", "password=before-rotation"]).await;
+    old.ctl_with_retry(&["var", "put", "app/first", "password=before-rotation"]).await;
     old.ctl(&["operator", "root", "keyring", "rotate", "-now"]).await.ok();
-    old.order(&["var", "put", "app/second", "password=after-rotation"]).await;
+    old.ctl_with_retry(&["var", "put", "app/second", "password=after-rotation"]).await;
     old.ctl(&["operator", "snapshot", "save", "state.snap"]).await.ok();
     old.ctl(&["operator", "root", "keyring", "export", "keys.json"]).await.ok();
     old.ctl(&["operator", "root", "keyring", "export", "keys.json"]).await.code(1);

@@ -7,8 +7,8 @@ use super::{isolated, jobs};
 
 /// An agent with two volumes below its directory, one of them read-only.
 async fn agent() -> (Agent, tempfile::TempDir) {
-    let folder = tempfile::Builder::new().prefix("nomadd-test-volumes-").tempdir().unwrap();
-    let (data, fixed) = (folder.path().join("data"), folder.path().join("fixed"));
+    let directory = tempfile::Builder::new().prefix("nomadd-test-volumes-").tempdir().unwrap();
+    let (data, fixed) = (directory.path().join("data"), directory.path().join("fixed"));
     for place in [&data, &fixed] {
         std::fs::create_dir(place).unwrap();
         std::fs::set_permissions(place, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
@@ -22,7 +22,7 @@ async fn agent() -> (Agent, tempfile::TempDir) {
     );
     let agent = Agent::start(&["-dev"], &text).await;
     agent.node_ready().await;
-    (agent, folder)
+    (agent, directory)
 }
 
 const VOLUMES: &str = "volume \"d\" {\n  type = \"host\"\n  source = \"data\"\n}\nvolume \"f\" {\n  type = \"host\"\n  \
@@ -113,7 +113,7 @@ async fn unavailable_volumes_are_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn volumes_come_and_go_with_the_configuration_while_tasks_run() {
-    let (agent, folder) = agent().await;
+    let (agent, directory) = agent().await;
     let wants = |name: &str| format!("volume \"v\" {{\n  type = \"host\"\n  source = \"{name}\"\n}}\n");
     agent.file("old.nomad.hcl", &jobs::service("old", 1, &wants("data"), "while :; do sleep 0.1; done"));
     agent.ctl(&["job", "run", "old.nomad.hcl"]).await.ok();
@@ -125,7 +125,7 @@ async fn volumes_come_and_go_with_the_configuration_while_tasks_run() {
     })
     .await;
 
-    let fresh = folder.path().join("fresh");
+    let fresh = directory.path().join("fresh");
     let file = agent.path().join("agent.hcl");
     let before = std::fs::read_to_string(&file).unwrap();
     let text = before.replace("\"data\"", "\"fresh\"").replace("/data\"", "/fresh\"");
@@ -134,8 +134,8 @@ async fn volumes_come_and_go_with_the_configuration_while_tasks_run() {
     agent.reload();
     until("a volume without its folder changes nothing", || async {
         let log = agent.log();
-        let told = log.contains("the host volumes were not changed") && log.contains(&fresh.display().to_string());
-        if told { Ok(()) } else { Err(log) }
+        let reported = log.contains("the host volumes were not changed") && log.contains(&fresh.display().to_string());
+        if reported { Ok(()) } else { Err(log) }
     })
     .await;
     let node = agent.get("/v1/nodes").await[0]["ID"].as_str().unwrap().to_owned();

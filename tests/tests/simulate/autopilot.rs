@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nomadd_raft::{MembershipError, PeerHealth, Raft, ServerId};
-use nomadd_server::autopilot::{Action, Known, Memory, Presence, Seat, decide};
-use nomadd_server::operator::{self, Named};
+use nomadd_server::autopilot::{Action, GossipStatus, HealthHistory, RaftMember, ServerStatus, decide};
+use nomadd_server::operator::{self, PeerRef};
 use nomadd_server::{Caller, Server};
 
 use super::net::Net;
@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One server's gossip view of the others.
 #[derive(Default)]
-struct Gossip(BTreeMap<ServerId, (nomadd_raft::Server, Presence)>);
+struct Gossip(BTreeMap<ServerId, (nomadd_raft::Server, GossipStatus)>);
 
 impl Gossip {
     /// Updates the view with a delay, and occasionally marks a live server as dead.
@@ -28,28 +28,28 @@ impl Gossip {
         // A server that came back with a new ID replaces its old entry.
         self.0.retain(|id, _| pool.contains_key(id));
         for (other, server) in pool {
-            let heard = other == id || net.is_reachable(address, &server.address) && !net.random.chance(5);
+            let received = other == id || net.is_reachable(address, &server.address) && !net.random.chance(5);
             let before = self.0.get(&other).map(|(_, presence)| *presence);
             let presence = match before {
                 Some(before) if other != id && net.random.chance(500) => before,
-                _ if heard => Presence::Alive,
-                _ => Presence::Failed,
+                _ if received => GossipStatus::Alive,
+                _ => GossipStatus::Failed,
             };
             self.0.insert(other, (server, presence));
         }
     }
 
     /// The leader's knowledge of each server.
-    fn known(&self, raft: &Raft) -> BTreeMap<ServerId, Known> {
+    fn known(&self, raft: &Raft) -> BTreeMap<ServerId, ServerStatus> {
         let seated = |peer: PeerHealth| {
             let PeerHealth { id, server, voter, leader, last_contact, matched: _, lag } = peer;
-            let seat = Seat { server: server.clone(), voter, leader, last_contact, lag };
-            (id, Known { server, presence: None, seat: Some(seat) })
+            let raft_member = RaftMember { server: server.clone(), voter, leader, last_contact, lag };
+            (id, ServerStatus { server, presence: None, raft_member: Some(raft_member) })
         };
         let mut known: BTreeMap<_, _> = raft.health().into_iter().map(seated).collect();
         for (id, (server, presence)) in &self.0 {
-            let seat = known.remove(id).and_then(|known| known.seat);
-            known.insert(*id, Known { server: server.clone(), presence: Some(*presence), seat });
+            let raft_member = known.remove(id).and_then(|known| known.raft_member);
+            known.insert(*id, ServerStatus { server: server.clone(), presence: Some(*presence), raft_member });
         }
         known
     }
@@ -57,12 +57,12 @@ impl Gossip {
 
 /// Runs autopilot on one server until that stops.
 pub async fn autopilot(server: Server, net: Arc<Net>) {
-    let (mut gossip, mut memory) = (Gossip::default(), Memory::default());
+    let (mut gossip, mut memory) = (Gossip::default(), HealthHistory::default());
     loop {
         tokio::time::sleep(net.random.millis(100, 500)).await;
         gossip.listen(&net, &server);
         if !server.leads() {
-            memory = Memory::default();
+            memory = HealthHistory::default();
             continue;
         }
         let (known, now) = (gossip.known(server.raft()), server.runtime().clock.steady());
@@ -71,7 +71,7 @@ pub async fn autopilot(server: Server, net: Arc<Net>) {
             let what = format!("{action:?}");
             let how = tokio::time::timeout(TIMEOUT, perform(server.raft(), action)).await;
             let how = how.map(|done| done.map_err(|error| error.to_string()));
-            net.trace.say(format!("autopilot of {}: {what}: {how:?}", server.config().name));
+            net.trace.log(format!("autopilot of {}: {what}: {how:?}", server.config().name));
         }
     }
 }
@@ -93,11 +93,11 @@ pub async fn remove(workload: &Workload, id: ServerId, timeout: Duration) {
             return leader.raft.transfer(None).await.map_err(|error| error.to_string());
         }
         let id = id.to_string();
-        let removed = operator::remove_peer(&leader.server, &Caller::anonymous(), Named::Id(&id)).await;
+        let removed = operator::remove_peer(&leader.server, &Caller::anonymous(), PeerRef::Id(&id)).await;
         removed.map_err(|error| error.to_string())
     };
     let how = tokio::time::timeout(timeout, removed).await;
-    workload.trace.say(format!("the operator asked s{at} to remove {id}: {how:?}"));
+    workload.trace.log(format!("the operator asked s{at} to remove {id}: {how:?}"));
 }
 
 /// Keeps removing the old identities of servers that came back with a new ID; only then is the new one admitted.

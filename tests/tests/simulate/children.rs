@@ -87,7 +87,7 @@ async fn dispatch(workload: Arc<Workload>, random: Random) {
         let Some((_, answer)) = workload.call(call).await else { continue };
         let child = answer.dispatched_job_id;
         workload.count("dispatches");
-        workload.trace.say(format!("{token} was dispatched as {child}"));
+        workload.trace.log(format!("{token} was dispatched as {child}"));
         let before = workload.dispatched.lock().unwrap().insert(token.clone(), child.clone());
         if let Some(before) = before.filter(|before| *before != child) {
             workload.violations.lock().unwrap().push(format!("{token} was dispatched as {before} and as {child}"));

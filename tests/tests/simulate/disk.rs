@@ -183,7 +183,7 @@ impl View {
 pub struct SimDisk(pub Arc<View>);
 
 impl Disk for SimDisk {
-    fn create_folder(&self, path: &Path) -> io::Result<()> {
+    fn create_directory(&self, path: &Path) -> io::Result<()> {
         self.0.alive()?;
         self.0.storage.inner.lock().unwrap().directories.insert(path.to_owned());
         Ok(())
@@ -241,7 +241,7 @@ impl Disk for SimDisk {
         self.0.rename_names(DirectoryChange::Remove(path.to_owned()));
         Ok(())
     }
-    fn sync_folder(&self, _: &Path) -> io::Result<()> {
+    fn sync_directory(&self, _: &Path) -> io::Result<()> {
         self.0.syncable()?;
         if self.0.storage.mutant == Some(Mutant::NoFsync) {
             return Ok(());

@@ -84,7 +84,7 @@ impl Contest {
             drop(state);
             if self.propose(request).await {
                 self.workload.count(count);
-                self.workload.trace.say(format!("{ticket} holds the {:?}", self.resource));
+                self.workload.trace.log(format!("{ticket} holds the {:?}", self.resource));
                 if let Some(other) = self.tickets.lock().unwrap().holder.replace(ticket.clone()) {
                     self.workload
                         .violations

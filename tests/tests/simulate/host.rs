@@ -7,7 +7,7 @@ use std::time::Duration;
 use nomadd_model::{Duration as Span, Time};
 use nomadd_raft::{Bootstrap, Config, Durability, Raft, ServerId};
 use nomadd_runtime::{Clock, Runtime, TaskKind};
-use nomadd_server::{Server, Surface};
+use nomadd_server::{RpcService, Server};
 
 use super::autopilot;
 use super::disk::{Copy, SimDisk, Storage};
@@ -144,7 +144,7 @@ impl Host {
                 net.leadership_changed(term);
             }
         });
-        self.net.listen(&self.address, Arc::new(Surface::new(server.clone())), &incarnation);
+        self.net.listen(&self.address, Arc::new(RpcService::new(server.clone())), &incarnation);
         self.net.pool.lock().unwrap().insert(self.server().name, (raft.id(), self.server()));
         self.running = Some(Running { incarnation, raft, server, leader_loops });
         Ok(())

@@ -66,8 +66,8 @@ impl Nemesis {
         Self { random, net, workload, nodes, next, undo: Vec::new(), waits_for_vote: false, copied }
     }
 
-    fn say(&self, line: String) {
-        self.net.trace.say(line);
+    fn log(&self, line: String) {
+        self.net.trace.log(line);
     }
     fn later(&mut self, least: u64, most: u64, undo: Undo) {
         self.undo.push((Instant::now() + self.random.millis(least, most), undo));
@@ -78,7 +78,7 @@ impl Nemesis {
         if hosts[at].running.is_none() {
             return;
         }
-        self.say(format!("s{at} crashes"));
+        self.log(format!("s{at} crashes"));
         hosts[at].crash();
         self.later(least, most, Undo::Restart(at));
     }
@@ -92,7 +92,7 @@ impl Nemesis {
         if let Err(error) = hosts[at].start().await {
             return Err(vec![format!("s{at} does not start again: {error}")]);
         }
-        self.say(format!("s{at} is there"));
+        self.log(format!("s{at} is there"));
         let refused = hosts[at].running.as_ref().and_then(|running| running.raft.refused());
         if hosts[at].lost && refused.is_none() {
             return Err(vec![format!("s{at} has lost its log and takes part")]);
@@ -102,7 +102,7 @@ impl Nemesis {
 
     /// Empties the data directory of a server that lost its log.
     async fn replace(&mut self, hosts: &mut [Host], at: usize) -> Step {
-        self.say(format!("the operator gives s{at} an empty folder"));
+        self.log(format!("the operator gives s{at} an empty directory"));
         hosts[at].crash();
         hosts[at].replace_disk();
         self.restart(hosts, at).await
@@ -129,16 +129,16 @@ impl Nemesis {
                 Undo::Replace(at) => self.replace(hosts, at).await?,
                 Undo::Move(at) => {
                     hosts[at].move_away();
-                    self.say(format!("s{at} has moved to {}", hosts[at].address));
+                    self.log(format!("s{at} has moved to {}", hosts[at].address));
                     self.restart(hosts, at).await?;
                 }
                 Undo::Disk(at) => {
-                    self.say(format!("the disk of s{at} is well again"));
+                    self.log(format!("the disk of s{at} is well again"));
                     hosts[at].storage.full.store(false, Ordering::SeqCst);
                     hosts[at].storage.failing.store(false, Ordering::SeqCst);
                 }
                 Undo::Reconnect => {
-                    self.say("the network is whole".to_owned());
+                    self.log("the network is whole".to_owned());
                     self.net.reconnect();
                 }
             }
@@ -159,7 +159,7 @@ impl Nemesis {
 
     /// Isolates a server until a vote for another one is granted.
     fn make_vote(&mut self, hosts: &[Host], one: usize) {
-        self.say(format!("s{one} is cut off until somebody else is voted for"));
+        self.log(format!("s{one} is cut off until somebody else is voted for"));
         self.isolate(hosts, one);
         *self.net.voted.lock().unwrap() = None;
         self.waits_for_vote = true;
@@ -170,7 +170,7 @@ impl Nemesis {
     fn after_vote(&mut self, hosts: &mut [Host], voter: &str, candidate: &str) {
         let at = |address: &str| hosts.iter().position(|host| host.address == address);
         let (Some(voter), Some(candidate)) = (at(voter), at(candidate)) else { return };
-        self.say(format!("s{voter} has voted for s{candidate}, which is cut off"));
+        self.log(format!("s{voter} has voted for s{candidate}, which is cut off"));
         self.net.reconnect();
         self.isolate(hosts, candidate);
         self.crash(hosts, voter, 10, 60);
@@ -203,13 +203,13 @@ impl Nemesis {
         }
         match self.random.below(15) {
             0 | 1 => {
-                self.say(format!("s{one} is cut off"));
+                self.log(format!("s{one} is cut off"));
                 self.isolate(hosts, one);
                 self.later(200, 2500, Undo::Reconnect);
             }
             2 => {
                 let side: Vec<bool> = hosts.iter().map(|_| self.random.chance(500)).collect();
-                self.say(format!("the network is split: {side:?}"));
+                self.log(format!("the network is split: {side:?}"));
                 for a in 0..hosts.len() {
                     for b in (0..hosts.len()).filter(|b| side[a] != side[*b]) {
                         self.net.cut(&hosts[a].address, &hosts[b].address);
@@ -219,10 +219,10 @@ impl Nemesis {
             }
             3 | 4 => {
                 let other = self.random.below(hosts.len() as u64) as usize;
-                self.say(format!("nothing comes from s{one} to s{other}"));
+                self.log(format!("nothing comes from s{one} to s{other}"));
                 self.net.cut(&hosts[one].address, &hosts[other].address);
                 if self.random.chance(500) {
-                    self.say(format!("nothing comes from s{one} at all"));
+                    self.log(format!("nothing comes from s{one} at all"));
                     for host in hosts.iter() {
                         self.net.cut(&hosts[one].address, &host.address);
                     }
@@ -231,7 +231,7 @@ impl Nemesis {
             }
             5 | 6 => self.crash(hosts, one, 10, 1500),
             7 => {
-                self.say("the power goes".to_owned());
+                self.log("the power goes".to_owned());
                 for at in 0..hosts.len() {
                     self.crash(hosts, at, 10, 400);
                 }
@@ -243,23 +243,23 @@ impl Nemesis {
                 self.crash(hosts, other, 10, 200);
             }
             9 => {
-                self.say(format!("the disk of s{one} fails to sync"));
+                self.log(format!("the disk of s{one} fails to sync"));
                 hosts[one].storage.failing.store(true, Ordering::SeqCst);
                 self.later(50, 1500, Undo::Disk(one));
             }
             10 => {
-                self.say(format!("the disk of s{one} is full"));
+                self.log(format!("the disk of s{one} is full"));
                 hosts[one].storage.full.store(true, Ordering::SeqCst);
                 self.later(50, 1500, Undo::Disk(one));
             }
             11 => {
                 // A slow disk shows itself as a slow server.
-                self.say(format!("s{one} is slow"));
+                self.log(format!("s{one} is slow"));
                 self.net.slow(&hosts[one].address);
                 self.later(200, 2000, Undo::Reconnect);
             }
             12 => {
-                self.say("messages are late, lost and doubled".to_owned());
+                self.log("messages are late, lost and doubled".to_owned());
                 self.net.late.store(self.random.below(400), Ordering::SeqCst);
                 self.net.lossy.store(self.random.below(150), Ordering::SeqCst);
                 self.net.doubling.store(self.random.below(200), Ordering::SeqCst);
@@ -267,7 +267,7 @@ impl Nemesis {
             }
             13 => {
                 let node = self.random.pick(&self.nodes).clone();
-                self.say(format!("node {node} is cut off"));
+                self.log(format!("node {node} is cut off"));
                 for host in hosts.iter() {
                     self.net.cut(&node, &host.address);
                     self.net.cut(&host.address, &node);
@@ -282,7 +282,7 @@ impl Nemesis {
     fn set_clock(&self, host: &Host) {
         let most = [1000, 20_000, 3 * HOUR, 50 * HOUR][self.random.below(4) as usize];
         let skew = self.random.below(2 * most) as i64 - most as i64;
-        self.say(format!("the clock of s{} is off by {:.1} s", host.number, skew as f64 / 1e3));
+        self.log(format!("the clock of s{} is off by {:.1} s", host.number, skew as f64 / 1e3));
         host.skew.store(skew, Ordering::SeqCst);
     }
 
@@ -301,7 +301,7 @@ impl Nemesis {
         match self.random.below(6) {
             0 => {
                 if let Some(new) = hosts.iter().position(|host| host.incarnations == 0) {
-                    self.say(format!("s{new} is new"));
+                    self.log(format!("s{new} is new"));
                     self.later(0, 100, Undo::Restart(new));
                 }
             }
@@ -309,17 +309,17 @@ impl Nemesis {
             _ if hosts[one].running.is_none() || !Self::all_are_voters(hosts) => {}
             2 => {
                 self.crash(hosts, one, 10, 3000);
-                self.say(format!("s{one} gets a new disk"));
+                self.log(format!("s{one} gets a new disk"));
                 hosts[one].replace_disk();
             }
             3 => {
                 self.crash(hosts, one, 10, 500);
-                self.say(format!("the log of s{one} is lost"));
+                self.log(format!("the log of s{one} is lost"));
                 hosts[one].lose_log();
                 self.later(700, 3000, Undo::Replace(one));
             }
             4 => {
-                self.say(format!("s{one} begins to move"));
+                self.log(format!("s{one} begins to move"));
                 hosts[one].crash();
                 self.undo.retain(|(_, undo)| !matches!(undo, Undo::Restart(at) if *at == one));
                 self.later(10, 3000, Undo::Move(one));

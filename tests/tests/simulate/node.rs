@@ -193,7 +193,7 @@ impl FakeNode {
             match known {
                 None if found.client_status.is_terminal() => {}
                 None if wanted => {
-                    self.say(found.id, ClientStatus::Pending);
+                    self.log(found.id, ClientStatus::Pending);
                     let node = self.clone();
                     tokio::spawn(async move {
                         tokio::time::sleep(node.net.random.millis(5, 60)).await;
@@ -210,9 +210,9 @@ impl FakeNode {
                     });
                 }
                 // An in-place update needs a new health report.
-                Some(ClientStatus::Running) if wanted && joined => self.say(found.id, ClientStatus::Running),
+                Some(ClientStatus::Running) if wanted && joined => self.log(found.id, ClientStatus::Running),
                 Some(status) if wanted || status.is_terminal() => {}
-                _ => self.say(found.id, ClientStatus::Complete),
+                _ => self.log(found.id, ClientStatus::Complete),
             }
         }
     }
@@ -220,11 +220,11 @@ impl FakeNode {
     fn go_on(&self, id: AllocationId, status: ClientStatus) {
         let over = self.inner.lock().unwrap().reported.get(&id).is_some_and(|(_, status)| status.is_terminal());
         if !over {
-            self.say(id, status);
+            self.log(id, status);
         }
     }
 
-    fn say(&self, id: AllocationId, status: ClientStatus) {
+    fn log(&self, id: AllocationId, status: ClientStatus) {
         let mut inner = self.inner.lock().unwrap();
         inner.reports += 1;
         let number = inner.reports;

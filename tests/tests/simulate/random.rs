@@ -58,7 +58,7 @@ impl Trace {
             inner.1 = (inner.1 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         }
     }
-    pub fn say(&self, line: String) {
+    pub fn log(&self, line: String) {
         self.note(line.as_bytes());
         let at = self.1.elapsed().as_micros();
         self.0.lock().unwrap().0.push(format!("{:>10.3} ms  {line}", at as f64 / 1e3));

@@ -68,7 +68,7 @@ pub async fn operate(workload: Arc<Workload>, random: Random) {
         };
         if done {
             workload.count(what);
-            workload.trace.say(format!("the operator of {JOB} adds to its {what}, at version {version}"));
+            workload.trace.log(format!("the operator of {JOB} adds to its {what}, at version {version}"));
         }
     }
 }

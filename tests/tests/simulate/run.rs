@@ -129,7 +129,7 @@ async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
             check_step(&mut watch, &hosts, &workload, &net)?;
             sleep(STEP).await;
         }
-        trace.say("everything is healed".to_owned());
+        trace.log("everything is healed".to_owned());
         workload.stop.store(true, Ordering::SeqCst);
         nodes.iter().for_each(|node| node.fail(false));
         nemesis.heal(&mut hosts).await?;
@@ -162,7 +162,7 @@ async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
     };
     let violations = violations.await.err().unwrap_or_default();
     for line in &violations {
-        trace.say(format!("WRONG: {line}"));
+        trace.log(format!("WRONG: {line}"));
     }
     let mut counts = workload.counts.lock().unwrap().clone();
     counts.insert("states compared", watch.compared);
@@ -199,7 +199,7 @@ async fn begin(hosts: &mut [Host], trace: &Trace) -> Result<(), Vec<String>> {
     let list = hosts.iter().filter_map(Host::listed).collect();
     let Some(first) = &hosts[0].running else { return Err(vec!["the first server is not there".to_owned()]) };
     first.raft.bootstrap(list).await.map_err(|error| vec![error.to_string()])?;
-    trace.say(format!("{} servers are a cluster", hosts.len()));
+    trace.log(format!("{} servers are a cluster", hosts.len()));
     Ok(())
 }
 

@@ -140,7 +140,7 @@ impl Workload {
         let (index, mark) = seen(&from.server.state(), job);
         self.mark(job, index, mark);
         self.history.lock().unwrap().note(job, client, called, Effect::Read { saw: mark });
-        self.trace.say(format!("{client} reads {job} at s{at}: {mark} at index {index}"));
+        self.trace.log(format!("{client} reads {job} at s{at}: {mark} at index {index}"));
         self.count("reads");
         Some((index, mark))
     }
@@ -169,13 +169,13 @@ impl Workload {
             }
             other => {
                 if let Ok(Err(error)) = other {
-                    self.trace.say(format!("{client} is told: {error}"));
+                    self.trace.log(format!("{client} is told: {error}"));
                 }
                 self.count("unknown");
                 Effect::Indeterminate { over: over.1, mark }
             }
         };
-        self.trace.say(format!("{client} writes {job} at s{at}: {what:?}"));
+        self.trace.log(format!("{client} writes {job} at s{at}: {what:?}"));
         self.history.lock().unwrap().note(job, client, called, what);
     }
 
@@ -192,7 +192,7 @@ impl Workload {
         if let Ok(Ok(index)) = tokio::time::timeout(REQUEST_TIMEOUT, write).await
             && to.incarnation.is_alive()
         {
-            self.trace.say(format!("namespace {name} was acknowledged by s{at} at index {index}"));
+            self.trace.log(format!("namespace {name} was acknowledged by s{at} at index {index}"));
             self.acknowledged.lock().unwrap().push(name);
             self.count("namespaces");
         }
@@ -382,7 +382,7 @@ async fn submit_plan(workload: &Workload, at: usize, planned: Option<(Plan, Vec<
     let proposed = async move { leader.raft.propose(command).await };
     if let Ok(Ok(committed)) = tokio::time::timeout(REQUEST_TIMEOUT, proposed).await {
         workload.count("rival plans");
-        workload.trace.say(format!("a rival's plan for {job} from s{at} went in at s{to}, index {}", committed.index));
+        workload.trace.log(format!("a rival's plan for {job} from s{at} went in at s{to}, index {}", committed.index));
     }
 }
 

@@ -124,7 +124,7 @@ fn read_config(argument: &str) -> Result<AclAuthMethodConfig, Failure> {
     let invalid = |reason: String| Failure::new(format!("Error parsing the auth method's -config: {reason}"));
     let json = match input::path_of(argument) {
         Some(path) => {
-            input::text(path, nomadd_hcl::data::MAX_FILE).map_err(|error| invalid(format!("{path}: {error}")))?
+            input::text(path, nomadd_hcl::data::MAX_FILE_BYTES).map_err(|error| invalid(format!("{path}: {error}")))?
         }
         None => argument.to_owned(),
     };

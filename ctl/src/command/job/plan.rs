@@ -108,7 +108,7 @@ fn show(args: &Args, file: &JobFile, response: &JobPlanResponse, run_arguments: 
 fn dry_run(file: &JobFile, response: &JobPlanResponse, context: &Context, now: Time) -> String {
     let mut lines = Vec::new();
     let unmet = dependencies::unmet(&response.dependencies);
-    lines.extend(unmet.iter().map(|sentence| context.paint("33", &format!("- {sentence}"))));
+    lines.extend(unmet.iter().map(|message| context.paint("33", &format!("- {message}"))));
     if response.failed_tg_allocs.is_empty() {
         let which = if unmet.is_empty() { "All tasks" } else { "All tasks that do not wait" };
         lines.push(context.paint("1;32", &format!("- {which} successfully allocated.")));

@@ -1,6 +1,6 @@
 //! `job validate`: validates a job file on the servers, or locally with the same rules if none responds.
 
-use nomadd_admission::{AdmissionContext, BuiltinDrivers, Limits, Places, admit, error_text, warning_text};
+use nomadd_admission::{AdmissionContext, BuiltinDrivers, Limits, ScopeLookup, admit, error_text, warning_text};
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{JobValidateRequest, JobValidateResponse, Namespace, NodePool, SchedulerConfiguration, spec};
 
@@ -42,8 +42,8 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         }
     };
     if !response.error.is_empty() {
-        let places = file.locations(&response.error);
-        let text = format!("Job validation errors:\n{}\n{places}", response.error.trim_end());
+        let scope = file.locations(&response.error);
+        let text = format!("Job validation errors:\n{}\n{scope}", response.error.trim_end());
         return Err(Failure::new(text));
     }
     warnings(&response.warnings, &context);
@@ -58,7 +58,7 @@ struct PermissiveCluster {
     node_pool: NodePool,
 }
 
-impl Places for PermissiveCluster {
+impl ScopeLookup for PermissiveCluster {
     fn namespace(&self, _: &str) -> Option<&Namespace> {
         Some(&self.namespace)
     }
@@ -76,7 +76,7 @@ fn validate_locally(written: spec::Job, context: &Context) -> JobValidateRespons
         namespace: context.namespace(),
         limits: Limits { max_priority: HIGHEST_PRIORITY, ..Limits::default() },
         scheduler: &scheduler,
-        places: &PermissiveCluster::default(),
+        scope: &PermissiveCluster::default(),
         drivers: &BuiltinDrivers,
         existing: None,
         now: text::now(),

@@ -1,7 +1,9 @@
 //! Implements `-wait`: waits for the outcome of a job that has no deployment.
 
 use nomadd_api::{ApiError, Request};
-use nomadd_model::{AllocationListStub, ClientStatus, DesiredStatus, Evaluation, Job, JobStatus, JobType, OVERRUN};
+use nomadd_model::{
+    AllocationListStub, ClientStatus, DesiredStatus, Evaluation, Job, JobStatus, JobType, MAX_RUN_DURATION_EXCEEDED,
+};
 use serde::de::IgnoredAny;
 
 use crate::context::Context;
@@ -169,7 +171,7 @@ fn with_dependencies(evaluations: &[Evaluation], since: u64, job: &Job) -> Optio
 /// Returns the outcome of a terminal allocation.
 fn allocation_outcome(allocation: &AllocationListStub) -> JobOutcome {
     match allocation.client_status {
-        ClientStatus::Complete if allocation.client_description == OVERRUN => JobOutcome::TimedOut,
+        ClientStatus::Complete if allocation.client_description == MAX_RUN_DURATION_EXCEEDED => JobOutcome::TimedOut,
         ClientStatus::Complete => JobOutcome::Succeeded,
         _ => JobOutcome::Failed(code(allocation)),
     }
@@ -264,7 +266,7 @@ mod tests {
 
     #[test]
     fn force_reschedule_is_suggested_only_for_failed_batch_jobs() {
-        for (kind, outcome, told) in [
+        for (kind, outcome, reported) in [
             (JobType::Batch, JobOutcome::Failed(3), true),
             (JobType::Batch, JobOutcome::Succeeded, false),
             (JobType::Batch, JobOutcome::TimedOut, false),
@@ -273,7 +275,7 @@ mod tests {
             let failure = nothing_ran("default", "tick", kind, outcome);
             assert_eq!(failure.code, NOTHING_RAN);
             let again = "'nomadctl job eval -force-reschedule tick'";
-            assert_eq!(failure.message.contains(again), told, "{}", failure.message);
+            assert_eq!(failure.message.contains(again), reported, "{}", failure.message);
         }
     }
 

@@ -34,7 +34,7 @@ fn log_storage(group: &TaskGroup) -> Option<String> {
 
 fn kill_timeouts(job: &Job, nodes: &[&Node]) -> Vec<String> {
     let mut nodes_by_limit: BTreeMap<Duration, usize> = BTreeMap::new();
-    for node in nodes.iter().filter(|node| nomadd_scheduler::feasible::is_in_reach(job, node)) {
+    for node in nodes.iter().filter(|node| nomadd_scheduler::feasible::is_in_scope(job, node)) {
         let limit = node.attributes.get(MAX_KILL_TIMEOUT_ATTRIBUTE).and_then(|text| Duration::parse(text).ok());
         *nodes_by_limit.entry(limit.unwrap_or(DEFAULT_MAX_KILL_TIMEOUT)).or_default() += 1;
     }

@@ -8,7 +8,7 @@ mod warnings;
 use std::path::Path;
 
 use nomadd_admission::{
-    AdmissionContext, AdmissionError, Admitted, Drivers, Limits, NoDrivers, Places, admit, warning_text,
+    AdmissionContext, AdmissionError, Admitted, Drivers, Limits, NoDrivers, ScopeLookup, admit, warning_text,
 };
 use nomadd_model::{Job, Namespace, Node, NodePool, SchedulerConfiguration, Time, spec};
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ struct Cluster {
     scheduler: SchedulerConfiguration,
 }
 
-impl Places for Cluster {
+impl ScopeLookup for Cluster {
     fn namespace(&self, name: &str) -> Option<&Namespace> {
         self.namespaces.iter().find(|namespace| namespace.name == name)
     }
@@ -60,7 +60,7 @@ fn admit_in(
             namespace: "default",
             limits: Limits::default(),
             scheduler: &cluster.scheduler,
-            places: cluster,
+            scope: cluster,
             drivers,
             existing,
             now: Time(1_795_230_658_775_099_746),
@@ -126,13 +126,13 @@ fn an_admitted_job_matches_nomads_response() {
 
 #[test]
 fn every_corpus_job_is_admitted_or_rejected_with_messages() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
-    if !folder.join("manifest.json").exists() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
+    if !directory.join("manifest.json").exists() {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "the corpus is required when CI=true");
-        println!("skipped: no corpus at {}", folder.display());
+        println!("skipped: no corpus at {}", directory.display());
         return;
     }
-    let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(folder.join(name)).unwrap()).unwrap() };
+    let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
     let mut taken = 0;
     for golden in read("manifest.json").as_array().unwrap().iter().filter_map(|entry| entry["golden"].as_str()) {
         match admitted(&read(golden)) {
@@ -169,12 +169,12 @@ fn extreme(value: &Value, to: &Value) -> Value {
 
 #[test]
 fn extreme_values_never_panic() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
-    if !folder.join("manifest.json").exists() {
-        println!("skipped: no corpus at {}", folder.display());
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
+    if !directory.join("manifest.json").exists() {
+        println!("skipped: no corpus at {}", directory.display());
         return;
     }
-    let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(folder.join(name)).unwrap()).unwrap() };
+    let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
     let cluster = cluster();
     let mut tried = 0;
     for golden in read("manifest.json").as_array().unwrap().iter().filter_map(|entry| entry["golden"].as_str()) {

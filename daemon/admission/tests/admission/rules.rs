@@ -18,9 +18,9 @@ fn with(change: impl FnOnce(&mut Value)) -> Value {
 
 #[test]
 fn unknown_places_and_forbidden_drivers_are_named() {
-    let places = with(|job| (job["Namespace"], job["NodePool"]) = (json!("nope"), json!("far")));
+    let scope = with(|job| (job["Namespace"], job["NodePool"]) = (json!("nope"), json!("far")));
     assert_eq!(
-        error(&places),
+        error(&scope),
         "2 errors occurred:\n\t* job \"x\" is in nonexistent namespace \"nope\"\n\t* job \"x\" is in nonexistent node pool \"far\"\n\n"
     );
     // The driver for containers has three names.

@@ -15,7 +15,7 @@ impl Decoder {
             (self.port(block, "min_dynamic_port", 20_000), self.port(block, "max_dynamic_port", 32_000));
         if min_port > max_port {
             self.error(
-                block.place("min_dynamic_port"),
+                block.position("min_dynamic_port"),
                 format!("\"min_dynamic_port\" ({min_port}) is greater than \"max_dynamic_port\" ({max_port})"),
             );
         }
@@ -26,7 +26,7 @@ impl Decoder {
                     host_volumes.insert(name.clone(), HostVolume { path, read_only: volume.flag("read_only", false) });
                 }
                 None => self.error(
-                    block.block("host_volume").place(name),
+                    block.block("host_volume").position(name),
                     format!("host_volume {name:?} needs an absolute path, such as path = \"/srv/{name}\""),
                 ),
             }
@@ -118,7 +118,7 @@ impl Decoder {
     fn absolute_path(&mut self, block: Block<'_>, key: &str) -> Option<PathBuf> {
         let path = block.path(key)?;
         if !path.is_absolute() {
-            self.error(block.place(key), format!("{key:?} must be an absolute path, not {path:?}"));
+            self.error(block.position(key), format!("{key:?} must be an absolute path, not {path:?}"));
         }
         Some(path)
     }
@@ -132,11 +132,11 @@ impl Decoder {
             None => port(part).is_some(),
         };
         if let Some(wrong) = text.split(',').find(|part| !text.is_empty() && !is_known(part)) {
-            let sentence = format!(
+            let message = format!(
                 "\"reserved_ports\": {wrong:?} is neither a port nor a range; separate entries with commas, as in \
                  \"22,80,8000-8100\""
             );
-            self.error(block.place("reserved_ports"), sentence);
+            self.error(block.position("reserved_ports"), message);
         }
         text
     }
@@ -145,8 +145,8 @@ impl Decoder {
     fn cgroup_parent(&mut self, block: Block<'_>) -> String {
         let text = block.text_or("cgroup_parent", "");
         if Path::new(&text).components().any(|part| part == Component::ParentDir) {
-            let sentence = format!("\"cgroup_parent\" must not contain \"..\", but is {text:?}");
-            self.error(block.place("cgroup_parent"), sentence);
+            let message = format!("\"cgroup_parent\" must not contain \"..\", but is {text:?}");
+            self.error(block.position("cgroup_parent"), message);
         }
         text
     }
@@ -157,8 +157,8 @@ impl Decoder {
             "" if !text.is_empty() => Err(format!("{text:?} matches no network interface of this host")),
             name => Ok(name.to_owned()),
         });
-        name.unwrap_or_else(|sentence| {
-            self.error(block.place("network_interface"), format!("\"network_interface\": {sentence}"));
+        name.unwrap_or_else(|message| {
+            self.error(block.position("network_interface"), format!("\"network_interface\": {message}"));
             String::new()
         })
     }
@@ -172,11 +172,11 @@ impl Decoder {
         // Linux limits interface names to 15 bytes.
         let is_name = |letter: u8| letter.is_ascii_graphic() && !b"/:".contains(&letter);
         if bridge_name.len() > 15 || !bridge_name.bytes().all(is_name) || matches!(bridge_name.as_str(), "." | "..") {
-            let sentence = format!(
+            let message = format!(
                 "\"bridge_network_name\" = {bridge_name:?} is not a valid interface name; use up to 15 ASCII \
                  characters without spaces, / or :"
             );
-            self.error(block.place("bridge_network_name"), sentence);
+            self.error(block.position("bridge_network_name"), message);
         }
         let bridge_subnet = text("bridge_network_subnet", "172.26.64.0/20");
         let bridge_subnet6 = text("bridge_network_subnet_ipv6", "");
@@ -186,8 +186,8 @@ impl Decoder {
         ];
         for (key, subnet, family, example) in subnets.into_iter().filter(|(_, subnet, ..)| !subnet.is_empty()) {
             if !is_subnet(subnet, family == "IPv4") {
-                let sentence = format!("{key:?} must be an {family} subnet such as {example:?}, not {subnet:?}");
-                self.error(block.place(key), sentence);
+                let message = format!("{key:?} must be an {family} subnet such as {example:?}, not {subnet:?}");
+                self.error(block.position(key), message);
             }
         }
         let dirs = text("cni_path", "/opt/cni/bin:/usr/libexec/cni:/usr/lib/cni");

@@ -19,9 +19,9 @@ impl Decoder {
         let tls = top.block("tls");
         if tls.flag("http", false) && tls.flag("verify_https_client", false) {
             if consul_api.is_some() && block.entry("consul_api_address").is_some() {
-                let sentence = "\"consul_api_address\" would serve the catalog without the client certificate that \
+                let message = "\"consul_api_address\" would serve the catalog without the client certificate that \
                      tls.verify_https_client requires; remove the key or set it to \"off\"";
-                self.error(block.place("consul_api_address"), sentence.to_owned());
+                self.error(block.position("consul_api_address"), message.to_owned());
             }
             consul_api = None;
         }
@@ -41,17 +41,17 @@ impl Decoder {
         let Some(text) = block.text(key) else { return default };
         let address = text.parse().ok();
         if address.is_none() && text != "off" {
-            let sentence = format!("{key:?} must be IP:PORT, such as \"127.0.0.1:8653\", or \"off\", not {text:?}");
-            self.error(block.place(key), sentence);
+            let message = format!("{key:?} must be IP:PORT, such as \"127.0.0.1:8653\", or \"off\", not {text:?}");
+            self.error(block.position(key), message);
         }
         address
     }
 
     fn recursors(&mut self, block: Block<'_>) -> Vec<SocketAddr> {
-        let (texts, place) = (block.texts("recursors"), block.place("recursors"));
+        let (texts, position) = (block.texts("recursors"), block.position("recursors"));
         if texts.len() > MAX_RECURSORS {
             self.error(
-                place,
+                position,
                 format!("\"recursors\" has {} entries; at most {MAX_RECURSORS} are allowed", texts.len()),
             );
             return Vec::new();
@@ -60,7 +60,7 @@ impl Decoder {
         for text in texts {
             match text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, 53))) {
                 Ok(recursor) => recursors.push(recursor),
-                Err(_) => self.error(place.clone(), format!("\"recursors\": {text:?} is neither IP nor IP:PORT")),
+                Err(_) => self.error(position.clone(), format!("\"recursors\": {text:?} is neither IP nor IP:PORT")),
             }
         }
         recursors
@@ -84,7 +84,7 @@ impl Decoder {
         let min = block.duration("min", default.0.min(block.duration("max", default.1)));
         let max = block.duration("max", default.1.max(min));
         if min < Duration(0) || min > max {
-            self.error(parent.place(key), format!("{key:?}: min ({min}) must be between 0s and max ({max})"));
+            self.error(parent.position(key), format!("{key:?}: min ({min}) must be between 0s and max ({max})"));
         }
         (min, max)
     }

@@ -35,7 +35,7 @@ impl Decoder {
         for (path, reason) in ALWAYS_TRUE {
             let (block, key) = top.parent_of(path);
             if !block.flag(key, true) {
-                self.warn(block.place(key), format!("{path:?} = false has no effect: {reason}"));
+                self.warn(block.position(key), format!("{path:?} = false has no effect: {reason}"));
             }
         }
         self.check_disabled_blocks(top, config);
@@ -54,11 +54,11 @@ impl Decoder {
         for (name, block) in disabled.chain(top.named("vault").map(|(_, block)| ("vault", block))) {
             if block.entry("enabled").is_none() && block.keys().next().is_some() {
                 let message = format!("the {name:?} block has no effect on this agent without enabled = true");
-                self.warn(top.place(name), message);
+                self.warn(top.position(name), message);
             }
         }
         if !config.server.enabled && top.entry("autopilot").is_some() {
-            self.warn(top.place("autopilot"), "the \"autopilot\" block has no effect on a client".to_owned());
+            self.warn(top.position("autopilot"), "the \"autopilot\" block has no effect on a client".to_owned());
         }
     }
 
@@ -108,7 +108,7 @@ impl Decoder {
             for path in paths {
                 let (block, key) = top.parent_of(path);
                 if block.entry(key).is_some() {
-                    self.warn(block.place(key), format!("{path:?} has no effect {reason}"));
+                    self.warn(block.position(key), format!("{path:?} has no effect {reason}"));
                 }
             }
         }
@@ -116,13 +116,13 @@ impl Decoder {
             let consul = top.block("consul").block("default");
             let keys = ["token", "auth", "timeout", "ssl", "verify_ssl", "ca_file", "cert_file", "key_file"];
             for key in keys.into_iter().filter(|key| consul.entry(key).is_some()) {
-                self.warn(consul.place(key), format!("\"consul.{key}\" has no effect without \"consul.address\""));
+                self.warn(consul.position(key), format!("\"consul.{key}\" has no effect without \"consul.address\""));
             }
         }
         for name in top.block("consul").keys().filter(|name| *name != "default") {
             let message =
                 format!("the consul block named {name:?} has no effect: only the cluster \"default\" is used");
-            self.warn(top.block("consul").place(name), message);
+            self.warn(top.block("consul").position(name), message);
         }
     }
 
@@ -133,12 +133,12 @@ impl Decoder {
                 None if name.starts_with("docker.") => "; configure the driver in plugin \"docker\"".to_owned(),
                 None => String::new(),
             };
-            self.warn(options.place(name), format!("the client option {name:?} has no effect{advice}"));
+            self.warn(options.position(name), format!("the client option {name:?} has no effect{advice}"));
         }
         let key = "driver.raw_exec.enable";
         if let Some(value) = options.text(key).filter(|value| !matches!(*value, "1" | "true" | "0" | "false")) {
             let message = format!("the client option {key:?} = {value:?} has no effect; use \"true\" or \"1\"");
-            self.warn(options.place(key), message);
+            self.warn(options.position(key), message);
         }
     }
 }

@@ -19,8 +19,8 @@ impl Decoder {
         let min = self.non_negative_duration(block, "token_min_expiration_ttl", seconds(60));
         let max = self.non_negative_duration(block, "token_max_expiration_ttl", seconds(86_400).max(min));
         if min > max {
-            let sentence = format!("\"token_min_expiration_ttl\" ({min}) exceeds \"token_max_expiration_ttl\" ({max})");
-            self.error(block.place("token_max_expiration_ttl"), sentence);
+            let message = format!("\"token_min_expiration_ttl\" ({min}) exceeds \"token_max_expiration_ttl\" ({max})");
+            self.error(block.position("token_max_expiration_ttl"), message);
         }
         Acl {
             enabled: block.flag("enabled", false),
@@ -38,9 +38,8 @@ impl Decoder {
             let is_valid =
                 |source: &&String| source.bytes().all(|byte| byte.is_ascii_graphic() && !b";,".contains(&byte));
             if let Some(source) = sources.iter().find(|source| !is_valid(source)) {
-                let sentence =
-                    format!("{key:?}: {source:?} is not one source; list each source as a string of its own");
-                self.error(policy.place(key), sentence);
+                let message = format!("{key:?}: {source:?} is not one source; list each source as a string of its own");
+                self.error(policy.position(key), message);
             }
             if sources.is_empty() {
                 sources = default.iter().map(|source| (*source).to_owned()).collect();
@@ -88,16 +87,16 @@ impl Decoder {
     /// `None` without an address: nomadd then serves the catalog itself.
     pub(super) fn consul(&mut self, block: Block<'_>, interfaces: &Interfaces) -> Option<Consul> {
         let written = block.text("address").filter(|address| !address.is_empty())?;
-        let address = address::expand(written, interfaces).unwrap_or_else(|sentence| {
-            self.error(block.place("address"), format!("consul \"address\": {sentence}"));
+        let address = address::expand(written, interfaces).unwrap_or_else(|message| {
+            self.error(block.position("address"), format!("consul \"address\": {message}"));
             String::new()
         });
         let address = match address.split_once("://") {
             Some(("http" | "https" | "unix", _)) => address,
             Some((scheme, _)) => {
-                let sentence =
+                let message =
                     format!("consul \"address\" must be HOST:PORT or an http, https or unix URL, not {scheme:?}");
-                self.error(block.place("address"), sentence);
+                self.error(block.position("address"), message);
                 address
             }
             None if block.flag("ssl", false) => format!("https://{address}"),
@@ -116,10 +115,10 @@ impl Decoder {
         let variables = block.text("set_environment_variables").unwrap_or_default().split(',');
         let extra_paths = block.texts("filesystem_isolation_extra_paths");
         if let Some(rule) = extra_paths.iter().find(|rule| !is_path_rule(rule)) {
-            let sentence = format!(
+            let message = format!(
                 "\"filesystem_isolation_extra_paths\": {rule:?} must be d or f, one or more of the letters rwxc, and an absolute path, such as \"d:r:/etc/pki\""
             );
-            self.error(block.place("filesystem_isolation_extra_paths"), sentence);
+            self.error(block.position("filesystem_isolation_extra_paths"), message);
         }
         Artifact {
             s3_timeout: self.non_negative_duration(block, "s3_timeout", seconds(1800)),
@@ -146,7 +145,7 @@ impl Decoder {
         let Some(text) = block.text(key).filter(|text| !text.is_empty()) else { return default.to_owned() };
         let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
         if host.is_none_or(|host| host.is_empty() || host.contains(char::is_whitespace)) {
-            self.error(block.place(key), format!("{key:?} must be a URL that begins with https:// or http://"));
+            self.error(block.position(key), format!("{key:?} must be a URL that begins with https:// or http://"));
         }
         text.to_owned()
     }
@@ -156,7 +155,7 @@ impl Decoder {
         if cert_file.is_some() != key_file.is_some() {
             let (set, missing) =
                 if cert_file.is_some() { ("cert_file", "key_file") } else { ("key_file", "cert_file") };
-            self.error(block.place(set), format!("{set:?} requires {missing:?}"));
+            self.error(block.position(set), format!("{set:?} requires {missing:?}"));
         }
         UpstreamTls {
             ca_file: block.path("ca_file"),
@@ -172,7 +171,7 @@ impl Decoder {
     pub(super) fn non_negative_duration(&mut self, block: Block<'_>, key: &str, default: Duration) -> Duration {
         let duration = block.duration(key, default);
         if duration < Duration(0) {
-            self.error(block.place(key), format!("{key:?} must not be negative, but is {duration}"));
+            self.error(block.position(key), format!("{key:?} must not be negative, but is {duration}"));
         }
         duration
     }
@@ -180,7 +179,10 @@ impl Decoder {
     fn size(&mut self, block: Block<'_>, key: &str, default: u64) -> u64 {
         let Some(text) = block.text(key) else { return default };
         parse_size(text).unwrap_or_else(|| {
-            self.error(block.place(key), format!("{key:?} must be a size such as \"500MB\" or \"2GiB\", not {text:?}"));
+            self.error(
+                block.position(key),
+                format!("{key:?} must be a size such as \"500MB\" or \"2GiB\", not {text:?}"),
+            );
             default
         })
     }

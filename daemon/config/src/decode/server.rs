@@ -21,7 +21,7 @@ impl Decoder {
         let source_size = block.text("job_max_source_size").unwrap_or("1M");
         let job_max_source_size = parse_size(source_size).unwrap_or_else(|| {
             self.error(
-                block.place("job_max_source_size"),
+                block.position("job_max_source_size"),
                 format!("\"job_max_source_size\" must be a size such as \"1M\" or \"512K\", not {source_size:?}"),
             );
             1_000_000
@@ -29,8 +29,8 @@ impl Decoder {
         // The minimum is Nomad's. Zero would make the check a busy loop.
         let snapshot_interval = block.duration("raft_snapshot_interval", seconds(120));
         if snapshot_interval < Duration(5_000_000) {
-            let sentence = format!("\"raft_snapshot_interval\" must be at least 5ms, not {snapshot_interval}");
-            self.error(block.place("raft_snapshot_interval"), sentence);
+            let message = format!("\"raft_snapshot_interval\" must be at least 5ms, not {snapshot_interval}");
+            self.error(block.position("raft_snapshot_interval"), message);
         }
         Server {
             enabled,
@@ -98,7 +98,7 @@ impl Decoder {
         join.retry.extend(inner.texts("retry_join"));
         join.retry_max = self.integer(inner, "retry_max", join.retry_max as i64, 0..=1_000_000).unsigned_abs();
         join.retry_interval = inner.duration("retry_interval", join.retry_interval);
-        let place_of = |key| if inner.entry(key).is_some() { inner.place(key) } else { block.place(key) };
+        let place_of = |key| if inner.entry(key).is_some() { inner.position(key) } else { block.position(key) };
         if !join.start.is_empty() && !join.retry.is_empty() {
             self.error(
                 place_of("start_join"),
@@ -135,7 +135,7 @@ impl Decoder {
         for name in unknown {
             let message =
                 format!("\"enabled_schedulers\": {name:?} is ignored; the schedulers are {}", SCHEDULERS.join(", "));
-            self.warn(block.place("enabled_schedulers"), message);
+            self.warn(block.position("enabled_schedulers"), message);
         }
         known
     }
@@ -156,7 +156,7 @@ impl Decoder {
             return number as i64;
         }
         let message = format!("{key:?} must be a non-negative integer, not {number}; the default, {default}, is used");
-        self.warn(block.place(key), message);
+        self.warn(block.position(key), message);
         default
     }
 }

@@ -26,7 +26,7 @@ impl Decoder {
             for (key, file) in [("ca_file", &tls.ca_file), ("cert_file", &tls.cert_file), ("key_file", &tls.key_file)] {
                 if file.is_none() {
                     let on = if tls.rpc { "rpc" } else { "http" };
-                    self.error(block.place(on), format!("\"tls.{on}\" is enabled, but \"tls.{key}\" is not set"));
+                    self.error(block.position(on), format!("\"tls.{on}\" is enabled, but \"tls.{key}\" is not set"));
                 }
             }
         }
@@ -35,7 +35,7 @@ impl Decoder {
             ("verify_https_client", tls.verify_https_client, "http", tls.http),
         ] {
             if wanted && !has {
-                self.error(block.place(key), format!("\"tls.{key}\" requires \"tls.{needs}\"; enable both"));
+                self.error(block.position(key), format!("\"tls.{key}\" requires \"tls.{needs}\"; enable both"));
             }
         }
         tls
@@ -50,7 +50,7 @@ impl Decoder {
         }
         let known = TlsVersion::ALL.map(|(name, _)| name).join(", ");
         self.error(
-            block.place("tls_min_version"),
+            block.position("tls_min_version"),
             format!("\"tls.tls_min_version\": {text:?} is not supported; use one of {known}"),
         );
         TlsVersion::default()
@@ -72,7 +72,7 @@ impl Decoder {
         if !unknown.is_empty() {
             let (unknown, known) = (unknown.join(", "), CIPHER_SUITES.join(", "));
             self.error(
-                block.place("tls_cipher_suites"),
+                block.position("tls_cipher_suites"),
                 format!("\"tls.tls_cipher_suites\": {unknown} is not supported; use {known}"),
             );
         }
@@ -86,7 +86,7 @@ impl Decoder {
                 return span;
             }
             self.error(
-                block.place(key),
+                block.position(key),
                 format!("\"limits.{key}\" must be longer than 0s and at most {MAX_HANDSHAKE_TIMEOUT}, not {span}"),
             );
             seconds(5)

@@ -71,7 +71,7 @@ impl Decoder {
         }
         if top.block("server").number("max_heartbeats_per_second").is_some_and(|rate| rate <= 0.0) {
             let message = "\"server.max_heartbeats_per_second\" must be positive; the default, 50, is used";
-            self.warn(top.block("server").place("max_heartbeats_per_second"), message.to_owned());
+            self.warn(top.block("server").position("max_heartbeats_per_second"), message.to_owned());
         }
         if config.client.enabled {
             self.check_node(top.block("client"));
@@ -106,7 +106,7 @@ impl Decoder {
                 "{name:?} has the relative path {value:?}, which resolves to {resolved:?} here and to another path if \
                  the agent starts in another directory; use an absolute path"
             );
-            self.warn(block.place(key), message);
+            self.warn(block.position(key), message);
         }
     }
 
@@ -121,7 +121,7 @@ impl Decoder {
                 let value = block.duration(key, min);
                 if value < min {
                     self.warn(
-                        block.place(key),
+                        block.position(key),
                         format!("{path:?} {rule}, but is {value}; remove it to use the default"),
                     );
                 }
@@ -141,7 +141,7 @@ impl Decoder {
                          a scheme or template",
                         index + 1
                     );
-                    self.warn(block.place(key), message);
+                    self.warn(block.position(key), message);
                 }
             }
         }
@@ -155,7 +155,7 @@ impl Decoder {
                 let message = format!(
                     "other agents cannot reach \"advertise.{key}\" = {text:?}; use HOST or HOST:PORT of this host"
                 );
-                self.warn(advertise.place(key), message);
+                self.warn(advertise.position(key), message);
             }
         }
     }
@@ -171,7 +171,7 @@ impl Decoder {
                     "\"ports.{first}\" and \"ports.{second}\" are both {}; give each listener its own port",
                     shared.port()
                 );
-                self.error(ports.place(key), message);
+                self.error(ports.position(key), message);
             }
         }
     }
@@ -181,7 +181,7 @@ impl Decoder {
             let (block, key) = client.parent_of(path);
             if let Some(text) = block.text(key).filter(|text| !is_core_list(text)) {
                 let message = format!("\"client.{path}\" must be a list of cores such as \"0-2,7\", not {text:?}");
-                self.error(block.place(key), message);
+                self.error(block.position(key), message);
             }
         }
         let pool = client.text("node_pool").unwrap_or_default();
@@ -192,7 +192,7 @@ impl Decoder {
                 "a node cannot register in \"client.node_pool\" = {pool:?}; use a name other than \"all\" with up to \
                  128 letters, digits, dashes and underscores"
             );
-            self.error(client.place("node_pool"), message);
+            self.error(client.position("node_pool"), message);
         }
         let is_valid = |path: &&String| {
             let path = Path::new(path);
@@ -201,7 +201,7 @@ impl Decoder {
         for (source, target) in &client.map("chroot_env") {
             if let Some(path) = [source, target].into_iter().find(|path| !is_valid(path)) {
                 let message = format!("\"client.chroot_env\": {path:?} must be an absolute path without \"..\"");
-                self.error(client.block("chroot_env").place(source), message);
+                self.error(client.block("chroot_env").position(source), message);
             }
         }
     }
@@ -218,14 +218,14 @@ impl Decoder {
                     "\"client.reserved.{key}\" ({amount}) leaves nothing of \"client.{total_key}\" ({total}), so no \
                      allocation fits on this node"
                 );
-                self.warn(reserved.place(key), message);
+                self.warn(reserved.position(key), message);
             }
         }
         for key in ["gc_disk_usage_threshold", "gc_inode_usage_threshold"] {
             if let Some(percent) = client.number(key).filter(|percent| !(0.0..=100.0).contains(percent)) {
                 let effect = if percent < 0.0 { "always" } else { "never" };
                 let message = format!("\"client.{key}\" is a percentage, so {percent} is {effect} reached");
-                self.warn(client.place(key), message);
+                self.warn(client.position(key), message);
             }
         }
     }
@@ -235,13 +235,13 @@ impl Decoder {
             let cidr = network.text("cidr").unwrap_or_default();
             if cidr.is_empty() && network.text("interface").is_none_or(str::is_empty) {
                 let message = format!("host_network {name:?} matches no address; set \"cidr\" or \"interface\"");
-                self.warn(client.block("host_network").place(name), message);
+                self.warn(client.block("host_network").position(name), message);
             }
             if let Some(range) = cidr.split(',').map(str::trim).find(|range| !range.is_empty() && !is_cidr(range)) {
                 let message = format!(
                     "host_network {name:?}: \"cidr\" {range:?} matches no address; use a range such as \"10.0.0.0/8\""
                 );
-                self.warn(network.place("cidr"), message);
+                self.warn(network.position("cidr"), message);
             }
         }
     }

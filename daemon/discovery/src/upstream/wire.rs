@@ -7,11 +7,11 @@ use std::sync::Arc;
 use nomadd_model::spec::ServiceWeights;
 use nomadd_model::{
     CatalogNode, CheckState, DataValue, InstanceCheck, NodeId, Provider, ServiceExtras, ServiceInstance,
-    ServiceRegistrationStub, Text, noun,
+    ServiceRegistrationStub, Text, api_struct,
 };
 use sha2::{Digest as _, Sha256};
 
-noun! {
+api_struct! {
     /// An entry of `/v1/health/service/NAME`.
     pub struct HealthEntry {
         pub node: Node = "Node",

@@ -13,7 +13,7 @@ use nomadd_text::error_chain;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Notice;
+use super::DriverEvent;
 use super::lifecycle::ImageLifecycle;
 
 /// Docker's default for both the interval and the timeout.
@@ -133,7 +133,7 @@ pub async fn watch(
     handle: &Handle,
     lifecycle: &ImageLifecycle,
     env: impl FnOnce() -> BTreeMap<String, String>,
-    mut emit: impl FnMut(Notice),
+    mut emit: impl FnMut(DriverEvent),
 ) {
     let Some(rules) = lifecycle.healthcheck.as_ref().and_then(CheckConfig::of) else { return pending().await };
     let request = ExecRequest {
@@ -150,7 +150,7 @@ pub async fn watch(
         sleep(tracker.pause(&rules, started_at.elapsed())).await;
         let result = run_check(handle, &request, rules.limit).await;
         if let Some(message) = tracker.take(&rules, started_at.elapsed(), result) {
-            emit(Notice { message, image: lifecycle.image.clone() });
+            emit(DriverEvent { message, image: lifecycle.image.clone() });
         }
     }
 }

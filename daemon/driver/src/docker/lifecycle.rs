@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use nomadd_model::Time;
 use nomadd_oci::image::Healthcheck;
 use nomadd_supervisor::exec::{ExecError, ExecRequest, ExecSession};
-use nomadd_supervisor::{ExitStatus, Handle, Process, SignalError, StatsError, Trouble, Usage};
+use nomadd_supervisor::{ExitStatus, Handle, Process, SignalError, StatsError, TaskConditions, Usage};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -114,8 +114,8 @@ impl Process for ContainerProcess {
         self.inner.pid()
     }
 
-    fn trouble(&self) -> watch::Receiver<Trouble> {
-        self.inner.trouble()
+    fn conditions(&self) -> watch::Receiver<TaskConditions> {
+        self.inner.conditions()
     }
 
     async fn destroy(&self) {

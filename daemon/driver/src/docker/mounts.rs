@@ -97,17 +97,17 @@ impl MountSources<'_> {
 
 /// Resolves `inner` beneath `root` to a relative path without links. With `make`, missing directories are created.
 fn find_within(root: &Path, inner: &Path, make: bool) -> io::Result<PathBuf> {
-    let look = || -> io::Result<PathBuf> {
+    let check = || -> io::Result<PathBuf> {
         let root = rustix::fs::openat(CWD, root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         let found = super::locate(&root, inner, OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::BENEATH)?;
         let real = |file: &OwnedFd| std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()));
         let found = real(&found)?;
         found.strip_prefix(real(&root)?).map(Path::to_owned).map_err(io::Error::other)
     };
-    match look() {
+    match check() {
         Err(error) if error.kind() == io::ErrorKind::NotFound && make => {
             make_within(root, inner)?;
-            look()
+            check()
         }
         other => other,
     }

@@ -24,7 +24,7 @@ use super::{capability, devices, remote, seccomp, user, volume};
 use crate::isolation::{self, outermost_first, volume_mounts};
 use crate::registry::PrepareError;
 use crate::schema::Reader;
-use crate::task::{SignalOf, TaskContext};
+use crate::task::{SignalSource, TaskContext};
 
 /// The default `PATH`, if neither the image nor the task sets one.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -61,7 +61,7 @@ impl SpecInputs<'_> {
             mut log,
             state_directory,
             kill_signal,
-            signal_of,
+            signal_source,
             kill_timeout,
         } = task;
         let config = self.config;
@@ -134,7 +134,7 @@ impl SpecInputs<'_> {
         self.cpu_limit(&mut limits)?;
         self.log(&mut log)?;
         self.write_labels(container_directory, &labels)?;
-        let lifecycle = self.lifecycle(signal_of, below)?;
+        let lifecycle = self.lifecycle(signal_source, below)?;
         lifecycle.write(container_directory).map_err(|error| self.host_error("save the health check of", &error))?;
         Ok(ProcessSpec {
             id,
@@ -160,9 +160,10 @@ impl SpecInputs<'_> {
     }
 
     /// Collects the image settings that apply while the container runs.
-    fn lifecycle(&self, signal_of: SignalOf, env: Vec<String>) -> Result<ImageLifecycle, PrepareError> {
+    fn lifecycle(&self, signal_source: SignalSource, env: Vec<String>) -> Result<ImageLifecycle, PrepareError> {
         let (config, image) = (self.config, self.image);
-        let own = Some(image.stop_signal.as_str()).filter(|name| !name.is_empty() && signal_of == SignalOf::Driver);
+        let own =
+            Some(image.stop_signal.as_str()).filter(|name| !name.is_empty() && signal_source == SignalSource::Driver);
         let number = |name: &str| {
             signals::number(name).ok_or_else(|| PrepareError::Image {
                 what: "use",

@@ -72,7 +72,7 @@ impl Core {
             self.note_conflict(&from.name, holder, from.address);
             return Response::Conflict { name: from.name.clone(), holder, own: from.address };
         }
-        if self.table.len() >= self.pace.members && self.table.get(&from.name).is_none() {
+        if self.table.len() >= self.timing.members && self.table.get(&from.name).is_none() {
             self.dropped.overload += 1;
             return Response::Refused { reason: format!("the pool has {} members already", self.table.len()) };
         }
@@ -157,7 +157,7 @@ impl Core {
             let to = present[self.rng.random_range(0..present.len())].address;
             self.actions.push(Action::Exchange { to, why: ExchangeReason::Sync, request: self.digest() });
         }
-        let after = self.jittered(self.pace.sync);
+        let after = self.jittered(self.timing.sync);
         self.timers.push(now.at + after, Due::Sync);
     }
 
@@ -172,7 +172,7 @@ impl Core {
             let to = failed[self.rng.random_range(0..failed.len())];
             self.actions.push(Action::Exchange { to, why: ExchangeReason::Reconnect, request: self.digest() });
         }
-        let after = self.jittered(self.pace.reconnect);
+        let after = self.jittered(self.timing.reconnect);
         self.timers.push(now.at + after, Due::Reconnect);
     }
 

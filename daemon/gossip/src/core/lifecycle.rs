@@ -55,7 +55,7 @@ impl Core {
             self.forget_in_foca(now, identity);
             return;
         }
-        if self.table.len() >= self.pace.members && self.table.get(&identity.name).is_none() {
+        if self.table.len() >= self.timing.members && self.table.get(&identity.name).is_none() {
             self.dropped.overload += 1;
             self.forget_in_foca(now, identity);
             return;
@@ -308,13 +308,13 @@ impl Core {
         self.table.set_status(&name, Status::Left, self.date(now));
         let own = self.own_entry();
         let mut others = self.present();
-        let mut told = Vec::new();
-        while told.len() < MAX_LEAVE_NOTIFICATIONS && !others.is_empty() {
+        let mut reported = Vec::new();
+        while reported.len() < MAX_LEAVE_NOTIFICATIONS && !others.is_empty() {
             let other = others.swap_remove(self.rng.random_range(0..others.len()));
             let entries = vec![Entry { state: State::Left, ..own.clone() }];
-            told.push((other, Request::Entries { from: self.identity.clone(), entries }));
+            reported.push((other, Request::Entries { from: self.identity.clone(), entries }));
         }
-        told
+        reported
     }
 
     /// Whether this member has left.
@@ -336,7 +336,7 @@ impl Core {
 
     pub(super) fn run_housekeeping(&mut self, now: Now) {
         // At the member limit, reap all down members at once: an attacker may have invented them.
-        let is_full = self.table.len().max(self.foca.iter_membership_state().len()) >= self.pace.members;
+        let is_full = self.table.len().max(self.foca.iter_membership_state().len()) >= self.timing.members;
         self.table.reap(if is_full { self.date(now) } else { self.oldest(now) });
         self.table.expire_forced(|at| now.at.saturating_sub(at) >= FORCE_LEAVE_TTL);
         let over = self.down_members.values().filter(|(at, _)| is_full || *at <= now.at);
@@ -352,7 +352,7 @@ impl Core {
 
     /// The cutoff for reaping: members that went down or were pruned at or before this time are forgotten.
     pub(super) fn oldest(&self, now: Now) -> Time {
-        Time(self.date(now).0.saturating_sub(nanos(self.pace.reap)))
+        Time(self.date(now).0.saturating_sub(nanos(self.timing.reap)))
     }
 
     /// Scales a duration by a random factor between 0.8 and 1.2.

@@ -80,7 +80,7 @@ impl Core {
             return;
         }
         match self.table.get(&name) {
-            None if self.table.len() >= self.pace.members => {
+            None if self.table.len() >= self.timing.members => {
                 self.dropped.overload += 1;
                 return;
             }

@@ -24,7 +24,7 @@ pub async fn exchange(
     why: ExchangeReason,
     request: Request,
 ) -> Result<ExchangeOutcome, JoinError> {
-    bounded(shared.pace.exchange, to, async {
+    bounded(shared.timing.exchange, to, async {
         let mut session = connect(shared, to).await?;
         let mut request = request;
         for _ in 0..MAX_REQUESTS {
@@ -47,7 +47,7 @@ pub async fn exchange(
 
 /// Sends one request and returns the response without involving the core.
 pub async fn request_once(shared: &PoolState, to: SocketAddr, request: &Request) -> Result<Response, JoinError> {
-    bounded(shared.pace.exchange, to, async {
+    bounded(shared.timing.exchange, to, async {
         let answer = ask(shared, &mut connect(shared, to).await?, to, request).await?;
         decode(&answer).ok_or(JoinError::Foreign { address: to })
     })
@@ -92,7 +92,7 @@ async fn ask(
 ) -> Result<Vec<u8>, JoinError> {
     let bytes = encode(request).ok_or(JoinError::Foreign { address: to })?;
     session.send(&bytes).await.map_err(|error| failed(to, error))?;
-    session.receive(shared.pace.max_message()).await.map_err(|error| failed(to, error))
+    session.receive(shared.timing.max_message()).await.map_err(|error| failed(to, error))
 }
 
 fn failed(address: SocketAddr, error: StreamError) -> JoinError {

@@ -152,10 +152,10 @@ impl EventLoop {
                     });
                 }
                 Action::Keep { generation } => {
-                    if let Some(folder) = self.shared.folder.clone() {
+                    if let Some(directory) = self.shared.directory.clone() {
                         let pool = self.shared.runtime.pool.clone();
                         self.shared.spawn(async move {
-                            let persister = pool.run(move || persist::persist_generation(&folder, generation)).await;
+                            let persister = pool.run(move || persist::persist_generation(&directory, generation)).await;
                             if !matches!(persister, Ok(Ok(()))) {
                                 tracing::warn!("cannot persist the gossip generation");
                             }
@@ -192,7 +192,7 @@ struct PeerPersister {
 
 impl PeerPersister {
     fn poll_due(&mut self, event_loop: &EventLoop, revision: u64) -> Option<Instant> {
-        let folder = event_loop.shared.folder.clone()?;
+        let directory = event_loop.shared.directory.clone()?;
         if self.revision != revision && self.due.is_none() {
             self.due = Some(Instant::now() + PERSIST_DELAY);
         }
@@ -211,8 +211,10 @@ impl PeerPersister {
                 if shared.with(|core, _| core.has_left()).await != Some(false) {
                     return;
                 }
-                if !matches!(shared.runtime.pool.run(move || persist::persist_peers(&folder, &peers)).await, Ok(Ok(())))
-                {
+                if !matches!(
+                    shared.runtime.pool.run(move || persist::persist_peers(&directory, &peers)).await,
+                    Ok(Ok(()))
+                ) {
                     tracing::warn!("cannot persist the list of gossip peers");
                 }
             });

@@ -36,7 +36,7 @@ pub async fn serve(shared: Arc<PoolState>, listener: TcpListener) {
         let task_state = Arc::clone(&shared);
         shared.spawn(async move {
             let _place = place;
-            let bound = task_state.pace.exchange * 2;
+            let bound = task_state.timing.exchange * 2;
             match timeout(bound, connection(&task_state, stream)).await {
                 Ok(Err(StreamError::DecryptError(why))) => {
                     task_state.counters.decrypt_error(why);
@@ -60,17 +60,17 @@ async fn connection(shared: &Arc<PoolState>, stream: TcpStream) -> Result<(), St
     let introduction = shared.introduction.load_full();
     if !introduction.is_empty() {
         let mut first = [0];
-        let Ok(peeked) = timeout(shared.pace.exchange / 2, stream.peek(&mut first)).await else { return Ok(()) };
+        let Ok(peeked) = timeout(shared.timing.exchange / 2, stream.peek(&mut first)).await else { return Ok(()) };
         if peeked? == 1 && first == [LOCATE] {
             return Ok(answer_locate(stream, &introduction).await?);
         }
     }
     let greeting = Session::accept(stream, shared.keyring.clone());
     // A silent peer must not hold a connection slot.
-    let Ok(session) = timeout(shared.pace.exchange / 2, greeting).await else { return Ok(()) };
+    let Ok(session) = timeout(shared.timing.exchange / 2, greeting).await else { return Ok(()) };
     let mut session = session?;
     for _ in 0..MAX_REQUESTS {
-        let bytes = match session.receive(shared.pace.max_message()).await {
+        let bytes = match session.receive(shared.timing.max_message()).await {
             Ok(bytes) => bytes,
             Err(StreamError::Io(_)) => return Ok(()),
             Err(error) => return Err(error),

@@ -15,20 +15,20 @@ const MAX_FILE_SIZE: u64 = 64 * 1024;
 
 /// Returns a generation that is higher than any earlier one and at least `now` (Unix milliseconds), after persisting
 /// it.
-pub fn next_generation(folder: &Path, now: u64) -> io::Result<u64> {
-    fs::create_dir_all(folder)?;
-    let before: u64 = read(&folder.join("generation")).and_then(|text| text.trim().parse().ok()).unwrap_or_default();
+pub fn next_generation(directory: &Path, now: u64) -> io::Result<u64> {
+    fs::create_dir_all(directory)?;
+    let before: u64 = read(&directory.join("generation")).and_then(|text| text.trim().parse().ok()).unwrap_or_default();
     let generation = now.max(before.saturating_add(1));
-    persist_generation(folder, generation)?;
+    persist_generation(directory, generation)?;
     Ok(generation)
 }
 
 /// Persists a generation. On a full disk it overwrites the old value in place, which has the same length.
-pub fn persist_generation(folder: &Path, generation: u64) -> io::Result<()> {
+pub fn persist_generation(directory: &Path, generation: u64) -> io::Result<()> {
     let text = generation.to_string();
-    match replace(folder, "generation", text.as_bytes()) {
+    match replace(directory, "generation", text.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-            let file = fs::OpenOptions::new().write(true).open(folder.join("generation"))?;
+            let file = fs::OpenOptions::new().write(true).open(directory.join("generation"))?;
             file.write_all_at(text.as_bytes(), 0)?;
             file.sync_all()
         }
@@ -37,23 +37,23 @@ pub fn persist_generation(folder: &Path, generation: u64) -> io::Result<()> {
 }
 
 /// Reads the persisted peer addresses.
-pub fn peers(folder: &Path) -> Vec<SocketAddr> {
+pub fn peers(directory: &Path) -> Vec<SocketAddr> {
     let peers: Vec<SocketAddr> =
-        read(&folder.join("peers.json")).and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
+        read(&directory.join("peers.json")).and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
     peers.into_iter().take(MAX_PEERS).collect()
 }
 
 /// Persists the peer addresses.
-pub fn persist_peers(folder: &Path, peers: &[SocketAddr]) -> io::Result<()> {
-    replace(folder, "peers.json", &serde_json::to_vec(peers)?)
+pub fn persist_peers(directory: &Path, peers: &[SocketAddr]) -> io::Result<()> {
+    replace(directory, "peers.json", &serde_json::to_vec(peers)?)
 }
 
 fn read(file: &Path) -> Option<String> {
     nomadd_fs::read_text(file, MAX_FILE_SIZE).ok()
 }
 
-fn replace(folder: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    nomadd_fs::write_atomic(folder.join(name), content, 0o644, nomadd_fs::Durability::Synced)
+fn replace(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    nomadd_fs::write_atomic(directory.join(name), content, 0o644, nomadd_fs::Durability::Synced)
 }
 
 #[cfg(test)]
@@ -62,22 +62,22 @@ mod tests {
 
     #[test]
     fn generation_increases_even_when_the_clock_goes_back() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(next_generation(folder.path(), 1000).unwrap(), 1000);
-        assert_eq!(next_generation(folder.path(), 1000).unwrap(), 1001);
-        assert_eq!(next_generation(folder.path(), 5).unwrap(), 1002);
-        fs::write(folder.path().join("generation"), "junk").unwrap();
-        assert_eq!(next_generation(folder.path(), 7000).unwrap(), 7000);
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(next_generation(directory.path(), 1000).unwrap(), 1000);
+        assert_eq!(next_generation(directory.path(), 1000).unwrap(), 1001);
+        assert_eq!(next_generation(directory.path(), 5).unwrap(), 1002);
+        fs::write(directory.path().join("generation"), "junk").unwrap();
+        assert_eq!(next_generation(directory.path(), 7000).unwrap(), 7000);
     }
 
     #[test]
     fn peers_round_trip_and_a_corrupt_file_is_ignored() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(peers(folder.path()).is_empty());
+        let directory = tempfile::tempdir().unwrap();
+        assert!(peers(directory.path()).is_empty());
         let known = ["127.0.0.1:1".parse().unwrap(), "[::1]:2".parse().unwrap()];
-        persist_peers(folder.path(), &known).unwrap();
-        assert_eq!(peers(folder.path()), known);
-        fs::write(folder.path().join("peers.json"), "{").unwrap();
-        assert!(peers(folder.path()).is_empty());
+        persist_peers(directory.path(), &known).unwrap();
+        assert_eq!(peers(directory.path()), known);
+        fs::write(directory.path().join("peers.json"), "{").unwrap();
+        assert!(peers(directory.path()).is_empty());
     }
 }

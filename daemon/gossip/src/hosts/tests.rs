@@ -40,7 +40,7 @@ fn host_on(name: &str, sockets: Sockets, advertise: SocketAddr) -> HostPool {
         server_id: is_server.then(|| name.to_owned()),
         node_id: (!is_server).then(|| name.to_owned()),
     };
-    HostPool::new(local, sockets, advertise, Pace::quick(), Runtime::real(1))
+    HostPool::new(local, sockets, advertise, Timing::quick(), Runtime::real(1))
 }
 
 async fn host(name: &str) -> HostPool {

@@ -10,7 +10,7 @@ use foca::{Codec as _, Header, Message};
 use nomadd_model::{NodeId, Time};
 
 use super::LocalHost;
-use crate::Pace;
+use crate::Timing;
 use crate::codec::Codec;
 use crate::core::{Action, Core, ENVELOPE, ExchangeReason, Now};
 use crate::identity::Identity;
@@ -30,7 +30,7 @@ const MEASURED: Duration = Duration::from_secs(600);
 pub fn idle_bytes_per_second(members: u32) -> Option<f64> {
     let now = |at| Now { at, wall: Time(1_700_000_000_000_000_000) };
     let own = entry(0);
-    let mut core = Core::new(own.identity, own.tags, Pace::hosts(), 1, now(Duration::ZERO));
+    let mut core = Core::new(own.identity, own.tags, Timing::hosts(), 1, now(Duration::ZERO));
     core.handle_response(
         now(Duration::ZERO),
         ExchangeReason::Join,

@@ -165,7 +165,7 @@ fn line(number: u32, state: State, since: i64) -> Entry {
 #[test]
 fn flood_of_forged_members_stops_at_the_limit() {
     let mut world = World::new(24);
-    world.pace.members = 100;
+    world.timing.members = 100;
     world.start(0, &name(0));
     let from = Identity { name: "x".into(), address: address(9), generation: 5 };
     let entries = (0..1000).map(|number| line(number, State::Alive, 0)).collect();
@@ -181,9 +181,9 @@ fn flood_of_forged_members_stops_at_the_limit() {
 }
 
 /// The state that a member retains after thousands of forged packets. `said` generates each packet's payload.
-fn after_packets(said: impl Fn(u32) -> Vec<u8>) -> [usize; 3] {
+fn after_packets(output: impl Fn(u32) -> Vec<u8>) -> [usize; 3] {
     let mut world = World::new(25);
-    world.pace.members = 100;
+    world.timing.members = 100;
     world.start(0, &name(0));
     let dst = world.hosts[0].core.identity().clone();
     let header = foca::Header { src: made_up(0, 1), src_incarnation: 0, dst, message: foca::Message::Gossip };
@@ -191,7 +191,7 @@ fn after_packets(said: impl Fn(u32) -> Vec<u8>) -> [usize; 3] {
         let mut packet = vec![1_u8];
         packet.extend_from_slice(&u64::from(number).to_be_bytes());
         Codec::default().encode_header(&header, &mut packet).unwrap();
-        packet.extend(said(number));
+        packet.extend(output(number));
         world.with(0, |core, now| core.packet(now, &packet));
     }
     world.hosts[0].core.remembered_for_test()
@@ -201,10 +201,10 @@ fn after_packets(said: impl Fn(u32) -> Vec<u8>) -> [usize; 3] {
 fn forged_packets_leave_bounded_state() {
     // Each dead member appears in two generations.
     let dead = after_packets(|number| {
-        let mut said = vec![0_u8, 1];
+        let mut output = vec![0_u8, 1];
         let member = foca::Member::down(made_up(1 + number / 2, 1 + u64::from(number)));
-        Codec::default().encode_member(&member, &mut said).unwrap();
-        said
+        Codec::default().encode_member(&member, &mut output).unwrap();
+        output
     });
     assert!(dead[0] <= 100 && dead[1] < 100, "{dead:?}");
     let announcement = after_packets(|number| {
@@ -219,7 +219,7 @@ fn forged_packets_leave_bounded_state() {
 #[test]
 fn failure_dated_in_the_future_is_reaped_on_time() {
     let mut world = World::new(26);
-    world.pace.reap = 60 * SECOND;
+    world.timing.reap = 60 * SECOND;
     world.start(0, &name(0));
     let from = Identity { name: "x".into(), address: address(9), generation: 5 };
     let entries = vec![line(1, State::Failed, i64::MAX)];

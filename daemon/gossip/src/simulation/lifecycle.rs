@@ -183,8 +183,8 @@ fn duplicate_name_is_rejected_and_the_first_member_stays() {
     world.run(SECOND);
     assert_eq!(world.conflicts, [(3, address(1))]);
     for host in [0, 3] {
-        let told = world.hosts[host].core.conflict().unwrap();
-        assert!(told.contains("10.0.0.2:4648") && told.contains("10.0.0.4:4648"), "{told}");
+        let reported = world.hosts[host].core.conflict().unwrap();
+        assert!(reported.contains("10.0.0.2:4648") && reported.contains("10.0.0.4:4648"), "{reported}");
     }
     world.run(30 * SECOND);
     for host in 0..3 {
@@ -207,7 +207,7 @@ fn duplicate_name_is_rejected_and_the_first_member_stays() {
 #[test]
 fn what_failed_long_ago_is_forgotten_everywhere() {
     let mut world = World::new(10);
-    world.pace.reap = 60 * SECOND;
+    world.timing.reap = 60 * SECOND;
     for host in 0..4 {
         world.start(host, &name(host));
         if host > 0 {
@@ -249,7 +249,7 @@ fn merging_pools_keep_the_older_member_of_a_name() {
 #[test]
 fn a_newcomer_takes_a_list_of_thousands_in_one_exchange() {
     let mut world = World::new(13);
-    world.pace.members = 10_000;
+    world.timing.members = 10_000;
     world.start(0, &name(0));
     world.start(1, &name(1));
     let now = world.now();

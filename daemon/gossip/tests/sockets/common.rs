@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use nomadd_gossip::{Config, Gossip, Pace, Status};
+use nomadd_gossip::{Config, Gossip, Status, Timing};
 use nomadd_runtime::Runtime;
 
 /// Port 0 on a loopback address unique to this test, so that a released port stays free.
@@ -25,8 +25,8 @@ pub fn config(name: &str) -> Config {
         advertise: free,
         tags: BTreeMap::from([("name".into(), name.into())]),
         keyring: None,
-        folder: None,
-        pace: Pace { suspicion, exchange, leave: exchange, ..Pace::quick() },
+        directory: None,
+        timing: Timing { suspicion, exchange, leave: exchange, ..Timing::quick() },
         runtime: Runtime::real(2),
     }
 }

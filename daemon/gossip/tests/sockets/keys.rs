@@ -17,7 +17,7 @@ async fn keys_are_rotated_without_a_drop() {
     // A delay on a busy host must not count as a failure.
     let patient = |config: &mut Config| {
         config.keyring = ring(&old);
-        config.pace.suspicion = std::time::Duration::from_secs(600);
+        config.timing.suspicion = std::time::Duration::from_secs(600);
     };
     let pool = Pool::start_with(4, patient).await;
     pool.all_alive(4).await;
@@ -61,7 +61,7 @@ async fn a_member_that_is_down_is_named_when_keys_change() {
     let pool = Pool::start_with(3, |config| {
         config.keyring = ring(&old);
         // It must still count as alive when it is queried.
-        config.pace.suspicion = std::time::Duration::from_secs(600);
+        config.timing.suspicion = std::time::Duration::from_secs(600);
     })
     .await;
     pool.all_alive(3).await;
@@ -77,7 +77,7 @@ async fn no_key_is_used_that_a_member_may_lack() {
     let mut pool = Pool::start_with(2, |config| {
         config.keyring = ring(&old);
         // The stopped member must still count as alive.
-        config.pace.suspicion = std::time::Duration::from_secs(600);
+        config.timing.suspicion = std::time::Duration::from_secs(600);
     })
     .await;
     pool.all_alive(2).await;
@@ -91,10 +91,10 @@ async fn no_key_is_used_that_a_member_may_lack() {
     pool.all_alive(3).await;
 
     let key = GossipKey::from_base64(&old).unwrap();
-    let refused = async |sentence: &str| {
+    let refused = async |message: &str| {
         let error = pool.members[0].keyring_use(&new).await.unwrap_err();
         assert!(matches!(&error, KeyringError::CutOff { member, .. } if *member == "late"), "{error:?}");
-        assert!(error.to_string().contains(sentence), "{error}");
+        assert!(error.to_string().contains(message), "{error}");
         let listed = pool.members[0].keyring_list().await.unwrap();
         assert_eq!(listed.primary, BTreeMap::from([(key.clone(), listed.responses)]), "somebody uses the new key");
     };

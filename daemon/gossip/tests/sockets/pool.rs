@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nomadd_gossip::{ForceLeaveError, Gossip, JoinError, Pace, Prune, StartError, Status};
+use nomadd_gossip::{ForceLeaveError, Gossip, JoinError, Prune, StartError, Status, Timing};
 
 use super::common::{Pool, config, free, start, until};
 
@@ -13,7 +13,7 @@ fn status(gossip: &Gossip, name: &str) -> Option<Status> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_join_through_any_and_see_each_others_tags() {
     // A delay on a busy host must not count as a failure.
-    let pool = Pool::start_with(4, |config| config.pace.suspicion = std::time::Duration::from_secs(600)).await;
+    let pool = Pool::start_with(4, |config| config.timing.suspicion = std::time::Duration::from_secs(600)).await;
     pool.all_alive(4).await;
     for gossip in &pool.members {
         for member in gossip.members() {
@@ -66,15 +66,15 @@ async fn a_member_that_leaves_is_left_and_one_that_dies_is_failed() {
 async fn a_member_that_comes_back_finds_its_pool_by_itself_in_a_higher_generation() {
     let pool = Pool::start(3).await;
     pool.all_alive(3).await;
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let mut of_d = config("d");
-    of_d.folder = Some(folder.path().to_owned());
+    of_d.directory = Some(directory.path().to_owned());
     let d = start(of_d.clone()).await;
     assert_eq!(d.join(&[pool.address(2)]).await.joined, 1);
     until("all see d", || pool.members.iter().all(|gossip| status(gossip, "d") == Some(Status::Alive))).await;
     let first = d.local();
     until("peers are kept", || {
-        std::fs::read_to_string(folder.path().join("peers.json")).is_ok_and(|text| text.contains(&pool.address(0)))
+        std::fs::read_to_string(directory.path().join("peers.json")).is_ok_and(|text| text.contains(&pool.address(0)))
     })
     .await;
     d.stop().await;
@@ -91,7 +91,7 @@ async fn a_member_that_comes_back_finds_its_pool_by_itself_in_a_higher_generatio
     })
     .await;
     d.leave().await;
-    assert_eq!(std::fs::read_to_string(folder.path().join("peers.json")).unwrap(), "[]", "who left does not rejoin");
+    assert_eq!(std::fs::read_to_string(directory.path().join("peers.json")).unwrap(), "[]", "who left does not rejoin");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -108,8 +108,8 @@ async fn a_taken_name_is_refused_with_both_addresses_at_both_sides() {
     assert_eq!(*error, JoinError::Conflict { name: "b".into(), holder, own });
     for gossip in [&second, &pool.members[0]] {
         until("it is told", || gossip.stats().conflict.is_some()).await;
-        let told = gossip.stats().conflict.unwrap();
-        assert!(told.contains(&holder.to_string()) && told.contains(&own.to_string()), "{told}");
+        let reported = gossip.stats().conflict.unwrap();
+        assert!(reported.contains(&holder.to_string()) && reported.contains(&own.to_string()), "{reported}");
     }
     assert_eq!(second.members().len(), 1);
     assert_eq!(status(&pool.members[2], "b"), Some(Status::Alive));
@@ -164,7 +164,7 @@ async fn failure_is_detected_within_ten_seconds_by_default() {
     let mut members = Vec::new();
     for name in ["a", "b", "c"] {
         let mut config = config(name);
-        config.pace = Pace { exchange: config.pace.exchange, ..Pace::default() };
+        config.timing = Timing { exchange: config.timing.exchange, ..Timing::default() };
         members.push(start(config).await);
     }
     for member in &members[1..] {

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{Entry, MAX_DEPTH, Node, Numbers, Place, Problem, with_hint};
+use super::{Entry, MAX_DEPTH, Node, Numbers, Position, Problem, with_hint};
 use crate::source::File;
 
 pub(super) fn parse(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap<String, Entry>, Problem> {
     let problem =
-        |line, column, sentence: String| Problem { place: Place { file: file.to_owned(), line, column }, sentence };
+        |line, column, message: String| Problem { position: Position { file: file.to_owned(), line, column }, message };
     if let Some((line, column)) = too_deep(text) {
         return Err(problem(line, column, format!("blocks are nested more than {MAX_DEPTH} deep")));
     }
@@ -65,8 +65,8 @@ impl Reader<'_> {
         let node = if self.consume('{') {
             let mut block = BTreeMap::new();
             while !self.consume('}') {
-                let Entry { place, node: Node::Text(key) } = self.entry() else { break };
-                insert(&mut block, key, Entry { place, node: self.entry().node });
+                let Entry { position, node: Node::Text(key) } = self.entry() else { break };
+                insert(&mut block, key, Entry { position, node: self.entry().node });
             }
             Node::Block(block)
         } else if self.consume('[') {
@@ -78,7 +78,7 @@ impl Reader<'_> {
         } else {
             self.scalar()
         };
-        Entry { place: Place { file: self.file.name.to_owned(), line, column }, node }
+        Entry { position: Position { file: self.file.name.to_owned(), line, column }, node }
     }
 
     fn scalar(&mut self) -> Node {
@@ -115,7 +115,7 @@ fn insert(block: &mut BTreeMap<String, Entry>, key: String, entry: Entry) {
             }
         }
         (_, node) => {
-            block.insert(key, Entry { place: entry.place, node });
+            block.insert(key, Entry { position: entry.position, node });
         }
     }
 }

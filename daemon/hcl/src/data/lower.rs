@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Entry, MAX_DEPTH, Node, Numbers, Place, Problem};
+use super::{Entry, MAX_DEPTH, Node, Numbers, Position, Problem};
 use crate::source::{File, Span};
 use crate::tree::{Body, Expression, Item, Kind};
 
@@ -14,15 +14,15 @@ pub(super) struct Lower<'a> {
 }
 
 impl Lower<'_> {
-    pub fn place(&self, span: Span) -> Place {
+    pub fn position(&self, span: Span) -> Position {
         let (line, column) = self.file.position(span.start);
-        Place { file: self.file.name.to_owned(), line, column }
+        Position { file: self.file.name.to_owned(), line, column }
     }
 
     fn check_depth(&self, depth: usize, span: Span) -> Result<(), Problem> {
         if depth > MAX_DEPTH {
-            let sentence = format!("blocks are nested more than {MAX_DEPTH} deep");
-            return Err(Problem { place: self.place(span), sentence });
+            let message = format!("blocks are nested more than {MAX_DEPTH} deep");
+            return Err(Problem { position: self.position(span), message });
         }
         Ok(())
     }
@@ -33,17 +33,20 @@ impl Lower<'_> {
             match item {
                 Item::Attribute(attribute) => {
                     let node = self.value(&attribute.value, depth + 1)?;
-                    set(&mut entries, &attribute.name, Entry { place: self.place(attribute.name_span), node })?;
+                    set(&mut entries, &attribute.name, Entry { position: self.position(attribute.name_span), node })?;
                 }
                 Item::Block(block) => {
                     let depth = depth + 1 + block.labels.len();
                     self.check_depth(depth, block.brace)?;
-                    let place = self.place(block.kind_span);
+                    let position = self.position(block.kind_span);
                     let mut node = Node::Block(self.body(&block.body, depth)?);
                     for label in block.labels.iter().rev() {
-                        node = Node::Block(Entries::from([(label.text.clone(), Entry { place: place.clone(), node })]));
+                        node = Node::Block(Entries::from([(
+                            label.text.clone(),
+                            Entry { position: position.clone(), node },
+                        )]));
                     }
-                    join(&mut entries, &block.kind, Entry { place, node }, !block.labels.is_empty());
+                    join(&mut entries, &block.kind, Entry { position, node }, !block.labels.is_empty());
                 }
             }
         }
@@ -52,8 +55,10 @@ impl Lower<'_> {
 
     fn value(&self, value: &Expression, depth: usize) -> Result<Node, Problem> {
         self.check_depth(depth, value.span)?;
-        let not_plain =
-            |span| Problem { place: self.place(span), sentence: "only literal values are allowed here".to_owned() };
+        let not_plain = |span| Problem {
+            position: self.position(span),
+            message: "only literal values are allowed here".to_owned(),
+        };
         Ok(match &value.kind {
             Kind::Null => Node::Null,
             Kind::Bool(flag) => Node::Bool(*flag),
@@ -63,15 +68,20 @@ impl Lower<'_> {
             },
             Kind::Text(text) => Node::Text(text.to_string()),
             Kind::List(items) => {
-                let entry =
-                    |item: &Expression| Ok(Entry { place: self.place(item.span), node: self.value(item, depth + 1)? });
+                let entry = |item: &Expression| {
+                    Ok(Entry { position: self.position(item.span), node: self.value(item, depth + 1)? })
+                };
                 Node::List(items.iter().map(entry).collect::<Result<_, _>>()?)
             }
             Kind::Object(items) => {
                 let mut entries = Entries::new();
                 for (key, item) in items {
                     let Kind::Text(name) = &key.kind else { return Err(not_plain(key.span)) };
-                    set(&mut entries, name, Entry { place: self.place(key.span), node: self.value(item, depth + 1)? })?;
+                    set(
+                        &mut entries,
+                        name,
+                        Entry { position: self.position(key.span), node: self.value(item, depth + 1)? },
+                    )?;
                 }
                 Node::Block(entries)
             }
@@ -84,9 +94,9 @@ fn set(entries: &mut Entries, key: &str, entry: Entry) -> Result<(), Problem> {
     match entries.get(key) {
         // `meta = { … }` is the same as `meta { … }`, which may be repeated.
         Some(old) if !matches!((&old.node, &entry.node), (Node::Block(_) | Node::List(_), Node::Block(_))) => {
-            let first = old.place.line;
-            let sentence = format!("invalid HCL: {key:?} is already set on line {first}");
-            Err(Problem { place: entry.place, sentence })
+            let first = old.position.line;
+            let message = format!("invalid HCL: {key:?} is already set on line {first}");
+            Err(Problem { position: entry.position, message })
         }
         _ => {
             join(entries, key, entry, false);
@@ -107,10 +117,10 @@ fn join(entries: &mut BTreeMap<String, Entry>, key: &str, entry: Entry, labelled
                 join(old, &label, inner, false);
             }
         }
-        (Node::List(list), node) => list.push(Entry { place: entry.place, node }),
+        (Node::List(list), node) => list.push(Entry { position: entry.position, node }),
         (_, node) => {
             let first = existing.clone();
-            existing.node = Node::List(vec![first, Entry { place: entry.place, node }]);
+            existing.node = Node::List(vec![first, Entry { position: entry.position, node }]);
         }
     }
 }

@@ -116,7 +116,7 @@ fn numbers_can_be_kept_as_they_are_written() {
 fn json_values_have_positions_and_repeated_objects_merge() {
     let text = "{\"a\": {\"b\": [1, \"]\", null]},\n  \"c\": true, \"a\": {\"d\": -2.5}}";
     assert_eq!(read(text), r#"{a={b=[1 "]" null] d=-2.5} c=true}"#);
-    assert_eq!(parse("a.json", text).unwrap()["c"].place.to_string(), "a.json:2:3");
+    assert_eq!(parse("a.json", text).unwrap()["c"].position.to_string(), "a.json:2:3");
 }
 
 #[test]

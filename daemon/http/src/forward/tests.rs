@@ -100,9 +100,9 @@ async fn serve(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, 
         let upgraded = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
             let mut stream = TokioIo::new(upgraded.await.unwrap());
-            let mut said = [0; 4];
-            stream.read_exact(&mut said).await.unwrap();
-            stream.write_all(&said).await.unwrap();
+            let mut output = [0; 4];
+            stream.read_exact(&mut output).await.unwrap();
+            stream.write_all(&output).await.unwrap();
         });
         let mut response = Response::new(Full::default());
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -114,8 +114,8 @@ async fn serve(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, 
     let hops = parts.headers.get("X-Nomad-Forwarded").unwrap().to_str().unwrap().to_owned();
     let token = parts.headers.get("X-Nomad-Token").map(|token| token.to_str().unwrap().to_owned());
     let length = body.collect().await.unwrap().to_bytes().len();
-    let said = format!("{} {} hops={hops} token={token:?} bytes={length}", parts.method, parts.uri);
-    let mut response = Response::new(Full::from(said));
+    let output = format!("{} {} hops={hops} token={token:?} bytes={length}", parts.method, parts.uri);
+    let mut response = Response::new(Full::from(output));
     response.headers_mut().insert("X-Nomad-Index", HeaderValue::from_static("7"));
     *response.status_mut() = StatusCode::ACCEPTED;
     Ok(response)

@@ -161,7 +161,7 @@ pub async fn stop(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let id: AllocationId = ids::parse(id, "alloc")?;
     let options =
         StopOptions { no_shutdown_delay: req.flag("no_shutdown_delay")?, reschedule: req.flag("reschedule")? };
-    let (index, done) = allocations::stop_with(app.server()?, &app.caller(&req)?, id, options).await?;
+    let (index, done) = allocations::stop(app.server()?, &app.caller(&req)?, id, options).await?;
     response::written_with(&req, index, &done)
 }
 
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn identical_requests_share_one_selection() {
         let (cached, state) = (IndexedCache::default(), state(3));
-        let choose = |index| selector().select_cached(&cached, "allocations", index, &state).unwrap().ids;
+        let select = |index| selector().select_cached(&cached, "allocations", index, &state).unwrap().ids;
         let first = select(7);
         assert!(first.len() == 3 && Arc::ptr_eq(&first, &select(7)));
         assert!(!Arc::ptr_eq(&first, &select(8)), "something has changed since");

@@ -49,7 +49,8 @@ pub async fn stream(app: &App, req: ApiRequest) -> ApiResult {
         .find(|topic| topic.is_empty() || topic.starts_with(':') || topic.ends_with(':') || topic.contains("::"))
     {
         return Err(ApiError::bad_request(format!(
-            "Invalid topic query: {wrong:?} is neither TOPIC nor TOPIC:KEY, such as Job or Job:web"
+            "Invalid topic query: Invalid key value pair for topic: {wrong:?} is neither TOPIC nor TOPIC:KEY, \
+             such as Job or Job:web"
         )));
     }
     if topics.len() > MAX_TOPICS {

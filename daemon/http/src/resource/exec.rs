@@ -10,7 +10,7 @@ use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt as _, StreamExt as _};
 use nomadd_client::Client;
 use nomadd_client::exec::{ExecControl, ExecSession, Input, Output, TerminalSize};
-use nomadd_model::{AllocationId, Bytes, noun};
+use nomadd_model::{AllocationId, Bytes, api_struct};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot};
 
@@ -34,7 +34,7 @@ const LINGER: Duration = Duration::from_secs(5);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const NO_SOCKET: &str = "websocket connection not found in context";
 
-noun! {
+api_struct! {
     /// A frame in either direction.
     pub struct Frame {
         pub stdin: Option<Chunk> = "stdin" [omit],

@@ -81,11 +81,11 @@ pub async fn read_at(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 
 /// `GET /v1/client/allocation/ID/snapshot`: a tar stream of `alloc/data` and the tasks' `local`, for the replacement on
 /// another node. It redirects if another allocation still holds the files.
-pub async fn legacy(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+pub async fn snapshot(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.must_get()?;
     app.check_region(req.text("region"))?;
     let unknown = || ApiError::unknown_allocation(id);
-    let chunks = match app.client_for_allocation(id)?.legacy(id.parse().map_err(|_| unknown())?).await {
+    let chunks = match app.client_for_allocation(id)?.snapshot(id.parse().map_err(|_| unknown())?).await {
         Ok(chunks) => chunks,
         Err(FsError::LeftWith(other)) => return redirect_to(other),
         Err(_) => return Err(unknown()),

@@ -82,8 +82,8 @@ fn data() -> Value {
         "Hosts": text("/etc/hosts"),
         "Environment": std::env::vars_os().map(|(name, value)| {
             let name = name.to_string_lossy().into_owned();
-            let told = EXPOSED_VARIABLES.contains(&name.as_str());
-            let value = if told { value.to_string_lossy().into_owned() } else { "<redacted>".to_owned() };
+            let reported = EXPOSED_VARIABLES.contains(&name.as_str());
+            let value = if reported { value.to_string_lossy().into_owned() } else { "<redacted>".to_owned() };
             (name, value)
         }).collect::<BTreeMap<_, _>>(),
         "Disk": disks(),

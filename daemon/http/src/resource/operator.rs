@@ -5,7 +5,7 @@ mod archive;
 use axum::http::{HeaderValue, Method};
 use nomadd_model::{AutopilotConfiguration, SchedulerConfiguration};
 use nomadd_server::operator::MissingKeys;
-use nomadd_server::operator::Named;
+use nomadd_server::operator::PeerRef;
 use nomadd_server::{keyring, operator, status};
 use nomadd_state::CommandSet;
 use serde_json::json;
@@ -74,13 +74,13 @@ pub async fn remove_peer(app: &App, req: ApiRequest) -> ApiResult {
     Ok(response::empty())
 }
 
-fn named<'a>(req: &'a ApiRequest, what: &str) -> Result<Named<'a>, ApiError> {
+fn named<'a>(req: &'a ApiRequest, what: &str) -> Result<PeerRef<'a>, ApiError> {
     match (req.text("id"), req.text("address")) {
         ("", "") => Err(ApiError::bad_request(format!(
             "Must specify either ?id with the server's ID or ?address with IP:port of peer {what}"
         ))),
-        (id, "") => Ok(Named::Id(id)),
-        ("", address) => Ok(Named::Address(address)),
+        (id, "") => Ok(PeerRef::Id(id)),
+        ("", address) => Ok(PeerRef::Address(address)),
         _ => Err(ApiError::bad_request("Must specify only one of ?id or ?address")),
     }
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use crate::noun;
+use crate::api_struct;
 use crate::value::{Bytes, ObjectId, Text, TextDuration, Time};
 use crate::variable::Redacted;
 
-noun! {
+api_struct! {
     /// A way to exchange the credentials of another system for a token.
     pub struct AclAuthMethod {
         pub config: Option<AclAuthMethodConfig> = "Config",

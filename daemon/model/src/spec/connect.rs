@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use crate::noun;
+use crate::api_struct;
 use crate::spec::{LogConfig, Resources, VolumeMount, WorkloadIdentity};
 use crate::value::Duration;
 
-noun! {
+api_struct! {
     /// A service mesh block, which parses but is rejected at registration.
     pub struct ConsulConnect {
         pub native: bool = "Native",

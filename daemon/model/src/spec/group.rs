@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+use crate::api_struct;
 use crate::dependency::Dependency;
-use crate::noun;
 use crate::spec::{NetworkResource, Service, Task};
 use crate::value::Duration;
 
-noun! {
+api_struct! {
     /// A group of tasks that run together on one node.
     pub struct TaskGroup {
         pub name: Option<String> = "Name",

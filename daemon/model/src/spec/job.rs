@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use crate::api_struct;
 use crate::dependency::Dependency;
-use crate::noun;
 use crate::spec::{Affinity, Constraint, MigrateStrategy, ReschedulePolicy, Spread, TaskGroup, UpdateStrategy};
 use crate::value::Bytes;
 
-noun! {
+api_struct! {
     /// A job as submitted. Omitted fields are `None`.
     pub struct Job {
         pub region: Option<String> = "Region",

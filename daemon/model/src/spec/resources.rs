@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::noun;
+use crate::api_struct;
 use crate::spec::{Affinity, Constraint};
 
-noun! {
+api_struct! {
     /// The resources of a task: CPU in MHz, memory in MB.
     pub struct Resources {
         pub cpu: Option<i64> = "CPU",

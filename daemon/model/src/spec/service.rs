@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::noun;
+use crate::api_struct;
 use crate::spec::{ConsulConnect, WorkloadIdentity};
 use crate::value::Duration;
 
-noun! {
+api_struct! {
     /// A service that a group or task offers.
     pub struct Service {
         pub name: String = "Name",

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use crate::noun;
+use crate::api_struct;
 use crate::spec::{Affinity, Constraint, Consul, Resources, RestartPolicy, ScalingPolicy, Service};
 use crate::value::Duration;
 
-noun! {
+api_struct! {
     /// One process of a group.
     pub struct Task {
         pub name: String = "Name",

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{CSISnapshot, CSIVolume, CSIVolumeExternalStub, HostVolume};
+use crate::api_struct;
 use crate::field::Field;
 use crate::node::CSITopology;
-use crate::noun;
 use crate::spec::CSIMountOptions;
 use crate::value::AllocationId;
 use crate::variable::SecretMap;
 
-noun! {
+api_struct! {
     /// How an allocation uses a CSI volume.
     pub struct VolumeUsage {
         pub access_mode: String = "AccessMode",

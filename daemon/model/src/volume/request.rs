@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{CSIVolume, HostVolume};
-use crate::noun;
+use crate::api_struct;
 use crate::spec::VolumeRequest;
 use crate::value::Duration;
 use crate::variable::SecretMap;
@@ -11,7 +11,7 @@ use crate::variable::SecretMap;
 /// In a volume's `source`, this is replaced by each allocation's index.
 pub const ALLOC_INDEX_PLACEHOLDER: &str = "${NOMAD_ALLOC_INDEX}";
 
-noun! {
+api_struct! {
     /// The `create` block of a job's `volume`: how to make the volume if it is missing at placement.
     pub struct VolumeCreate {
         /// Required for CSI volumes; `mkdir` for host volumes if empty.

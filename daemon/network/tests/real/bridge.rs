@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use nomadd_network::{Kept, Mode};
+use nomadd_network::{Mode, RestoredNetwork};
 
 use crate::support::{CLEAN, World, alone, inside, port, request, sh};
 
@@ -163,14 +163,14 @@ fn next_agent_restores_networks_and_removes_unused_ones() {
         drop(earlier);
 
         let later = world.networks(world.config());
-        assert_eq!(later.kept("other"), Kept::Nothing);
-        let mut all = later.beginning_with("");
+        assert_eq!(later.restore("other"), RestoredNetwork::Nothing);
+        let mut all = later.ids_with_prefix("");
         all.sort();
         // A network that is reused before the sweep reaches it is kept.
-        let ((), kept) = tokio::join!(later.sweep(all), async { later.kept("kept") });
-        assert_eq!(kept, Kept::Whole(attached.clone()));
-        assert_eq!(later.kept("gone"), Kept::Nothing);
-        assert_eq!(later.kept("lonely"), Kept::Nothing);
+        let ((), kept) = tokio::join!(later.sweep(all), async { later.restore("kept") });
+        assert_eq!(kept, RestoredNetwork::Intact(attached.clone()));
+        assert_eq!(later.restore("gone"), RestoredNetwork::Nothing);
+        assert_eq!(later.restore("lonely"), RestoredNetwork::Nothing);
         assert_eq!(later.current("kept").as_ref(), Some(&attached));
         assert_eq!(later.ports("kept"), wanted.ports);
         let _greeter = Greeter::start(attached.namespace.as_ref().unwrap(), 81, "still");
@@ -178,7 +178,7 @@ fn next_agent_restores_networks_and_removes_unused_ones() {
 
         drop(_greeter);
         world.boot(&attached);
-        assert_eq!(later.kept("kept"), Kept::Broken);
+        assert_eq!(later.restore("kept"), RestoredNetwork::Broken);
         later.detach("kept").await.unwrap();
         world.until_clean().await;
     });

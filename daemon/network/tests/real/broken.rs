@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use nomadd_network::{Kept, Mode};
+use nomadd_network::{Mode, RestoredNetwork};
 
 use crate::support::{CLEAN, World, alone, port, request};
 
@@ -85,7 +85,7 @@ fn failed_teardown_at_startup_blocks_its_port_and_is_retried() {
         world.networks(config.clone()).attach(&wanted).await.unwrap();
 
         let later = world.networks(config);
-        let meanwhile = async { later.left_with_port(&BTreeSet::from([28_080])) };
+        let meanwhile = async { later.leftovers_with_port(&BTreeSet::from([28_080])) };
         let ((), left) = tokio::join!(later.sweep(vec!["a-1".to_owned()]), meanwhile);
         assert_eq!(left, [("a-1".to_owned(), 28_080)]);
         assert_eq!(world.left(), CLEAN);
@@ -117,7 +117,7 @@ fn partial_setup_of_a_dead_agent_is_removed() {
             // Dropped here, as when the agent dies.
         }
         let later = world.networks(world.config());
-        assert_eq!(later.kept("a-1"), Kept::Broken);
+        assert_eq!(later.restore("a-1"), RestoredNetwork::Broken);
         later.detach("a-1").await.unwrap();
         assert_eq!(world.left(), CLEAN);
         let attached = later.attach(&wanted).await.unwrap();

@@ -65,7 +65,7 @@ fn queries_reach_the_agent_also_after_its_restart_and_no_rule_outlives_it() {
 
         let (resolver, networks) = agent(&world);
         resolver.resume().await;
-        networks.admit_kept().await;
+        networks.restore_firewall_rules().await;
         assert_both();
         resolver.stop().await;
         networks.detach("a").await.unwrap();

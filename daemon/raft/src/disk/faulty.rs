@@ -13,7 +13,7 @@ pub struct Faults {
     /// Syncs of files and directories fail with an I/O error.
     pub fail_sync: AtomicBool,
     /// Only syncs of directories fail.
-    pub fail_folders: AtomicBool,
+    pub fail_directory_sync: AtomicBool,
     /// Writes fail with "no space left".
     pub fail_write: AtomicBool,
     /// The free bytes to report. `u64::MAX` passes the query through.
@@ -28,7 +28,7 @@ impl Default for Faults {
     fn default() -> Self {
         Self {
             fail_sync: AtomicBool::new(false),
-            fail_folders: AtomicBool::new(false),
+            fail_directory_sync: AtomicBool::new(false),
             fail_write: AtomicBool::new(false),
             free: AtomicU64::new(u64::MAX),
             syncs: AtomicU64::new(0),
@@ -69,8 +69,8 @@ impl FaultyDisk {
 }
 
 impl Disk for FaultyDisk {
-    fn create_folder(&self, path: &Path) -> io::Result<()> {
-        self.inside.create_folder(path)
+    fn create_directory(&self, path: &Path) -> io::Result<()> {
+        self.inside.create_directory(path)
     }
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         self.inside.list(directory)
@@ -87,12 +87,12 @@ impl Disk for FaultyDisk {
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.inside.remove(path)
     }
-    fn sync_folder(&self, directory: &Path) -> io::Result<()> {
-        if self.faults.fail_folders.load(Ordering::SeqCst) {
+    fn sync_directory(&self, directory: &Path) -> io::Result<()> {
+        if self.faults.fail_directory_sync.load(Ordering::SeqCst) {
             return Err(io::Error::other("the directory cannot be synced"));
         }
         self.faults.sync()?;
-        self.inside.sync_folder(directory)
+        self.inside.sync_directory(directory)
     }
     fn free(&self, path: &Path) -> io::Result<u64> {
         match self.faults.free.load(Ordering::SeqCst) {

@@ -23,7 +23,7 @@ pub struct RealDisk {
 }
 
 impl Disk for RealDisk {
-    fn create_folder(&self, path: &Path) -> io::Result<()> {
+    fn create_directory(&self, path: &Path) -> io::Result<()> {
         fs::create_dir_all(path)
     }
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
@@ -53,7 +53,7 @@ impl Disk for RealDisk {
     fn remove(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
     }
-    fn sync_folder(&self, directory: &Path) -> io::Result<()> {
+    fn sync_directory(&self, directory: &Path) -> io::Result<()> {
         match self.durability {
             Durability::Sync => File::open(directory)?.sync_all(),
             Durability::NoSync => Ok(()),

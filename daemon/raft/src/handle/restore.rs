@@ -85,13 +85,13 @@ impl Raft {
         for _ in 0..MAX_ATTEMPTS {
             match self.propose_chunks(saved, state.clone()).await {
                 // Retry as for any write. The chunks after a rejected one are ignored, so resend them all.
-                Err(SnapshotError::Refused(ProposeError::NoMajority)) if self.leads() => {
+                Err(SnapshotError::Refused(ProposeError::NoQuorum)) if self.leads() => {
                     self.read_barrier().await?;
                 }
                 other => return other,
             }
         }
-        Err(ProposeError::NoMajority.into())
+        Err(ProposeError::NoQuorum.into())
     }
 
     /// Proposes the chunks of a restore.

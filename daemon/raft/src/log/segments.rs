@@ -143,7 +143,7 @@ impl Segments {
     /// Opens or creates the log in a directory. The last segment is copied into a new file, because after a crash or a
     /// failed sync its cached pages may never have reached the disk. `salt` is any number that differs between runs.
     pub(crate) fn open(disk: Arc<dyn Disk>, directory: &Path, salt: u32, max: u64) -> Result<(Self, Found), LogError> {
-        disk.create_folder(directory).map_err(failed("create", directory))?;
+        disk.create_directory(directory).map_err(failed("create", directory))?;
         let mut numbers = Vec::new();
         for name in disk.list(directory).map_err(failed("read", directory))? {
             let path = directory.join(&name);
@@ -225,7 +225,7 @@ impl Segments {
         file.write_at(intact, 0)?;
         file.sync()?;
         self.disk.rename(&temporary, path)?;
-        self.disk.sync_folder(&self.directory)?;
+        self.disk.sync_directory(&self.directory)?;
         self.reserved = intact.len() as u64;
         Ok(file)
     }

@@ -51,13 +51,13 @@ impl RaftNode {
         }
         self.finish_change(core, &metrics, leads && applied);
         let several = leads && metrics.membership_config.voter_ids().nth(1).is_some();
-        let heard = if several {
+        let received = if several {
             metrics.last_quorum_acked.is_some_and(|at| at.into_inner().elapsed() < QUORUM_TIMEOUT)
         } else {
             // A single voter needs no quorum, unless other servers have reported that it lost entries.
             !matches!(self.shared.refusal(), Some((RejectReason::Lost, _)))
         };
-        let now = Leadership { term, leader: metrics.current_leader, leading: leads && applied && heard };
+        let now = Leadership { term, leader: metrics.current_leader, leading: leads && applied && received };
         self.shared.leadership.send_if_modified(|before| {
             let changed = *before != now;
             if before.leading && !now.leading {

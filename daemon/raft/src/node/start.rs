@@ -250,9 +250,9 @@ impl RaftNode {
     fn consensus_config(&self, single: bool) -> Result<openraft::Config, OpenError> {
         let config = openraft::Config {
             cluster_name: "nomadd".to_owned(),
-            election_timeout_min: milliseconds(self.config.pace.election.start),
-            election_timeout_max: milliseconds(self.config.pace.election.end),
-            heartbeat_interval: milliseconds(self.config.pace.heartbeat),
+            election_timeout_min: milliseconds(self.config.timing.election.start),
+            election_timeout_max: milliseconds(self.config.timing.election.end),
+            heartbeat_interval: milliseconds(self.config.timing.heartbeat),
             // The log reader bounds the bytes.
             max_payload_entries: 4096,
             snapshot_policy: SnapshotPolicy::Never,

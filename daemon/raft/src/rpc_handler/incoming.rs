@@ -113,7 +113,7 @@ pub(super) async fn receive_chunk(
     let mut end = part.end.lock().await;
     if part.have == wire_request.size && matches!(*end, End::Receiving) {
         *end = End::Installing;
-        let (shared, core, told) = (Arc::clone(shared), Arc::clone(core), Arc::clone(&part.end));
+        let (shared, core, reported) = (Arc::clone(shared), Arc::clone(core), Arc::clone(&part.end));
         let (file, path, size) = (Arc::clone(&part.file), part.path.clone(), part.have);
         let tasks = shared.runtime.tasks.clone();
         let installing = async move {
@@ -121,7 +121,7 @@ pub(super) async fn receive_chunk(
             if let Err(reason) = &result {
                 tracing::error!(%reason, "cannot install the leader's snapshot");
             }
-            *told.lock().await = result.map_or_else(End::Failed, |()| End::Installed);
+            *reported.lock().await = result.map_or_else(End::Failed, |()| End::Installed);
         };
         tasks.spawn(TaskKind::Background, installing);
     }

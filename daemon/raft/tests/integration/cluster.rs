@@ -22,7 +22,7 @@ pub struct Links {
     pub bulk: AtomicU64,
     pub on_consensus: AtomicU64,
     /// The bandwidth in bytes per second; 0 for unlimited.
-    pub pace: AtomicU64,
+    pub timing: AtomicU64,
 }
 
 impl Links {
@@ -74,7 +74,7 @@ impl Connection for Link {
         assert_eq!(self.bulk, method == Method::RaftSnapshot, "snapshots and nothing else go over the bulk connection");
         let counter = if self.bulk { &self.links.bulk } else { &self.links.on_consensus };
         counter.fetch_add(request.len() as u64, Ordering::Relaxed);
-        if let Some(millis) = (request.len() as u64 * 1000).checked_div(self.links.pace.load(Ordering::Relaxed)) {
+        if let Some(millis) = (request.len() as u64 * 1000).checked_div(self.links.timing.load(Ordering::Relaxed)) {
             tokio::time::sleep(Duration::from_millis(millis)).await;
         }
         if self.links.is_cut(&self.from, &self.to) {
@@ -131,7 +131,7 @@ impl Cluster {
             handle,
             bulk: AtomicU64::new(0),
             on_consensus: AtomicU64::new(0),
-            pace: AtomicU64::new(0),
+            timing: AtomicU64::new(0),
         };
         let mut cluster = Self { links: Arc::new(links), nodes: Vec::new(), change, simulated };
         for number in 0..count {
@@ -259,21 +259,21 @@ impl Cluster {
     }
     /// Retries a write through the current leader until it succeeds, and returns how long that took.
     pub async fn write(&self, name: &str) -> Duration {
-        let (started, mut patience) = (Instant::now(), Duration::from_millis(500));
+        let (started, mut queue_timeout) = (Instant::now(), Duration::from_millis(500));
         loop {
             for node in &self.nodes {
                 let Some(raft) = &node.raft else { continue };
                 if !raft.leadership().borrow().leading {
                     continue;
                 }
-                let proposed = tokio::time::timeout(patience, raft.propose(upsert(name))).await;
+                let proposed = tokio::time::timeout(queue_timeout, raft.propose(upsert(name))).await;
                 match proposed {
                     Ok(Ok(_)) => return started.elapsed(),
                     Ok(Err(
                         ProposeError::NotLeader { .. } | ProposeError::Uncertain | ProposeError::Storage { .. },
                     )) => {}
                     // A partitioned leader never responds, and one on a slow machine responds late.
-                    Err(_) => patience = (patience * 2).min(Duration::from_secs(5)),
+                    Err(_) => queue_timeout = (queue_timeout * 2).min(Duration::from_secs(5)),
                     Ok(Err(other)) => panic!("{other}"),
                 }
             }

@@ -79,9 +79,9 @@ async fn a_restore_that_failed_is_not_what_the_next_start_begins_from() {
     let saved = directory.0.join("saved");
     raft.snapshot_save(std::fs::File::create(&saved).unwrap()).await.unwrap();
     raft.propose(upsert("before")).await.unwrap();
-    faults.fail_folders.store(true, Ordering::SeqCst);
+    faults.fail_directory_sync.store(true, Ordering::SeqCst);
     raft.snapshot_restore(std::fs::File::open(&saved).unwrap()).await.unwrap_err();
-    faults.fail_folders.store(false, Ordering::SeqCst);
+    faults.fail_directory_sync.store(false, Ordering::SeqCst);
     until_taken(&raft, "after").await;
     raft.shutdown().await;
     let (raft, _) = open(config).await.unwrap();
@@ -128,13 +128,13 @@ async fn upkeep_writes_need_less_free_space() {
     let (mut config, faults) = faulty(&directory);
     config.limits.free = 256 << 20;
     let (raft, _) = open(config).await.unwrap();
-    let told = || Command::NodeStatus(NodeStatusSet::default());
+    let reported = || Command::NodeStatus(NodeStatusSet::default());
     faults.free.store(32 << 20, Ordering::SeqCst);
     // The free space is cached for 50 ms.
     while raft.propose(upsert("wanted")).await.is_ok() {}
-    raft.propose(told()).await.unwrap();
+    raft.propose(reported()).await.unwrap();
     faults.free.store((32 << 20) - 1, Ordering::SeqCst);
-    let error = raft.propose(told()).await.unwrap_err();
+    let error = raft.propose(reported()).await.unwrap_err();
     assert!(matches!(error, ProposeError::DiskFull { .. }), "{error}");
     raft.shutdown().await;
 }

@@ -45,17 +45,17 @@ fn a_child_that_writes_until_it_is_killed() {
     runtime.block_on(async {
         let durability = if std::env::var_os(SYNC).is_some() { Durability::Sync } else { Durability::NoSync };
         let (raft, _) = open(small(Path::new(&directory), durability)).await.unwrap();
-        let say = Arc::new(|line: String| std::io::stdout().lock().write_all(line.as_bytes()).unwrap());
-        say("\nready\n".to_owned());
+        let report = Arc::new(|line: String| std::io::stdout().lock().write_all(line.as_bytes()).unwrap());
+        report("\nready\n".to_owned());
         let writers = (0..WRITERS).map(|writer| {
-            let (raft, say) = (raft.clone(), Arc::clone(&say));
+            let (raft, report) = (raft.clone(), Arc::clone(&report));
             tokio::spawn(async move {
                 let key = format!("writer-{writer}");
                 let mut number = value(&raft, &key).unwrap_or(0);
                 loop {
                     number += 1;
                     let committed = raft.propose(described(&key, &number.to_string())).await.unwrap();
-                    say(format!("ack {key} {number} {}\n", committed.index));
+                    report(format!("ack {key} {number} {}\n", committed.index));
                 }
             })
         });

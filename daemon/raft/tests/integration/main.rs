@@ -106,7 +106,7 @@ async fn writes_beyond_the_queue_limit_fail_as_busy() {
     let directory = Folder::new();
     let (mut config, faults) = faulty(&directory);
     config.limits.waiting = 2048;
-    config.limits.patience = Duration::from_millis(20);
+    config.limits.queue_timeout = Duration::from_millis(20);
     let (raft, _) = open(config).await.unwrap();
     let hold = |faults: std::sync::Arc<Faults>,
                 (held, free): (tokio::sync::oneshot::Sender<()>, std::sync::mpsc::Receiver<()>)| {
@@ -143,13 +143,16 @@ async fn newer_command_set_is_gated_and_halts_an_older_release() {
     let (raft, _) = open(config(&directory)).await.unwrap();
     for command in [note(), raise(), Command::Batch(vec![Command::Noop, note()])] {
         let error = raft.propose(command).await.unwrap_err();
-        assert!(matches!(error, ProposeError::NotYet { needed: CommandSet::NEXT, .. }), "{error}");
+        assert!(matches!(error, ProposeError::CommandSetNotEnabled { needed: CommandSet::NEXT, .. }), "{error}");
     }
     raft.shutdown().await;
 
     let (raft, _) = open(next()).await.unwrap();
     let error = raft.propose(note()).await.unwrap_err();
-    assert!(matches!(error, ProposeError::NotYet { used: CommandSet::FIRST, .. }), "not while others could be older");
+    assert!(
+        matches!(error, ProposeError::CommandSetNotEnabled { used: CommandSet::FIRST, .. }),
+        "not while others could be older"
+    );
     let mut before = Vec::new();
     raft.propose(raise()).await.unwrap();
     raft.propose(note()).await.unwrap();

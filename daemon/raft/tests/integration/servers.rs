@@ -46,8 +46,8 @@ async fn one_server_grows_to_three_and_shrinks_to_one() {
     for other in &others {
         let removed = cluster.nodes[*other].raft();
         removed.until_removed().await;
-        let told = removed.refused().unwrap();
-        assert!(told.contains("was removed from the cluster"), "{told}");
+        let reported = removed.refused().unwrap();
+        assert!(reported.contains("was removed from the cluster"), "{reported}");
         assert!(!has(removed, "alone again"));
     }
     drop(raft);
@@ -93,8 +93,8 @@ async fn a_server_that_was_removed_while_it_was_away_learns_of_it_and_stops_voti
     cluster.write("without it").await;
     cluster.revive(away).await;
     wait_until("it is told", || cluster.nodes[away].raft().refused().is_some()).await;
-    let told = cluster.nodes[away].raft().refused().unwrap();
-    assert!(told.contains("was removed from the cluster") && told.contains("can join again"), "{told}");
+    let reported = cluster.nodes[away].raft().refused().unwrap();
+    assert!(reported.contains("was removed from the cluster") && reported.contains("can join again"), "{reported}");
     assert!(!has(cluster.nodes[away].raft(), "without it"));
     // It rejoins with its existing log and then participates.
     let leader = cluster.leader().await;
@@ -102,9 +102,9 @@ async fn a_server_that_was_removed_while_it_was_away_learns_of_it_and_stops_voti
     cluster.nodes[leader].raft().add_learner(id, server).await.unwrap();
     cluster.everywhere("without it").await;
     assert_eq!(cluster.nodes[away].raft().refused(), None);
-    let heard =
+    let received =
         || cluster.nodes[leader].raft().health().iter().any(|peer| peer.id == id && peer.last_contact.is_some());
-    wait_until("it is heard", heard).await;
+    wait_until("it is heard", received).await;
     cluster.nodes[leader].raft().promote(&[id]).await.unwrap();
     cluster.write("with it again").await;
     cluster.everywhere("with it again").await;
@@ -143,8 +143,8 @@ async fn a_server_that_lost_its_disk_is_refused_until_it_is_removed() {
     cluster.stop(lost).await;
     std::fs::remove_dir_all(cluster.nodes[lost].directory.0.join("log")).unwrap();
     cluster.start(lost).await;
-    let told = cluster.nodes[lost].raft().refused().unwrap();
-    assert!(told.contains("is empty") && told.contains("operator raft remove-peer"), "{told}");
+    let reported = cluster.nodes[lost].raft().refused().unwrap();
+    assert!(reported.contains("is empty") && reported.contains("operator raft remove-peer"), "{reported}");
     cluster.write("meanwhile").await;
     assert!(!has(cluster.nodes[lost].raft(), "meanwhile"), "it gets nothing");
 
@@ -194,8 +194,8 @@ async fn server_with_an_old_copy_of_its_directory_is_detected() {
     cluster.revive(reverted).await;
     assert_eq!(cluster.leader().await, before, "the leader that knows what it acknowledged still leads");
     wait_until("it is found out", || cluster.nodes[reverted].raft().refused().is_some()).await;
-    let told = cluster.nodes[reverted].raft().refused().unwrap();
-    assert!(told.contains("lost entries that it had acknowledged"), "{told}");
+    let reported = cluster.nodes[reverted].raft().refused().unwrap();
+    assert!(reported.contains("lost entries that it had acknowledged"), "{reported}");
     cluster.write("the others go on").await;
 }
 
@@ -241,8 +241,8 @@ async fn old_copy_from_single_server_days_does_not_lead() {
     // Once they have a leader, it learns that it is excluded.
     cluster.start(2).await;
     wait_until("it is found out", || old.refused().is_some() && !old.leads()).await;
-    let told = old.refused().unwrap();
-    assert!(told.contains("is an old copy"), "{told}");
+    let reported = old.refused().unwrap();
+    assert!(reported.contains("is an old copy"), "{reported}");
     cluster.write("without it").await;
     let has_all = |at: usize| ["together", "without it"].iter().all(|name| has(cluster.nodes[at].raft(), name));
     wait_until("the others go on", || has_all(1) && has_all(2)).await;
@@ -273,8 +273,8 @@ async fn copied_directory_is_rejected_and_the_original_continues() {
     let error = cluster.nodes[leader].raft().update_address(id, server).await.unwrap_err();
     assert!(matches!(error, MembershipError::Cloned { .. }), "{error}");
     wait_until("the copy is told", || cluster.nodes[copied].raft().refused().is_some()).await;
-    let told = cluster.nodes[copied].raft().refused().unwrap();
-    assert!(told.contains("was copied"), "{told}");
+    let reported = cluster.nodes[copied].raft().refused().unwrap();
+    assert!(reported.contains("was copied"), "{reported}");
     assert!(cluster.nodes[original].raft().refused().is_none());
     cluster.write("after").await;
     wait_until("the original has it", || has(cluster.nodes[original].raft(), "after")).await;
@@ -309,7 +309,7 @@ async fn servers_that_have_all_moved_elect_a_leader_once_they_look_for_each_othe
     let list = cluster.list();
     for node in &cluster.nodes {
         for (id, server) in list.iter().filter(|(id, _)| *id != node.raft().id()) {
-            node.raft().reach_at(*id, server.clone()).await.unwrap();
+            node.raft().use_discovered_address(*id, server.clone()).await.unwrap();
         }
     }
     cluster.write("there").await;

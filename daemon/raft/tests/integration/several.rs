@@ -37,8 +37,8 @@ async fn three_servers_become_a_cluster_replicate_and_restart_with_everything() 
     assert_eq!(raft.read_barrier().await.unwrap(), raft.applied_index());
     wait_until("the leader has heard from all", || {
         let health = raft.health();
-        let heard = |since: Duration| since.as_secs() < 2;
-        health.len() == 3 && health.iter().all(|peer| peer.voter && peer.last_contact.is_some_and(heard))
+        let received = |since: Duration| since.as_secs() < 2;
+        health.len() == 3 && health.iter().all(|peer| peer.voter && peer.last_contact.is_some_and(received))
     })
     .await;
     assert_eq!(cluster.nodes[follower].raft().stats().role, Role::Follower);
@@ -133,7 +133,7 @@ async fn writes_and_reads_wait_for_a_slow_quorum() {
 async fn large_entry_is_sent_once_over_a_slow_link() {
     let cluster = Cluster::of(3, |_| {}).await;
     let raft = cluster.nodes[cluster.leader().await].raft();
-    cluster.links.pace.store(2 << 20, Ordering::Relaxed);
+    cluster.links.timing.store(2 << 20, Ordering::Relaxed);
     let large = described("large", &"x".repeat(10 << 20));
     let both = async { tokio::join!(raft.propose(large), raft.propose(upsert("next"))) };
     let written = tokio::time::timeout(DEADLINE, both).await;

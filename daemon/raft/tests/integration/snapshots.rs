@@ -181,12 +181,12 @@ async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() 
     let mut events = raft.events();
     let index = raft.snapshot_restore(reader(&saved)).await.unwrap();
     watcher.changed().await;
-    let mut told = events.recv().await.unwrap();
+    let mut reported = events.recv().await.unwrap();
     // The last writer gets its response slightly before this is published.
-    while !told.replaced {
-        told = events.recv().await.unwrap();
+    while !reported.replaced {
+        reported = events.recv().await.unwrap();
     }
-    assert!(told.index == index, "who follows the events is told in their order: {told:?}");
+    assert!(reported.index == index, "who follows the events is told in their order: {reported:?}");
     assert!(index > before && raft.applied_index() >= index);
     assert!(has(&raft, "name-29") && !has(&raft, "name-30"));
     assert_eq!(raft.state().oldest_table_index(), index, "all of it is newer than what anybody has seen");

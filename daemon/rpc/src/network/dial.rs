@@ -24,7 +24,7 @@ use super::monitored::{CloseReason, ConnectionStats, MonitoredStream, Silence};
 use super::multiplex;
 use super::refusal::{self, Refusal};
 use super::{Limits, Shared, Spawn, Upgrade, WINDOW};
-use crate::error::{Reach, RpcError};
+use crate::error::{Reachability, RpcError};
 use crate::tls::{not_tls, refused_by_dialer};
 use crate::tunnel::Tunnel;
 
@@ -57,7 +57,7 @@ impl Failure {
             Self::Stopping => RpcError::Unreachable,
         }
     }
-    pub(crate) fn reach(&self) -> Reach {
+    pub(crate) fn reach(&self) -> Reachability {
         self.clone().at("").reach()
     }
     fn of_connecting(error: &io::Error) -> Self {

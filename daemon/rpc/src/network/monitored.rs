@@ -136,7 +136,7 @@ impl AsyncRead for MonitoredStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         // Checked at least once a second, when a ping arrives.
-        if this.trust.is_over() {
+        if this.trust.is_revoked() {
             let reason = "a CA was removed from tls.ca_file after the connection was opened";
             return Poll::Ready(Err(this.failed(io::Error::new(io::ErrorKind::PermissionDenied, reason))));
         }

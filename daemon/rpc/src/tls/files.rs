@@ -14,14 +14,14 @@ const MAX_FILE: u64 = 4 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsRules {
     /// The minimum version (`tls.tls_min_version`). RPC always uses TLS 1.3.
-    pub oldest: Oldest,
+    pub min_version: MinTlsVersion,
     /// The allowed suites by IANA name (`tls.tls_cipher_suites`). Empty allows all of `cipher_suites`.
     pub suites: Vec<String>,
 }
 
 /// The minimum TLS version for HTTPS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Oldest {
+pub enum MinTlsVersion {
     /// TLS 1.2.
     #[default]
     Tls12,

@@ -6,13 +6,13 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ProtocolVersion, SignatureAlgorithm, SupportedCipherSuite, SupportedProtocolVersion, version};
 
-use super::files::{Oldest, TlsError, TlsFiles, TlsRules};
+use super::files::{MinTlsVersion, TlsError, TlsFiles, TlsRules};
 
 /// The TLS versions that HTTPS offers.
-pub(super) fn versions(oldest: Oldest) -> Vec<&'static SupportedProtocolVersion> {
-    match oldest {
-        Oldest::Tls12 => vec![&version::TLS13, &version::TLS12],
-        Oldest::Tls13 => vec![&version::TLS13],
+pub(super) fn versions(min_version: MinTlsVersion) -> Vec<&'static SupportedProtocolVersion> {
+    match min_version {
+        MinTlsVersion::Tls12 => vec![&version::TLS13, &version::TLS12],
+        MinTlsVersion::Tls13 => vec![&version::TLS13],
     }
 }
 
@@ -51,7 +51,7 @@ pub(super) fn check(files: &TlsFiles, key: &PrivateKeyDer<'static>) -> Result<Re
     };
     let fits = |name: &String| name.contains(&format!("_{kind}_"));
     let older: Vec<String> = provider.cipher_suites.iter().filter(|suite| !is_newest(suite)).map(name).collect();
-    if files.rules.oldest == Oldest::Tls13 || older.is_empty() || older.iter().any(fits) {
+    if files.rules.min_version == MinTlsVersion::Tls13 || older.is_empty() || older.iter().any(fits) {
         return Ok(Ok(()));
     }
     let example = cipher_suites().into_iter().rev().find(fits).unwrap_or_default();

@@ -11,25 +11,25 @@ use tokio::sync::Notify;
 /// Tracks whether all CAs that were trusted when a connection opened are still trusted.
 #[derive(Debug, Default)]
 pub struct Trust {
-    is_over: AtomicBool,
+    is_revoked: AtomicBool,
     ends: Notify,
 }
 
 impl Trust {
     /// Whether one of the CAs has been removed from `tls.ca_file`.
-    pub fn is_over(&self) -> bool {
-        self.is_over.load(Ordering::Acquire)
+    pub fn is_revoked(&self) -> bool {
+        self.is_revoked.load(Ordering::Acquire)
     }
     /// Resolves when one of the CAs is removed.
-    pub async fn over(&self) {
+    pub async fn revoked(&self) {
         // Register before checking, so that no notification is missed.
         let ends = self.ends.notified();
-        if !self.is_over() {
+        if !self.is_revoked() {
             ends.await;
         }
     }
     fn end(&self) {
-        self.is_over.store(true, Ordering::Release);
+        self.is_revoked.store(true, Ordering::Release);
         self.ends.notify_waiters();
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nomadd_rpc::{
-    Class, Connection, Https, HttpsClients, Method, NetworkConfig, Oldest, Role, TlsError, TlsFiles, TlsRules,
+    Class, Connection, Https, HttpsClients, Method, MinTlsVersion, NetworkConfig, Role, TlsError, TlsFiles, TlsRules,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -207,25 +207,25 @@ async fn only_the_versions_and_suites_of_the_configuration_are_spoken() {
     use rustls::ProtocolVersion::{TLSv1_2, TLSv1_3};
     use rustls::version::{TLS12, TLS13};
     let ca = Ca::new();
-    let with = |oldest, suites: &[&str]| {
+    let with = |min_version, suites: &[&str]| {
         let suites = suites.iter().map(|name| (*name).to_owned()).collect();
-        TlsFiles { rules: TlsRules { oldest, suites }, ..ca.server() }
+        TlsFiles { rules: TlsRules { min_version, suites }, ..ca.server() }
     };
     let agreed = async |files: TlsFiles, versions: &[&'static rustls::SupportedProtocolVersion]| {
         let https = Https::new(&files, HttpsClients::Anyone).unwrap();
         https_speaks(&https, &files, None, versions).await
     };
-    let everything = with(Oldest::Tls12, &[]);
+    let everything = with(MinTlsVersion::Tls12, &[]);
     assert_eq!(agreed(everything.clone(), &[&TLS12]).await.unwrap().0, TLSv1_2);
     assert_eq!(agreed(everything, rustls::ALL_VERSIONS).await.unwrap().0, TLSv1_3);
-    let newest = with(Oldest::Tls13, &[]);
+    let newest = with(MinTlsVersion::Tls13, &[]);
     assert_eq!(agreed(newest.clone(), &[&TLS12]).await, None);
     assert_eq!(agreed(newest, &[&TLS13]).await.unwrap().0, TLSv1_3);
     // Listed suites replace the defaults of their TLS version. TLS 1.3 is unaffected if only TLS 1.2 suites are listed.
-    let one = with(Oldest::Tls12, &["TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256"]);
+    let one = with(MinTlsVersion::Tls12, &["TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256"]);
     assert_eq!(agreed(one.clone(), &[&TLS12]).await.unwrap().1, "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256");
     assert_eq!(agreed(one, &[&TLS13]).await.unwrap().0, TLSv1_3);
-    let other = with(Oldest::Tls12, &["TLS_CHACHA20_POLY1305_SHA256"]);
+    let other = with(MinTlsVersion::Tls12, &["TLS_CHACHA20_POLY1305_SHA256"]);
     assert_eq!(agreed(other.clone(), &[&TLS12]).await, None);
     assert_eq!(agreed(other.clone(), &[&TLS13]).await.unwrap().1, "TLS13_CHACHA20_POLY1305_SHA256");
     // RPC too: agents without a common suite cannot connect.
@@ -238,7 +238,7 @@ async fn only_the_versions_and_suites_of_the_configuration_are_spoken() {
     let error = ask(&*caller("TLS_AES_128_GCM_SHA256")).await.unwrap_err().to_string();
     assert!(error.contains("tls_cipher_suites"), "{error}");
     // A key that fits none of the suites is rejected at startup.
-    let useless = with(Oldest::Tls12, &["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]);
+    let useless = with(MinTlsVersion::Tls12, &["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]);
     let error = Https::new(&useless, HttpsClients::Anyone).unwrap_err().to_string();
     assert!(error.contains("no suite of TLS 1.2 for the ECDSA key") && error.contains("TLS_ECDHE_ECDSA_"), "{error}");
 }
@@ -261,7 +261,7 @@ async fn https_asks_for_certificates_where_it_should_and_reloads() {
     let [anybody, proven] = [&open, &closed].map(|https| https.config().1);
     open.reload(&server).unwrap();
     closed.reload(&server).unwrap();
-    assert!(!anybody.is_over() && !proven.is_over());
+    assert!(!anybody.is_revoked() && !proven.is_revoked());
     closed.reload(&other.server()).unwrap();
-    proven.over().await;
+    proven.revoked().await;
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use nomadd_rpc::network::{Sockets, Tcp};
-use nomadd_rpc::{Class, LinkEnd, Method, NetworkConfig, Reach, RpcError, Tunnel};
+use nomadd_rpc::{Class, LinkEnd, Method, NetworkConfig, Reachability, RpcError, Tunnel};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -54,9 +54,9 @@ async fn nobody_listening_is_a_refusal() {
     let network = dialer(NetworkConfig::plain("global"));
     let error = ask(&*network.to(&address.to_string(), Class::Calls)).await.unwrap_err();
     assert!(matches!(error, RpcError::ConnectionRefused { .. }), "{error:?}");
-    assert_eq!(error.reach(), Reach::Refuses);
+    assert_eq!(error.reach(), Reachability::Refuses);
     assert!(error.is_transient() && !error.may_have_happened());
-    assert_eq!(network.probe(&address.to_string()).await, Reach::Refuses);
+    assert_eq!(network.probe(&address.to_string()).await, Reachability::Refuses);
 }
 
 #[tokio::test]
@@ -144,9 +144,9 @@ async fn lost_listener_ends_subscriptions_and_is_redialled() {
     let mut updates = connection.subscribe(Method::NodeAllocations, Vec::new()).await.unwrap();
     let address = listening.stop().await;
     while timeout(LIMIT, updates.next::<u64>()).await.unwrap().is_some() {}
-    assert!(updates.ended().is_none_or(|error| error.reach() == Reach::Answers), "{:?}", updates.ended());
+    assert!(updates.ended().is_none_or(|error| error.reach() == Reachability::Answers), "{:?}", updates.ended());
     let error = ask(&*connection).await.unwrap_err();
-    assert_eq!(error.reach(), Reach::Refuses, "{error:?}");
+    assert_eq!(error.reach(), Reachability::Refuses, "{error:?}");
     let again = Acceptor::start_at(NetworkConfig::plain("global"), address).await;
     assert!(ask(&*connection).await.is_ok());
     // Again, with no dial in progress.
@@ -165,12 +165,12 @@ async fn silent_link_is_detected_on_both_sides() {
     let peer = listening.peer();
     cut.send_replace(true);
     while timeout(LIMIT, updates.next::<u64>()).await.unwrap().is_some() {}
-    assert_eq!(updates.ended().unwrap().reach(), Reach::Silent, "{:?}", updates.ended());
+    assert_eq!(updates.ended().unwrap().reach(), Reachability::Silent, "{:?}", updates.ended());
     timeout(LIMIT, listening.echo.left.notified()).await.unwrap();
     assert_eq!(timeout(LIMIT, peer.link.ended()).await.unwrap(), LinkEnd::Silent);
     // A host that accepts connections and never sends anything.
     let error = ask(&*connection).await.unwrap_err();
-    assert_eq!(error.reach(), Reach::Silent, "{error:?}");
+    assert_eq!(error.reach(), Reachability::Silent, "{error:?}");
 }
 
 #[tokio::test]

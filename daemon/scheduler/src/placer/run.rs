@@ -180,7 +180,7 @@ impl<'a, 'b> Run<'a, 'b> {
     }
 
     /// Whether a row's node is ready and in the job's pool and datacenters.
-    pub fn is_in_reach(&self, row: u32) -> bool {
+    pub fn is_in_scope(&self, row: u32) -> bool {
         self.statuses.get(row) != OUT_OF_SCOPE
     }
 

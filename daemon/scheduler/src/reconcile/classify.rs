@@ -6,7 +6,7 @@ use nomadd_model::{
     Allocation, AllocationStop, ClientStatus, DesiredStatus, DisconnectRules, Duration, Job, Node, NodeStatus, Time,
 };
 use nomadd_state::outcome::last_recorded_status;
-pub use nomadd_state::outcome::{is_done, is_succeeded, is_terminal, was_cut_off};
+pub use nomadd_state::outcome::{has_successor, is_done, is_terminal, was_killed_by_client};
 
 use crate::reconcile::{AllocationSet, ReconcileContext, reason, reschedule};
 
@@ -33,7 +33,7 @@ pub fn needs_reconnect(allocation: &Allocation) -> bool {
 /// Whether an allocation stopped without a replacement: it was lost or migrated while no node had capacity, it was
 /// preempted, or its client stopped it although it should run. The next allocation with its name succeeds it and
 /// inherits its ephemeral disk.
-pub fn is_left_behind(job: &Job, allocation: &Allocation) -> bool {
+pub fn awaits_successor(job: &Job, allocation: &Allocation) -> bool {
     let has_work = !(job.kind.is_batch() && is_done(allocation));
     let is_left = match allocation.desired_status {
         DesiredStatus::Run => allocation.client_status == ClientStatus::Complete && has_work,

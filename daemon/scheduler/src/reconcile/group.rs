@@ -9,7 +9,7 @@ use nomadd_model::{Allocation, ClientStatus, DesiredStatus, EvaluationId, NodeSt
 
 use crate::reconcile::canary::{self, Baseline, Roles, is_canary};
 use crate::reconcile::classify::{
-    Classes, blocks_update, is_done, is_healthy, is_left_behind, is_replaced, is_serving, is_succeeded, is_terminal,
+    Classes, awaits_successor, blocks_update, has_successor, is_done, is_healthy, is_replaced, is_serving, is_terminal,
     is_unreachable,
 };
 use crate::reconcile::deployment::{self, strategy};
@@ -245,7 +245,7 @@ impl Reconciler<'_, '_> {
 
     /// The allocations that stopped without a replacement, by name index.
     fn left_behind(&self, allocations: &[Arc<Allocation>]) -> BTreeMap<u64, Arc<Allocation>> {
-        let is_left = |found: &&Arc<Allocation>| self.cx.job.is_some_and(|job| is_left_behind(job, found));
+        let is_left = |found: &&Arc<Allocation>| self.cx.job.is_some_and(|job| awaits_successor(job, found));
         let mut left: Vec<_> = allocations.iter().filter(is_left).collect();
         left.sort_by_key(|found| found.create_index);
         left.into_iter().map(|found| (index_of(found), found.clone())).collect()
@@ -256,7 +256,7 @@ impl Reconciler<'_, '_> {
         let mut stay = AllocationSet::new();
         for (id, allocation) in set {
             // A terminal allocation that has a successor needs nothing more.
-            if is_succeeded(&allocation) && is_terminal(&allocation) {
+            if has_successor(&allocation) && is_terminal(&allocation) {
                 continue;
             }
             let disconnecting = disconnecting || self.lacks_replacement(&allocation);

@@ -29,7 +29,7 @@ pub(super) fn check_scope(job: &Job, node: &Node) -> Result<(), Obstacle> {
         let help = "make nodes eligible with `nomadctl node eligibility -enable NODE`".to_owned();
         return Err(("are ineligible for new allocations".to_owned(), help));
     }
-    if feasible::is_in_reach(job, node) {
+    if feasible::is_in_scope(job, node) {
         return Ok(());
     }
     let in_datacenter =
@@ -81,7 +81,7 @@ fn violated(rule: &Rule, node: &Node) -> Obstacle {
         None if is_cni_constraint(rule) => {
             format!("install the CNI plugins on {name} (`nomadctl doctor` there names the package)")
         }
-        None => match rule.left.likely_meant(node) {
+        None => match rule.left.suggest_name(node) {
             Some(meant) => format!("change the constraint `{}`: {name} does not have it, but has {meant}", rule.text),
             None => format!("change the constraint `{}`: {name} does not have it", rule.text),
         },

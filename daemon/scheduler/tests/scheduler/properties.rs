@@ -174,7 +174,7 @@ fn check_allowed(world: &World, job: &Job, outcome: &Outcome) {
     let ask = Ask::new(job, &job.task_groups[0], &world.state);
     for placement in plan.placements.iter().flat_map(|batch| &batch.placements) {
         let node = world.state.node(placement.node_id).unwrap();
-        assert!(is_ready(node) && feasible::is_in_reach(job, node), "{node:?}");
+        assert!(is_ready(node) && feasible::is_in_scope(job, node), "{node:?}");
         assert_eq!(feasible::verdict(&ask, node), Ok(()));
     }
     let live = world.live(&job.id);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nomadd_model::update::specification_changed;
 use nomadd_model::{Deployment, Job, JobSubmission, Text};
-use nomadd_scheduler::reconcile::classify::{is_healthy, is_succeeded};
+use nomadd_scheduler::reconcile::classify::{has_successor, is_healthy};
 use nomadd_state::{JobRegister, State};
 
 use crate::server::Server;
@@ -84,6 +84,6 @@ pub(crate) fn is_wanted_by_failed_group(state: &State, deployment: &Deployment) 
         let awaits_promotion = group.desired_canaries > 0 && !group.promoted;
         group.healthy_allocs < if awaits_promotion { group.desired_canaries } else { group.desired_total }
             || allocations
-                .any(|found| !found.desired_status.is_terminal() && !is_succeeded(found) && !is_healthy(found))
+                .any(|found| !found.desired_status.is_terminal() && !has_successor(found) && !is_healthy(found))
     })
 }

@@ -111,11 +111,11 @@ fn a_slow_subscriber_gets_an_error_and_is_dropped() {
 #[test]
 fn a_replaced_state_ends_the_subscriptions_before_it_and_none_after_it() {
     let events = Events::default();
-    events.take(Happened { index: 1, events: [node(1)].into(), assigned: Arc::default(), replaced: false });
+    events.take(AppliedEntry { index: 1, events: [node(1)].into(), assigned: Arc::default(), replaced: false });
     let mut before = events.subscribe(Filter::new([], "*"), 0);
-    events.take(Happened { index: 9, events: Arc::default(), assigned: Arc::default(), replaced: true });
+    events.take(AppliedEntry { index: 9, events: Arc::default(), assigned: Arc::default(), replaced: true });
     let mut after = events.subscribe(Filter::new([], "*"), 0);
-    events.take(Happened { index: 10, events: [node(1)].into(), assigned: Arc::default(), replaced: false });
+    events.take(AppliedEntry { index: 10, events: [node(1)].into(), assigned: Arc::default(), replaced: false });
     assert!(next(&mut before).unwrap().is_err());
     assert_eq!(next(&mut after).unwrap().unwrap()["Index"], 10);
 }
@@ -134,7 +134,7 @@ fn the_buffer_is_bounded_by_what_its_events_weigh() {
 
 #[test]
 fn a_larger_event_has_a_higher_weight() {
-    let told = |events: usize| {
+    let reported = |events: usize| {
         let event = TaskEvent::new(TaskEventKind::Terminated, Time(1)).with(detail::EXIT_CODE, 3);
         let state = TaskState { events: vec![event; events], ..TaskState::default() };
         let allocation =
@@ -145,14 +145,14 @@ fn a_larger_event_has_a_higher_weight() {
             payload: Some(Payload::Allocation(Arc::new(allocation))),
         })
     };
-    assert!(told(0) + 10 * 100 < told(10));
+    assert!(reported(0) + 10 * 100 < reported(10));
     let tasks = |count: usize| {
         let group = TaskGroup { tasks: vec![Task::default(); count], ..TaskGroup::default() };
         let job = Arc::new(Job { task_groups: vec![group], ..Job::default() });
         let subject = Subject::DeletedJob(Arc::clone(&job));
         weight(&Event { kind: EventKind::JobDeregistered, subject, payload: Some(Payload::Job(job)) })
     };
-    assert!(told(10) < tasks(1) && tasks(1) + 1000 < tasks(2));
+    assert!(reported(10) < tasks(1) && tasks(1) + 1000 < tasks(2));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Runs job admission with the cluster state and server configuration that it needs.
 
-use nomadd_admission::{AdmissionContext, AdmissionError, Admitted, Drivers, Limits, Places, VaultCluster};
+use nomadd_admission::{AdmissionContext, AdmissionError, Admitted, Drivers, Limits, ScopeLookup, VaultCluster};
 use nomadd_model::{Namespace, Node, NodePool, spec};
 use nomadd_state::State;
 use serde_json::{Map, Value};
@@ -11,7 +11,7 @@ use crate::server::Server;
 
 struct Cluster<'a>(&'a State, &'a IdentityConfig);
 
-impl Places for Cluster<'_> {
+impl ScopeLookup for Cluster<'_> {
     fn namespace(&self, name: &str) -> Option<&Namespace> {
         self.0.namespace(name).map(AsRef::as_ref)
     }
@@ -62,7 +62,7 @@ pub(super) fn admit(
             max_count: config.max_job_count(),
         },
         scheduler: state.scheduler_configuration(),
-        places: &Cluster(state, &config.identity),
+        scope: &Cluster(state, &config.identity),
         drivers: &Check(&config.driver_check),
         existing: existing.map(AsRef::as_ref),
         now: server.now(),

@@ -25,7 +25,7 @@ pub(super) fn warnings(state: &State, job: &Job) -> Vec<String> {
             return None;
         }
         let missing = format!("no node has {text}, by which the job is constrained or spread");
-        match state.nodes().take(MAX_SUGGESTION_NODES).find_map(|node| target.likely_meant(node)) {
+        match state.nodes().take(MAX_SUGGESTION_NODES).find_map(|node| target.suggest_name(node)) {
             Some(meant) => Some(format!("{missing}; did you mean {meant}?")),
             None => (target == Target::Nothing || is_expected && is_operator_defined(text)).then_some(missing),
         }

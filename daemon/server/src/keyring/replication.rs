@@ -122,7 +122,7 @@ pub(crate) async fn run(server: Server) {
             watcher.changed().await;
             continue;
         }
-        let mut others = server.others();
+        let mut others = server.peer_servers();
         others.sort_by_key(|other| !other.leader);
         for other in others {
             if is_missing()
@@ -186,12 +186,12 @@ mod tests {
     #[test]
     fn both_sides_derive_the_same_key_and_a_third_party_cannot_decrypt() {
         let (id, server) = (KeyId([4; 16]), NodeId([9; 16]));
-        let (asking, leader, stranger) =
+        let (asking, leader, outsider) =
             (KeyAgreement::new().unwrap(), KeyAgreement::new().unwrap(), KeyAgreement::new().unwrap());
         let (theirs, ours) = (asking.public.clone(), leader.public.clone());
         let salt = salt(server, &theirs, &ours);
         let sealed = seal(&leader.agree(&theirs, &salt).unwrap(), id, b"secret".to_vec()).unwrap();
-        let other = stranger.agree(&ours, &salt).unwrap();
+        let other = outsider.agree(&ours, &salt).unwrap();
         assert!(unseal(&other, sealed.clone()).is_err());
         assert_eq!(unseal(&asking.agree(&ours, &salt).unwrap(), sealed).unwrap(), (id, b"secret".to_vec()));
     }

@@ -10,7 +10,7 @@ use nomadd_model::{
     AllocationId, ClientStatus, Deployment, DeploymentId, DeploymentStatus, DeploymentStatusUpdate, DesiredTransition,
     Duration, Evaluation, JobType, Text, Time, Trigger,
 };
-use nomadd_scheduler::reconcile::classify::{is_healthy, is_succeeded, is_terminal, needs_reconnect};
+use nomadd_scheduler::reconcile::classify::{has_successor, is_healthy, is_terminal, needs_reconnect};
 use nomadd_scheduler::reconcile::deployment::is_canarying;
 use nomadd_state::{
     AllocationDesiredTransitions, AllocationTransition, Command, DeploymentPromote, DeploymentStatusSet, Event,
@@ -76,7 +76,7 @@ fn decide(
         let is_live = matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Running)
             && !allocation.desired_status.is_terminal();
         *live.entry(&allocation.task_group).or_default() += i64::from(is_live);
-        let is_over = allocation.desired_status.is_terminal() || is_succeeded(allocation);
+        let is_over = allocation.desired_status.is_terminal() || has_successor(allocation);
         if !is_over && !is_healthy(allocation) {
             waiting.insert(&allocation.task_group);
         }
@@ -161,7 +161,7 @@ fn in_contact_since(state: &State, deployment: &Deployment, group: &Text, now: T
     let of_job = state.allocations_by_job(&deployment.namespace, &deployment.job_id);
     let changes = of_job.filter(|found| found.task_group == *group).filter_map(|found| {
         let noted = found.alloc_states.last()?.time;
-        let is_awaited = needs_reconnect(found) && !is_terminal(found) && !is_succeeded(found);
+        let is_awaited = needs_reconnect(found) && !is_terminal(found) && !has_successor(found);
         let lost_after = disconnect_rules(state, found).lost_after.filter(|_| is_awaited);
         Some(noted.plus(lost_after.unwrap_or_default()).min(now))
     });

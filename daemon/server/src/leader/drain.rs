@@ -10,7 +10,7 @@ use nomadd_model::{
     Allocation, AllocationId, ClientStatus, DeploymentStatus, DesiredTransition, DrainStrategy, Duration, Evaluation,
     Job, JobType, Node, NodeEvent, NodeId, NodeStatus, TaskGroup, Time, Trigger,
 };
-use nomadd_scheduler::reconcile::classify::{is_succeeded, is_terminal, needs_reconnect};
+use nomadd_scheduler::reconcile::classify::{has_successor, is_terminal, needs_reconnect};
 use nomadd_state::{
     AllocationDesiredTransitions, AllocationTransition, ClaimPhase, Command, Event, JobKey, NodeDrainSet, State,
     Subject,
@@ -166,7 +166,7 @@ fn select_migrations(state: &State, job: &Job, group: &TaskGroup, migrate: &mut 
         }
         // As in Nomad, an unhealthy allocation counts too, so that it does not block the drain for ever. A disconnected
         // allocation that has a successor is not counted twice.
-        let counts = !is_succeeded(allocation);
+        let counts = !has_successor(allocation);
         let judged = counts && allocation.deployment_status.as_ref().is_some_and(|status| status.healthy.is_some());
         // A disconnected allocation is unavailable until it runs again. Without `lost_after` that may never happen, so
         // the drain does not wait for it. Migrating it costs no availability, so it goes first.

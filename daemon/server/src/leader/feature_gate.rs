@@ -9,7 +9,7 @@ use nomadd_rpc::connection::call;
 use nomadd_rpc::{Method, RpcError, ServerHelloRequest, ServerHelloResponse};
 use nomadd_state::{Command, CommandSet, CommandSetRaise};
 
-use crate::autopilot::{Known, Presence};
+use crate::autopilot::{GossipStatus, ServerStatus};
 use crate::peers::within;
 use crate::server::Server;
 
@@ -60,7 +60,7 @@ pub(super) async fn try_raise(server: &Server) -> bool {
 /// Describes each server that cannot apply a command set.
 async fn outdated_servers(server: &Server, set: CommandSet) -> Vec<String> {
     let mut behind = Vec::new();
-    for other in server.others() {
+    for other in server.peer_servers() {
         match known(server, &other.address).await {
             Ok(known) if known >= set => {}
             Ok(known) => behind.push(format!("{} supports command sets up to {known}", other.name)),
@@ -77,8 +77,8 @@ async fn outdated_servers(server: &Server, set: CommandSet) -> Vec<String> {
 }
 
 /// Whether a server is down and no longer in the Raft configuration.
-fn is_removed_and_down(known: &Known) -> bool {
-    known.seat.is_none() && known.presence == Some(Presence::Failed)
+fn is_removed_and_down(known: &ServerStatus) -> bool {
+    known.raft_member.is_none() && known.presence == Some(GossipStatus::Failed)
 }
 
 async fn known(server: &Server, address: &str) -> Result<CommandSet, RpcError> {

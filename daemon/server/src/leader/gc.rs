@@ -58,7 +58,7 @@ impl Cutoffs {
 
 /// Collects garbage periodically. Never returns.
 pub(super) async fn repeat(server: Server) {
-    let config = server.config().collection;
+    let config = server.config().gc;
     let (mut jobs_due, mut rest_due) = (config.job_interval, config.interval);
     loop {
         let wait = jobs_due.min(rest_due).max(Duration::from_millis(100));
@@ -84,7 +84,7 @@ pub(crate) async fn collect(server: &Server, ages: AgePolicy) -> EndpointResult<
 }
 
 async fn collect_some(server: &Server, ages: AgePolicy, jobs: bool, rest: bool) -> EndpointResult<()> {
-    let cutoffs = Cutoffs::new(&server.config().collection, ages, server.runtime().clock.now());
+    let cutoffs = Cutoffs::new(&server.config().gc, ages, server.runtime().clock.now());
     type Find = fn(&State, &Cutoffs) -> Vec<Command>;
     type Recheck = fn(&State, Command) -> Command;
     let as_found: Recheck = |_, command| command;

@@ -8,7 +8,7 @@ mod timers;
 use std::time::Duration;
 
 use nomadd_model::Time;
-use nomadd_raft::Happened;
+use nomadd_raft::AppliedEntry;
 use nomadd_state::{ChildOutcome, Command, JobKey, PeriodicLaunch, Response, State, Subject};
 use tokio::sync::broadcast::error::RecvError;
 
@@ -89,7 +89,7 @@ async fn launch(server: &Server, timers: &mut Timers, due: Vec<(JobKey, Time)>) 
     Ok(())
 }
 
-fn follow(timers: &mut Timers, state: &State, happened: &Happened) {
+fn follow(timers: &mut Timers, state: &State, happened: &AppliedEntry) {
     if happened.replaced {
         *timers = Timers::default();
         return rescan(timers, state);

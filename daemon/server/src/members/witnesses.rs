@@ -15,7 +15,7 @@ use std::time::Duration;
 use nomadd_gossip::hosts::{Observation, PoolCredentials, Probe, Push, Sighting, WitnessRequest};
 use nomadd_model::NodeId;
 use nomadd_rpc::connection::call;
-use nomadd_rpc::{Method, Reach, encode};
+use nomadd_rpc::{Method, Reachability, encode};
 use nomadd_runtime::TaskKind;
 use nomadd_state::State;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -127,9 +127,9 @@ pub(crate) async fn find_observers(server: &Server, target: NodeId) {
     let found = async {
         let address = node_address(server.state().node(target)?)?;
         match timeout(MIN_PROBE_TIMEOUT, server.probe(&address.to_string())).await {
-            Ok(Reach::Answers) => return Some(Observers::ThisServer(address)),
+            Ok(Reachability::Answers) => return Some(Observers::ThisServer(address)),
             // A probe of this address, such as a loopback one, says nothing about that host.
-            Ok(Reach::Unknown) => return None,
+            Ok(Reachability::Unknown) => return None,
             _ => {}
         }
         let probe = probe(address, &[Duration::ZERO], MIN_PROBE_TIMEOUT);
@@ -154,7 +154,9 @@ pub(crate) async fn confirm_silence(server: &Server, target: NodeId) -> bool {
     let observers = server.witnesses().lock().observers.get(&target).cloned();
     match observers {
         None => false,
-        Some(Observers::ThisServer(address)) => probe::probe_host(server, &address.to_string()).await == Reach::Silent,
+        Some(Observers::ThisServer(address)) => {
+            probe::probe_host(server, &address.to_string()).await == Reachability::Silent
+        }
         Some(Observers::Nodes(address, witnesses)) => {
             let request = WitnessRequest {
                 target,
@@ -186,7 +188,7 @@ async fn ask_everywhere(server: &Server, request: WitnessRequest) -> Vec<Observa
             within(limit, call::<_, Vec<Observation>>(&*connection, Method::WitnessRelay, &request)).await
         }))
     };
-    let relays: Vec<_> = server.others().into_iter().take(MAX_SERVERS).filter_map(relay).collect();
+    let relays: Vec<_> = server.peer_servers().into_iter().take(MAX_SERVERS).filter_map(relay).collect();
     let mut observations = ask_local(server, &request).await;
     for relay in relays {
         if let Ok(Some(Ok(relayed))) = relay.await {

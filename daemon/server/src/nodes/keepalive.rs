@@ -11,7 +11,7 @@ use nomadd_model::{Duration as Span, Node, NodeId, NodeStatus};
 use nomadd_raft::PeerHealth;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    Acknowledged, Link, LinkEnd, Method, NodeHereRequest, NodeHereResponse, NodeSilentRequest, Reach, RpcError,
+    Acknowledged, Link, LinkEnd, Method, NodeHereRequest, NodeHereResponse, NodeSilentRequest, Reachability, RpcError,
 };
 use nomadd_runtime::TaskKind;
 
@@ -142,9 +142,9 @@ pub(crate) async fn probe_reachability(server: &Server, node: NodeId) {
     loop {
         let address = server.state().node(node).map(|node| node.http_addr.clone()).unwrap_or_default();
         let looked = tokio::time::timeout(probe::MIN_PROBE_TIMEOUT, server.probe(&address)).await;
-        let reach = looked.unwrap_or(Reach::Silent);
+        let reach = looked.unwrap_or(Reachability::Silent);
         server.streams().set_reachability(node, reach);
-        if reach == Reach::Answers || address.is_empty() {
+        if reach == Reachability::Answers || address.is_empty() {
             return;
         }
         witnesses::find_observers(server, node).await;
@@ -205,9 +205,9 @@ mod tests {
         fn dial(&self, _: &str) -> Arc<dyn Connection> {
             unreachable!("there is only one server")
         }
-        async fn probe(&self, address: &str) -> Reach {
+        async fn probe(&self, address: &str) -> Reachability {
             tokio::time::sleep(Duration::from_millis(if address.starts_with("10.9.") { 650 } else { 50 })).await;
-            Reach::Answers
+            Reachability::Answers
         }
     }
 

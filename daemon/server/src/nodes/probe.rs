@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nomadd_model::{NodeId, NodeStatus, Text};
 use nomadd_rpc::connection::call;
-use nomadd_rpc::{Method, NodeHereRequest, NodeHereResponse, Reach, RpcError};
+use nomadd_rpc::{Method, NodeHereRequest, NodeHereResponse, Reachability, RpcError};
 use nomadd_runtime::TaskKind;
 use nomadd_state::State;
 use tokio::sync::mpsc;
@@ -32,7 +32,7 @@ pub(crate) async fn probe_node(server: &Server, id: NodeId) -> ProbeResult {
         return ProbeResult::Connected;
     }
     let address: Text = server.state().node(id).map_or_else(Text::default, |node| node.http_addr.as_str().into());
-    let others: Vec<_> = server.others().into_iter().take(MAX_PEERS).collect();
+    let others: Vec<_> = server.peer_servers().into_iter().take(MAX_PEERS).collect();
     let (sender, mut answers) = mpsc::channel(MAX_PEERS + 1);
     for other in others {
         let (server, sender, address) = (server.clone(), sender.clone(), address.clone());
@@ -54,9 +54,9 @@ pub(crate) async fn probe_node(server: &Server, id: NodeId) -> ProbeResult {
     let (own, looked) = (server.clone(), sender);
     server.runtime().tasks.spawn(TaskKind::Request, async move {
         let verdict = match probe_host(&own, &address).await {
-            Reach::Answers => ProbeResult::Answers,
-            Reach::Refuses => ProbeResult::Refuses,
-            Reach::Silent | Reach::Unknown => ProbeResult::Silent,
+            Reachability::Answers => ProbeResult::Answers,
+            Reachability::Refuses => ProbeResult::Refuses,
+            Reachability::Silent | Reachability::Unknown => ProbeResult::Silent,
         };
         let _late = looked.try_send(verdict);
     });
@@ -92,7 +92,7 @@ pub(crate) async fn serve(server: &Server, request: NodeHereRequest) -> Result<N
         server.outage().end(awaited, server.steady());
         return Ok(NodeHereResponse { heard: server.streams().heard(), told_all: true, ..NodeHereResponse::default() });
     }
-    let told = |reach: &str| {
+    let reported = |reach: &str| {
         let quiet = server.streams().quiet(node_id);
         let silent_since = match quiet.filter(|_| !server.streams().hears(node_id)) {
             Some(quiet) => server.now().plus(nomadd_model::Duration(-i64::try_from(quiet.as_nanos()).unwrap_or(1))),
@@ -101,18 +101,18 @@ pub(crate) async fn serve(server: &Server, request: NodeHereRequest) -> Result<N
         NodeHereResponse { here: quiet.is_some(), silent_since, reach: reach.into(), ..NodeHereResponse::default() }
     };
     if probe.is_empty() || server.streams().hears(node_id) {
-        return Ok(told(""));
+        return Ok(reported(""));
     }
-    Ok(told(match probe_host(server, &probe).await {
-        Reach::Answers => "answers",
-        Reach::Refuses => "refuses",
-        Reach::Silent => "silent",
-        Reach::Unknown => "",
+    Ok(reported(match probe_host(server, &probe).await {
+        Reachability::Answers => "answers",
+        Reachability::Refuses => "refuses",
+        Reachability::Silent => "silent",
+        Reachability::Unknown => "",
     }))
 }
 
 /// Makes several overlapping connection attempts to a host. The first sign of life decides.
-pub(crate) async fn probe_host(server: &Server, address: &str) -> Reach {
+pub(crate) async fn probe_host(server: &Server, address: &str) -> Reachability {
     let (sender, mut seen) = mpsc::channel(PROBE_OFFSETS.len());
     for wait in PROBE_OFFSETS {
         let (server, sender, address) = (server.clone(), sender.clone(), address.to_owned());
@@ -121,18 +121,19 @@ pub(crate) async fn probe_host(server: &Server, address: &str) -> Reach {
             if sender.is_closed() {
                 return;
             }
-            let reach =
-                tokio::time::timeout(PROBE_TIMEOUT - wait, server.probe(&address)).await.unwrap_or(Reach::Silent);
+            let reach = tokio::time::timeout(PROBE_TIMEOUT - wait, server.probe(&address))
+                .await
+                .unwrap_or(Reachability::Silent);
             let _late = sender.try_send(reach);
         });
     }
     drop(sender);
-    let mut found = Reach::Unknown;
+    let mut found = Reachability::Unknown;
     while let Some(reach) = seen.recv().await {
         match reach {
-            Reach::Answers | Reach::Refuses => return reach,
-            Reach::Silent => found = Reach::Silent,
-            Reach::Unknown => {}
+            Reachability::Answers | Reachability::Refuses => return reach,
+            Reachability::Silent => found = Reachability::Silent,
+            Reachability::Unknown => {}
         }
     }
     found

@@ -58,7 +58,11 @@ impl Service for NodeService {
                 let id = node.id;
                 let registered = Box::pin(registration::register(&self.0, node, SecretId(secret.0)));
                 let (index, heartbeat_ttl) = registered.await.map_err(rpc_error)?;
-                encode(&NodeRegisterResponse { index, heartbeat_ttl, reported: self.0.state().reported(id) })?
+                encode(&NodeRegisterResponse {
+                    index,
+                    heartbeat_ttl,
+                    reported: self.0.state().last_update_sequence(id),
+                })?
             }
             Method::NodeHeartbeat => {
                 let NodeHeartbeatRequest { node_id, secret, status } = decode(request)?;
@@ -67,8 +71,8 @@ impl Service for NodeService {
                     return Ok(encode(&unknown)?);
                 }
                 self.authenticate(node_id, SecretId(secret.0))?;
-                let heard = Box::pin(registration::heartbeat(&self.0, node_id, status)).await.map_err(rpc_error)?;
-                encode(&heard.map_or(unknown, |(index, heartbeat_ttl)| NodeHeartbeatResponse {
+                let received = Box::pin(registration::heartbeat(&self.0, node_id, status)).await.map_err(rpc_error)?;
+                encode(&received.map_or(unknown, |(index, heartbeat_ttl)| NodeHeartbeatResponse {
                     index,
                     heartbeat_ttl,
                     unknown: false,
@@ -99,7 +103,7 @@ impl Service for NodeService {
                 }
                 encode(&NodeAllocationUpdateResponse {
                     index,
-                    reported: self.0.state().reported(node_id),
+                    reported: self.0.state().last_update_sequence(node_id),
                     services_deferred: has_services && is_downgraded,
                 })?
             }

@@ -122,7 +122,7 @@ impl Subscriber<'_> {
         // Only a restored backup has indexes beyond those of the log.
         let is_restored = state.index_of(0) > 0;
         let index = if full && is_restored { u64::MAX } else { state.index() };
-        NodeAllocations { index, full, founded: state.founded(), ..NodeAllocations::default() }
+        NodeAllocations { index, full, founded: state.cluster_create_time(), ..NodeAllocations::default() }
     }
 
     /// Encodes the initial message with all allocations of the node. Terminal allocations that the node does not list

@@ -9,7 +9,7 @@ use nomadd_model::{
 use nomadd_raft::Raft;
 use nomadd_rpc::AllocationUpdate;
 use nomadd_runtime::Runtime;
-use nomadd_scheduler::reconcile::classify::{needs_reconnect, was_cut_off};
+use nomadd_scheduler::reconcile::classify::{needs_reconnect, was_killed_by_client};
 use nomadd_state::{AllocationClientUpdate, AllocationClientUpdates, Command, CommandSet, JobKey, Response, State};
 
 use crate::batch::Batched;
@@ -28,7 +28,7 @@ pub(crate) struct Report {
 impl Report {
     /// Whether a newer report of the node was already applied, in which case this one is ignored.
     pub(crate) fn is_late(&self, state: &State) -> bool {
-        self.number != 0 && self.number <= state.reported(self.node_id)
+        self.number != 0 && self.number <= state.last_update_sequence(self.node_id)
     }
 }
 
@@ -175,7 +175,7 @@ fn trigger(state: &State, known: &Allocation, update: &AllocationUpdate) -> Opti
     let ends_by_itself = job.kind.is_batch() || update.task_states.values().any(followed_leader);
     if update.client_status == ClientStatus::Complete
         && known.desired_status == DesiredStatus::Run
-        && (!ends_by_itself || was_cut_off(update.task_states.values()))
+        && (!ends_by_itself || was_killed_by_client(update.task_states.values()))
     {
         return Some(Trigger::RetryFailedAlloc);
     }

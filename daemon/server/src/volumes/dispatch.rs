@@ -15,7 +15,7 @@ pub(super) async fn run(server: &Server, node: NodeId, operation: VolumeOperatio
     if server.streams().hears(node) {
         return run_here(server, node, operation).await;
     }
-    match server.who_holds(node).await {
+    match server.find_server_for_node(node).await {
         Some(other) => {
             within(OPERATION_TIMEOUT, relay(server, &other.address, node, operation)).await.unwrap_or_else(|error| {
                 Err(retryable(format!("node {} cannot be reached through {}: {error}", node.short(), other.name)))
@@ -68,8 +68,8 @@ pub(crate) async fn take_result(server: &Server, result: NodeVolumeResult) -> Re
     let node = result.node_id;
     let outcome = result.error.clone().map_or_else(|| Ok(result.outcome.clone()), Err);
     if !server.streams().complete(node, &result.order.0, outcome)
-        && !server.streams().holds(node)
-        && let Some(other) = server.who_holds(node).await
+        && !server.streams().is_connected(node)
+        && let Some(other) = server.find_server_for_node(node).await
     {
         server.dial(&other.address)?.call(Method::NodeVolumeResult, encode(&result)?).await?;
     }

@@ -40,7 +40,7 @@ async fn start() -> Vec<Host> {
         let raft = |raft: &mut nomadd_raft::Config| {
             (raft.server, raft.bootstrap, raft.peers) = (name.clone(), Bootstrap::Wait, Some(Arc::clone(&mesh) as _));
             // A busy machine must not change the leader in the middle of a test.
-            raft.pace.election = std::time::Duration::from_secs(3)..std::time::Duration::from_secs(4);
+            raft.timing.election = std::time::Duration::from_secs(3)..std::time::Duration::from_secs(4);
         };
         let server =
             |config: &mut nomadd_server::Config| (config.dial, config.schedulers) = (Some(Arc::clone(&mesh) as _), 0);

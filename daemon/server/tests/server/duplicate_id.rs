@@ -9,7 +9,7 @@ use nomadd_rpc::{
     Connection, InProcess, Method, NodeAllocations, NodeAllocationsRequest, NodeControlRequest, NodeRegisterRequest,
     NodeRegisterResponse, RpcError, Updates, encode,
 };
-use nomadd_server::{Caller, Surface, operator};
+use nomadd_server::{Caller, RpcService, operator};
 
 use crate::harness::{Behaviour, FakeNode, Host, job, node, running};
 
@@ -41,7 +41,7 @@ async fn a_duplicate_is_rejected_while_the_node_is_connected_and_a_moved_node_is
     let host = Host::start(|_| ()).await;
     let fake = FakeNode::start(&host, 1, Behaviour::Run).await;
     fake.register(at(FIRST)).await;
-    let surface = InProcess::new(Arc::new(Surface::new(host.server.clone())));
+    let surface = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
     let control = encode(&NodeControlRequest { node_id: fake.id, secret: fake.secret }).unwrap();
     let stream = surface.subscribe(Method::NodeControl, control).await.unwrap();
 
@@ -56,7 +56,7 @@ async fn a_duplicate_is_rejected_while_the_node_is_connected_and_a_moved_node_is
 
     drop(stream);
     let gone = async {
-        while host.server.streams().holds(fake.id) {
+        while host.server.streams().is_connected(fake.id) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };

@@ -65,9 +65,9 @@ async fn no_shutdown_delay_reaches_the_allocations_of_a_job_that_is_already_purg
 async fn the_second_alloc_stop_without_shutdown_delay_forces_it() {
     let (host, _node, id) = unresponsive().await;
     let options = allocations::StopOptions { no_shutdown_delay: true, reschedule: true };
-    allocations::stop_with(&host.server, &Caller::anonymous(), id, options).await.unwrap();
+    allocations::stop(&host.server, &Caller::anonymous(), id, options).await.unwrap();
     assert_eq!(host.server.state().allocation(id).unwrap().desired_transition.reschedule, Some(true));
     assert!(!is_forced(&host, id));
-    allocations::stop_with(&host.server, &Caller::anonymous(), id, options).await.unwrap();
+    allocations::stop(&host.server, &Caller::anonymous(), id, options).await.unwrap();
     assert!(is_forced(&host, id));
 }

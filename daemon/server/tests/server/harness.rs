@@ -19,7 +19,7 @@ use nomadd_rpc::{
     NodeRegisterResponse, NodeSecret, encode,
 };
 use nomadd_runtime::{Runtime, TaskKind};
-use nomadd_server::{Caller, Config, Server, Surface};
+use nomadd_server::{Caller, Config, RpcService, Server};
 use nomadd_state::{Command, JobRegister, PlanResults, State, Table, WatchKey};
 use tempfile::TempDir;
 
@@ -75,7 +75,7 @@ impl Host {
         config.id = raft.id().to_string().into();
         change(&mut config);
         let server = Server::start(config, raft.clone(), runtime.clone()).unwrap();
-        let connection = Arc::new(InProcess::new(Arc::new(Surface::new(server.clone()))));
+        let connection = Arc::new(InProcess::new(Arc::new(RpcService::new(server.clone()))));
         Self { server, connection, faults, raft, runtime, directory }
     }
 

@@ -84,8 +84,8 @@ async fn an_identity_names_its_workload_and_ends_with_its_allocation() {
     assert_eq!(identity::jwks(server).await.unwrap()["keys"][1]["kid"], part(&for_vault, 0)["kid"]);
     assert_eq!(identity::discovery(server).unwrap()["jwks_uri"], "https://nomad.example/.well-known/jwks.json");
     assert!(matches!(sign(&node, allocation, "unknown").await, Err(RpcError::Refused(_))));
-    let stranger = FakeNode::start(&host, 2, Behaviour::Run).await;
-    assert!(matches!(sign(&stranger, allocation, "default").await, Err(RpcError::Refused(_))));
+    let outsider = FakeNode::start(&host, 2, Behaviour::Run).await;
+    assert!(matches!(sign(&outsider, allocation, "default").await, Err(RpcError::Refused(_))));
 
     let jwt = sign(&node, allocation, "default").await.unwrap();
     assert_eq!(part(&jwt, 1)["exp"], Value::Null);
@@ -107,7 +107,7 @@ async fn a_node_gets_only_the_secrets_that_its_tasks_may_read() {
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("web", |_| ())).await;
     let allocation = placed(&host, "web").await;
-    let stranger = FakeNode::start(&host, 2, Behaviour::Run).await;
+    let outsider = FakeNode::start(&host, 2, Behaviour::Run).await;
     put(&host, "nomad/jobs/web", "own").await;
     put(&host, "nomad/jobs/db", "foreign").await;
     for key in ["web/a", "db/a"] {
@@ -118,8 +118,8 @@ async fn a_node_gets_only_the_secrets_that_its_tasks_may_read() {
     for (asker, key) in [
         (&node, variable("nomad/jobs/db")),
         (&node, DataKey::Kv { key: "web/a".into() }),
-        (&stranger, variable("nomad/jobs/web")),
-        (&stranger, workload.clone()),
+        (&outsider, variable("nomad/jobs/web")),
+        (&outsider, workload.clone()),
     ] {
         assert!(matches!(watch(asker, key.clone()).await, Err(RpcError::Refused(_))), "{key:?}");
     }

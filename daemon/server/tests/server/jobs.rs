@@ -13,7 +13,7 @@ use nomadd_rpc::{
     InProcess, Method, RpcError,
 };
 use nomadd_server::jobs::{self, StopOptions};
-use nomadd_server::{Caller, EndpointError, Surface, namespaces, operator};
+use nomadd_server::{Caller, EndpointError, RpcService, namespaces, operator};
 
 use crate::harness::{Behaviour, FakeNode, Host, job, live, node, running};
 
@@ -91,7 +91,7 @@ async fn a_purged_job_is_reevaluated_when_its_evaluation_fails() {
     host.server.raft().propose(place).await.unwrap();
     let purge = StopOptions { purge: true, ..StopOptions::default() };
     let id = jobs::deregister(&host.server, &caller(), "default", "web", purge).await.unwrap().1.eval_id;
-    let leader = InProcess::new(Arc::new(Surface::new(host.server.clone())));
+    let leader = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
     let given = given(&leader).await;
     let done = EvaluationDoneRequest { id, token: given.token };
     let _: Acknowledged = call(&leader, Method::EvaluationRefuse, &done).await.unwrap();
@@ -118,7 +118,7 @@ async fn given(leader: &InProcess) -> EvaluationDequeueResponse {
 async fn the_result_of_a_stale_delivery_is_not_written() {
     let host = Host::start(|config| config.schedulers = 0).await;
     let id = host.register(job("web", |_| ())).await.eval_id;
-    let leader = InProcess::new(Arc::new(Surface::new(host.server.clone())));
+    let leader = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
     let given = given(&leader).await;
     assert!(given.now.0 > 0, "the worker goes by the leader's clock");
     let token = given.token;

@@ -11,10 +11,10 @@ use nomadd_rpc::connection::call;
 use nomadd_rpc::{
     Acknowledged, Connection, Dial, InProcess, Method, NodeAllocationUpdateRequest, NodeAllocationUpdateResponse,
     NodeEventsRequest, NodeHeartbeatRequest, NodeHeartbeatResponse, NodeRegisterRequest, NodeRegisterResponse,
-    NodeSecret, NodeSilentRequest, Reach, RpcError,
+    NodeSecret, NodeSilentRequest, Reachability, RpcError,
 };
-use nomadd_server::allocations::{self, ShutdownDelay};
-use nomadd_server::{Caller, Surface};
+use nomadd_server::allocations::{self, StopOptions};
+use nomadd_server::{Caller, RpcService};
 use nomadd_state::{Command, NodeStatusSet, State};
 
 use crate::harness::{Behaviour, FakeNode, Host, job, live, node, running, update};
@@ -74,7 +74,7 @@ async fn end_out_of_contact(status: NodeStatus) {
     only.heartbeat().await;
     only.register(node(1)).await;
     assert_eq!(host.server.state().node(only.id).unwrap().status, status, "it has yet to tell how its work ended");
-    let told = async {
+    let reported = async {
         only.report(vec![update(id, ClientStatus::Complete, None)]).await;
         host.until("the node is back and the job is over", |state| {
             let is_over = state.job("default", "backup")?.status == JobStatus::Dead;
@@ -84,7 +84,7 @@ async fn end_out_of_contact(status: NodeStatus) {
     };
     tokio::select! {
         () = only.beat() => (),
-        () = told => (),
+        () = reported => (),
     }
     assert_eq!(host.server.state().allocations_by_job("default", "backup").count(), 1);
 }
@@ -208,8 +208,8 @@ impl Dial for Answering {
     fn dial(&self, _: &str) -> Arc<dyn Connection> {
         unreachable!("there is only one server")
     }
-    async fn probe(&self, _: &str) -> Reach {
-        Reach::Answers
+    async fn probe(&self, _: &str) -> Reachability {
+        Reachability::Answers
     }
 }
 
@@ -228,7 +228,7 @@ async fn a_lost_node_is_down_although_another_agent_answers_at_its_address() {
         let _: NodeRegisterResponse = call(&*host.connection, Method::NodeRegister, &request).await.unwrap();
     }
     let lost = node(1).id;
-    let surface = InProcess::new(Arc::new(Surface::new(host.server.clone())));
+    let surface = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
     let request = NodeSilentRequest { node_id: lost, ..NodeSilentRequest::default() };
     let _: Acknowledged = call(&surface, Method::NodeSilent, &request).await.unwrap();
     host.until("it is down", |state| (state.node(lost)?.status == NodeStatus::Down).then_some(())).await;
@@ -317,12 +317,12 @@ async fn the_reconcile_setting_picks_the_survivor_after_a_reconnect() {
     host.until("replacements run", |state| all(state, 2)).await;
     let back = async {
         host.until("it is back", |state| (state.node(first.id)?.status == NodeStatus::Ready).then_some(())).await;
-        let told = jobs.iter().zip(originals).map(|((_, _, hours, _), original)| {
-            let mut told = update(original, ClientStatus::Running, Some(true));
-            told.task_states.values_mut().for_each(|task| task.started_at.0 += hours * HOUR);
-            told
+        let reported = jobs.iter().zip(originals).map(|((_, _, hours, _), original)| {
+            let mut reported = update(original, ClientStatus::Running, Some(true));
+            reported.task_states.values_mut().for_each(|task| task.started_at.0 += hours * HOUR);
+            reported
         });
-        first.report(told.collect()).await;
+        first.report(reported.collect()).await;
         host.until("one of each goes on", |state| all(state, 1)).await;
     };
     tokio::select! {
@@ -344,7 +344,7 @@ async fn a_stopped_allocation_is_placed_again_and_an_ineligible_node_takes_none(
     let second = FakeNode::start(&host, 2, Behaviour::Run).await;
     let caller = Caller::anonymous();
     nomadd_server::nodes::set_eligibility(&host.server, &caller, first.id, "ineligible").await.unwrap();
-    let stopped = allocations::stop(&host.server, &caller, old.id, ShutdownDelay::Keep).await.unwrap();
+    let stopped = allocations::stop(&host.server, &caller, old.id, StopOptions::default()).await.unwrap();
     assert!(stopped.1.eval_id.is_some());
     let new = host
         .until("another runs", |state| {
@@ -402,17 +402,17 @@ async fn simultaneous_node_events_are_batched_and_none_is_lost() {
         tokio::spawn(async move {
             let event = NodeEvent { message: format!("event {number}"), ..NodeEvent::default() };
             let request = NodeEventsRequest { node_id: id, secret, events: vec![event] };
-            let told: Acknowledged = call(&*connection, Method::NodeEvents, &request).await.unwrap();
+            let reported: Acknowledged = call(&*connection, Method::NodeEvents, &request).await.unwrap();
             let state = server.state();
             let told_of = |event: &Arc<NodeEvent>| event.message == format!("event {number}");
-            assert!(told.index <= state.index() && state.node(id).unwrap().events.iter().any(told_of));
+            assert!(reported.index <= state.index() && state.node(id).unwrap().events.iter().any(told_of));
         })
     };
-    let told: Vec<_> = (0..100)
+    let reported: Vec<_> = (0..100)
         .map(|number| (&nodes[number % 20], number))
         .map(|(node, number)| report(node.id, node.secret, number))
         .collect();
-    for one in told {
+    for one in reported {
         one.await.unwrap();
     }
     let entries = host.server.state().index() - before;
@@ -429,8 +429,8 @@ async fn after_a_large_report_of_allocations_the_next_ones_are_written_together(
         let updates = vec![update(AllocationId([9; 16]), ClientStatus::Running, None); count];
         let request = NodeAllocationUpdateRequest { node_id: node.id, secret: node.secret, updates, number: 0 };
         let method = Method::NodeUpdateAllocations;
-        let told: NodeAllocationUpdateResponse = call(&*host.connection, method, &request).await.unwrap();
-        told.index
+        let reported: NodeAllocationUpdateResponse = call(&*host.connection, method, &request).await.unwrap();
+        reported.index
     };
     let (one, other) = tokio::join!(report(0, 1), report(10, 1));
     assert_ne!(one, other);

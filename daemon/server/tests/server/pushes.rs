@@ -28,7 +28,7 @@ async fn next(updates: &mut Updates) -> NodeAllocations {
 }
 
 fn ids(message: &NodeAllocations) -> Vec<AllocationId> {
-    message.changed.iter().map(|told| told.allocation.id).collect()
+    message.changed.iter().map(|reported| reported.allocation.id).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,7 +43,7 @@ async fn a_node_receives_server_changes_with_each_job_once_and_not_its_own_updat
     host.register(job("web", |job| job["TaskGroups"][0]["Count"] = 3.into())).await;
     let placed = next(&mut updates).await;
     assert!(!placed.full && placed.changed.len() == 3 && placed.founded.0 > 0);
-    assert!(placed.changed.iter().all(|told| told.job.is_none() && told.allocation.metrics.is_none()));
+    assert!(placed.changed.iter().all(|reported| reported.job.is_none() && reported.allocation.metrics.is_none()));
     let sent: Vec<Job> = placed.jobs.iter().map(|job| decode(&job.0).unwrap()).collect();
     assert_eq!(sent.iter().map(|job| (&*job.id, job.version)).collect::<Vec<_>>(), [("web", 0)]);
     assert_eq!(sent[0].create_index, placed.changed[0].allocation.job_create_index);
@@ -52,7 +52,7 @@ async fn a_node_receives_server_changes_with_each_job_once_and_not_its_own_updat
     jobs::deregister(&host.server, &caller, "default", "web", StopOptions::default()).await.unwrap();
     let stopped = next(&mut updates).await;
     assert_eq!(ids(&stopped), ids(&placed), "nothing came in between");
-    assert!(stopped.changed.iter().all(|told| told.allocation.desired_status == DesiredStatus::Stop));
+    assert!(stopped.changed.iter().all(|reported| reported.allocation.desired_status == DesiredStatus::Stop));
     assert!(stopped.jobs.is_empty(), "the node has that version already");
 
     host.until("nothing runs or waits", |state| {
@@ -73,8 +73,11 @@ async fn a_node_receives_server_changes_with_each_job_once_and_not_its_own_updat
 
     host.register(job("again", |_| ())).await;
     host.until("it runs", |state| (running(state, "again") == 1).then_some(())).await;
-    let anew = next(&mut listen(&host, &node).await).await;
-    assert!(anew.full && anew.changed.len() == 1 && anew.jobs.len() == 1, "who subscribes anew gets all: {anew:?}");
+    let resubscribed = next(&mut listen(&host, &node).await).await;
+    assert!(
+        resubscribed.full && resubscribed.changed.len() == 1 && resubscribed.jobs.len() == 1,
+        "who subscribes anew gets all: {resubscribed:?}"
+    );
 }
 
 /// The allocations of a node that is in sync with the servers.
@@ -129,7 +132,7 @@ async fn unlisted_terminal_allocations_are_sent_as_ids_except_the_oldest() {
     let mut named = known(&host, &node);
     named.retain(|one| one.client_status == ClientStatus::Running);
     let message = next(&mut listen_with(&host, &node, named).await).await;
-    let whole: Vec<&str> = message.changed.iter().map(|told| &*told.allocation.job_id).collect();
+    let whole: Vec<&str> = message.changed.iter().map(|reported| &*reported.allocation.job_id).collect();
     assert_eq!((whole, message.same.len()), (vec!["first"], 3));
     let message = next(&mut listen(&host, &node).await).await;
     assert_eq!((message.changed.len(), message.same.len()), (4, 0), "an earlier release names nothing and is sent all");

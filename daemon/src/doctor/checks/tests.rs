@@ -152,12 +152,12 @@ fn incomplete_checks_are_unknown_and_not_problems() {
 
 #[test]
 fn the_secrets_check_needs_a_valid_configuration() {
-    let told = |configuration| {
+    let reported = |configuration| {
         let findings = run_checks(&Facts { configuration, ..healthy_host() });
         findings.iter().any(|finding| finding.check == "secrets")
     };
-    assert!(told(Configuration::None));
-    assert!(!told(Configuration::Invalid("x".to_owned())) && !told(Configuration::Unreadable("x".to_owned())));
+    assert!(reported(Configuration::None));
+    assert!(!reported(Configuration::Invalid("x".to_owned())) && !reported(Configuration::Unreadable("x".to_owned())));
 }
 
 #[test]

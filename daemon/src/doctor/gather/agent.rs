@@ -18,7 +18,7 @@ const AGENT: &str = "nomadd";
 /// The agent's ports, and its PID if it is running.
 pub fn ports(config: &Config) -> (Vec<Port>, Option<u32>) {
     let mut pid = None;
-    let mut look = |name: &str, addresses: &[SocketAddr], protocols: &[Protocol]| -> Vec<Port> {
+    let mut check = |name: &str, addresses: &[SocketAddr], protocols: &[Protocol]| -> Vec<Port> {
         let listeners = Listeners::read(protocols);
         let one = |address: &SocketAddr| {
             let holder = listeners.holder(address.ip(), address.port()).map(|holder| {
@@ -30,10 +30,10 @@ pub fn ports(config: &Config) -> (Vec<Port>, Option<u32>) {
         };
         addresses.iter().map(one).collect()
     };
-    let mut ports = look("http", &config.http, &[Protocol::Tcp]);
+    let mut ports = check("http", &config.http, &[Protocol::Tcp]);
     if config.server.enabled {
-        ports.extend(look("rpc", &config.rpc, &[Protocol::Tcp]));
-        ports.extend(look("serf", &config.serf, &[Protocol::Tcp, Protocol::Udp]));
+        ports.extend(check("rpc", &config.rpc, &[Protocol::Tcp]));
+        ports.extend(check("serf", &config.serf, &[Protocol::Tcp, Protocol::Udp]));
     }
     (ports, pid)
 }

@@ -24,7 +24,7 @@ impl Applier<'_> {
         for mut update in command.updates {
             let Some(old) = self.state.allocations.get(&update.id).cloned() else { continue };
             if update.number != 0 && !batches.contains(&(old.node_id, update.number)) {
-                if update.number <= self.state.reported(old.node_id) {
+                if update.number <= self.state.last_update_sequence(old.node_id) {
                     continue;
                 }
                 // Snapshots store batch numbers with their nodes, so a removed node must not have one.
@@ -79,11 +79,11 @@ impl Applier<'_> {
         if network_status.is_some() {
             new.network_status = network_status;
         }
-        if let Some(said) = deployment_status.filter(|said| said.healthy.is_some()) {
+        if let Some(output) = deployment_status.filter(|output| output.healthy.is_some()) {
             // Only servers decide whether an allocation is a canary.
             let status = new.deployment_status.get_or_insert_default();
-            status.healthy = said.healthy;
-            status.timestamp = if said.timestamp.unix_nanos() == 0 { self.now } else { said.timestamp };
+            status.healthy = output.healthy;
+            status.timestamp = if output.timestamp.unix_nanos() == 0 { self.now } else { output.timestamp };
             status.modify_index = self.index;
         }
         new.modify_index = self.index;

@@ -227,7 +227,7 @@ impl Applier<'_> {
             let Some(job) = record.job.clone() else { continue };
             let as_seen = deletion.modify_index == 0 || deletion.modify_index == job.modify_index;
             let in_use = record.live_allocations > 0 || record.live_evaluations > 0;
-            if !as_seen || in_use || !super::job_is_over(&job) || self.state.is_depended_on(&job) {
+            if !as_seen || in_use || !super::job_is_finished(&job) || self.state.is_depended_on(&job) {
                 continue;
             }
             self.remove_job(&deletion.key);

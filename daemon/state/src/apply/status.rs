@@ -27,7 +27,7 @@ fn status_of(job: &Job, record: &JobRecord) -> JobStatus {
 
 /// Whether a job is finished: it was stopped or has completed its work. A service job that is scaled to zero or has
 /// failed is also dead, but is not finished, because it may be needed again.
-pub fn job_is_over(job: &Job) -> bool {
+pub fn job_is_finished(job: &Job) -> bool {
     job.status == JobStatus::Dead && (job.stop || job.kind.is_batch())
 }
 

@@ -1,10 +1,10 @@
 //! Commands about ACLs. The leader validates them and checks uniqueness, so replication can write any consistent set.
 
 use nomadd_model::{
-    AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, ObjectId, OneTimeToken, Redacted, Text, noun,
+    AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, ObjectId, OneTimeToken, Redacted, Text, api_struct,
 };
 
-noun! {
+api_struct! {
     /// Creates or replaces ACL objects. Apply sets their indexes.
     pub struct AclUpsert {
         pub policies: Vec<AclPolicy> = "Policies",

@@ -2,10 +2,10 @@
 
 use nomadd_model::{
     AllocDeploymentStatus, AllocNetworkStatus, AllocationId, ClientStatus, DesiredTransition, Evaluation, Plan,
-    ServiceInstance, SmallMap, TaskState, Text, Time, noun,
+    ServiceInstance, SmallMap, TaskState, Text, Time, api_struct,
 };
 
-noun! {
+api_struct! {
     /// A client's update of one allocation.
     pub struct AllocationClientUpdate {
         pub id: AllocationId = "ID",

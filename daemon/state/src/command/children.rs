@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use nomadd_model::{Bytes, EvaluationId, Text, Time, noun};
+use nomadd_model::{Bytes, EvaluationId, Text, Time, api_struct};
 
-noun! {
+api_struct! {
     /// Launches a periodic job for one time.
     pub struct PeriodicLaunch {
         pub namespace: Text = "Namespace",

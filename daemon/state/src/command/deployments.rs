@@ -1,10 +1,10 @@
 //! Commands about deployments.
 
-use nomadd_model::{AllocationId, DeploymentId, DeploymentStatusUpdate, Evaluation, Text, noun};
+use nomadd_model::{AllocationId, DeploymentId, DeploymentStatusUpdate, Evaluation, Text, api_struct};
 
 use super::jobs::JobRegister;
 
-noun! {
+api_struct! {
     /// Sets the status of a deployment, unless it is terminal.
     pub struct DeploymentStatusSet {
         pub update: DeploymentStatusUpdate = "Update",

@@ -1,8 +1,8 @@
 //! Commands about evaluations.
 
-use nomadd_model::{AllocationId, Evaluation, EvaluationId, noun};
+use nomadd_model::{AllocationId, Evaluation, EvaluationId, api_struct};
 
-noun! {
+api_struct! {
     /// Writes evaluations; indexes and times are set by apply.
     pub struct EvaluationUpsert {
         pub evaluations: Vec<Evaluation> = "Evaluations",

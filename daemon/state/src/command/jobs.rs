@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use nomadd_model::spec::JobVersionTag;
-use nomadd_model::{Evaluation, Job, JobSubmission, ScalingEvent, Text, noun};
+use nomadd_model::{Evaluation, Job, JobSubmission, ScalingEvent, Text, api_struct};
 
 use crate::key::JobKey;
 
-noun! {
+api_struct! {
     /// Registers a new job or a new version. An unchanged specification creates no version.
     pub struct JobRegister {
         /// Canonical and admitted; its indexes, version and status are set by apply.

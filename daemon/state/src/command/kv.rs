@@ -1,10 +1,10 @@
 //! Commands about the key-value store.
 
-use nomadd_model::{Text, noun};
+use nomadd_model::{Text, api_struct};
 
 use crate::sealed::Sealed;
 
-noun! {
+api_struct! {
     /// Creates a key or replaces its value and flags.
     pub struct KvSet {
         pub key: Text = "Key",

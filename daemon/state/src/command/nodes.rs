@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use nomadd_model::{
-    DrainMetadata, DrainStrategy, Eligibility, Evaluation, Node, NodeEvent, NodeId, NodeStatus, SecretId, Text, noun,
+    DrainMetadata, DrainStrategy, Eligibility, Evaluation, Node, NodeEvent, NodeId, NodeStatus, SecretId, Text,
+    api_struct,
 };
 
-noun! {
+api_struct! {
     /// Registers or updates a node. A known node keeps its eligibility, drain and events, and takes the status given
     /// here.
     pub struct NodeRegister {

@@ -1,8 +1,8 @@
 //! Commands about service instances. Registrations arrive with the allocation updates of clients.
 
-use nomadd_model::{Text, noun};
+use nomadd_model::{Text, api_struct};
 
-noun! {
+api_struct! {
     /// Removes one instance of either provider. It returns when its client next reports the allocation's services.
     pub struct ServiceDelete {
         pub namespace: Text = "Namespace",

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use nomadd_model::{Job, TaskEventKind, Text, noun};
+use nomadd_model::{Job, TaskEventKind, Text, api_struct};
 
 use super::{AllocationClientUpdate, Command, DeploymentAllocHealth, DeploymentStatusSet};
 
@@ -40,7 +40,7 @@ impl fmt::Display for CommandSet {
     }
 }
 
-noun! {
+api_struct! {
     /// Enables a command set. The cluster's set never decreases.
     pub struct CommandSetRaise {
         pub set: u32 = "Set",

@@ -1,10 +1,10 @@
 //! Commands for cluster-wide settings: the scheduler, namespaces, node pools, root keys and the cluster ID.
 
-use nomadd_model::{AutopilotConfiguration, KeyId, Namespace, NodePool, SchedulerConfiguration, Text, noun};
+use nomadd_model::{AutopilotConfiguration, KeyId, Namespace, NodePool, SchedulerConfiguration, Text, api_struct};
 
 use crate::root_key::RootKey;
 
-noun! {
+api_struct! {
     /// Sets autopilot's configuration; with `check_index` only if it still has that modify index.
     pub struct AutopilotConfigurationSet {
         pub config: AutopilotConfiguration = "Config",

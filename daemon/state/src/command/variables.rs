@@ -1,10 +1,10 @@
 //! Commands about variables, their locks, and re-encryption after a key rotation.
 
-use nomadd_model::{Text, VariableLock, noun};
+use nomadd_model::{Text, VariableLock, api_struct};
 
 use crate::sealed::Sealed;
 
-noun! {
+api_struct! {
     /// Creates a variable or replaces its items.
     pub struct VariableSet {
         pub namespace: Text = "Namespace",

@@ -1,10 +1,10 @@
 //! Commands about CSI volumes, dynamic host volumes, and the claims on them.
 
-use nomadd_model::{AllocationId, CSIVolume, HostVolume, Text, noun, words};
+use nomadd_model::{AllocationId, CSIVolume, HostVolume, Text, api_struct, string_enum};
 
 use crate::sealed::Sealed;
 
-words! {
+string_enum! {
     /// Progress in the release of a CSI claim.
     pub enum ReleaseStep {
         /// A call to the plugin failed. Only the error is recorded.
@@ -22,7 +22,7 @@ words! {
     }
 }
 
-noun! {
+api_struct! {
     /// Registers a CSI volume or updates it.
     pub struct CsiVolumeUpsert {
         /// Its `secrets` must be empty, since commands are stored in the log.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use nomadd_model::{Evaluation, EvaluationStatus, Job, Text};
 
 use super::has_dependencies;
-use crate::apply::job_is_over;
+use crate::apply::job_is_finished;
 use crate::key::JobKey;
 use crate::response::Refused;
 use crate::state::State;
@@ -25,7 +25,7 @@ fn targets(job: &Job) -> BTreeSet<&Text> {
 /// The entries of a job in the index of dependents: each job that it depends on, paired with the job itself. A finished job has none,
 /// so thousands of finished children cost nothing when their dependency changes.
 pub(crate) fn edges(job: &Job) -> Vec<(JobKey, JobKey)> {
-    if job_is_over(job) {
+    if job_is_finished(job) {
         return Vec::new();
     }
     let edge = |target| (JobKey::new(&job.namespace, target), JobKey::new(&job.namespace, &job.id));

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nomadd_model::{
-    Allocation, ClientStatus, DependencyCondition, DependencyState, DesiredStatus, Job, JobType, NodeId, OVERRUN, Text,
+    Allocation, ClientStatus, DependencyCondition, DependencyState, DesiredStatus, Job, JobType,
+    MAX_RUN_DURATION_EXCEEDED, NodeId, Text,
 };
 
-use crate::outcome::{is_done, is_succeeded, is_terminal};
+use crate::outcome::{has_successor, is_done, is_terminal};
 use crate::state::State;
 use crate::{allocation_index, reschedule};
 
@@ -141,7 +142,7 @@ impl Instances {
         if !job.kind.is_batch() || !allocation.is_of(job) {
             return;
         }
-        let has_overrun = allocation.client_description == *OVERRUN;
+        let has_overrun = allocation.client_description == *MAX_RUN_DURATION_EXCEEDED;
         if is_done(allocation) && !has_overrun {
             for set in [&mut self.placed, &mut self.running, &mut self.healthy, &mut self.complete] {
                 set.insert(instance);
@@ -164,7 +165,7 @@ fn has_failed_permanently(state: &State, allocation: &Allocation) -> bool {
     let policy = reschedule::policy(state.job_of(allocation).map(AsRef::as_ref), allocation);
     allocation.client_status == ClientStatus::Failed
         && allocation.desired_status == DesiredStatus::Run
-        && !is_succeeded(allocation)
+        && !has_successor(allocation)
         && allocation.desired_transition.force_reschedule != Some(true)
         && reschedule::due(policy, allocation, reschedule::failed_at(allocation)).is_none()
 }

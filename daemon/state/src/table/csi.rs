@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{CSIInfo, CSIVolume, Node, NodeId, NodeStatus, noun};
+use nomadd_model::{CSIInfo, CSIVolume, Node, NodeId, NodeStatus, api_struct};
 
 use super::by_prefix;
 use crate::claim::StoredClaim;
@@ -11,7 +11,7 @@ use crate::response::Refused;
 use crate::sealed::Sealed;
 use crate::state::State;
 
-noun! {
+api_struct! {
     /// A CSI volume as it is stored.
     pub struct StoredCsiVolume {
         /// The specification, without secrets and without anything that is computed.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use nomadd_model::{Deployment, DeploymentId, DeploymentState};
 
 use super::id_range;
-use crate::outcome::{is_succeeded, is_terminal};
+use crate::outcome::{has_successor, is_terminal};
 use crate::state::State;
 
 impl State {
@@ -34,7 +34,7 @@ impl State {
     /// How many canaries of a group are healthy and have not ended or been replaced.
     pub fn healthy_canaries(&self, group: &DeploymentState) -> i64 {
         let canaries = group.placed_canaries.iter().filter_map(|id| self.allocations.get(id));
-        let live = canaries.filter(|canary| !is_terminal(canary) && !is_succeeded(canary));
+        let live = canaries.filter(|canary| !is_terminal(canary) && !has_successor(canary));
         live.filter(|canary| canary.deployment_status.as_ref().is_some_and(|status| status.healthy == Some(true)))
             .map(|_| 1)
             .sum()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nomadd_model::spec::VolumeRequest;
-use nomadd_model::{Allocation, HostVolume, NodeId, TaskGroupHostVolumeClaim, Text, noun};
+use nomadd_model::{Allocation, HostVolume, NodeId, TaskGroupHostVolumeClaim, Text, api_struct};
 
 use crate::key::{JobKey, Pair};
 use crate::state::State;
@@ -11,7 +11,7 @@ use crate::state::State;
 /// The access mode that admits one writing allocation.
 const SINGLE_WRITER: &str = "single-node-single-writer";
 
-noun! {
+api_struct! {
     /// A dynamic host volume as it is stored.
     pub struct StoredHostVolume {
         /// Without its state and its allocations, which are computed.

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{Text, noun};
+use nomadd_model::{Text, api_struct};
 
 use crate::sealed::Sealed;
 use crate::state::State;
 
-noun! {
+api_struct! {
     /// A key with its value as it is stored.
     pub struct StoredKv {
         pub key: Text = "Key",

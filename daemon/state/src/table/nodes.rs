@@ -109,7 +109,7 @@ impl State {
         self.nodes.get(&id).map(|record| record.generation)
     }
     /// The sequence number of a node's newest batch of allocation updates, or 0 before the first numbered one.
-    pub fn reported(&self, id: NodeId) -> u64 {
+    pub fn last_update_sequence(&self, id: NodeId) -> u64 {
         self.reports.get(&id).copied().unwrap_or(0)
     }
     /// A node's secret ID.

@@ -5,14 +5,14 @@
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use nomadd_model::{AllocationId, InstanceCheck, NodeId, Provider, ServiceInstance, Text, noun};
+use nomadd_model::{AllocationId, InstanceCheck, NodeId, Provider, ServiceInstance, Text, api_struct};
 
 use crate::state::State;
 
 /// How many neighbouring rows are searched for parts to share.
 const NEIGHBOURS: usize = 8;
 
-noun! {
+api_struct! {
     /// Names a service. Provider consul has one catalog for all namespaces and ignores case.
     #[derive(Eq, PartialOrd, Ord, Hash)]
     pub struct ServiceKey {

@@ -91,7 +91,7 @@ impl State {
         self.cluster.as_ref().map(|cluster| &cluster.id)
     }
     /// When the cluster ID was set, or zero before that.
-    pub fn founded(&self) -> Time {
+    pub fn cluster_create_time(&self) -> Time {
         Time(self.cluster.as_ref().map_or(0, |cluster| cluster.create_time))
     }
     /// The newest set of commands that the cluster may use: every server can apply it.

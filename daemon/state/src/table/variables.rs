@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use nomadd_model::{KeyId, VariableMetadata, noun};
+use nomadd_model::{KeyId, VariableMetadata, api_struct};
 
 use super::by_prefix;
 use crate::key::Pair;
 use crate::sealed::Sealed;
 use crate::state::State;
 
-noun! {
+api_struct! {
     /// A variable as it is stored.
     pub struct StoredVariable {
         pub meta: VariableMetadata = "Meta",

@@ -15,11 +15,11 @@ use crate::support::{Host, alive, ended, until, within};
 /// Not a test: the agent process that the tests below start and kill.
 #[test]
 fn helper_daemon() {
-    let Some(folder) = std::env::var_os("NOMADD_TEST_FOLDER") else { return };
+    let Some(temp_dir) = std::env::var_os("NOMADD_TEST_FOLDER") else { return };
     let (parent, script) = (std::env::var("NOMADD_TEST_PARENT").unwrap(), std::env::var("NOMADD_TEST_SCRIPT").unwrap());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let host = Host::at(PathBuf::from(folder), &parent);
+        let host = Host::at(PathBuf::from(temp_dir), &parent);
         let handle = host.start("web", &script).await;
         println!("\nstarted {}", handle.pid().unwrap());
         std::future::pending::<()>().await;
@@ -29,11 +29,11 @@ fn helper_daemon() {
 /// Not a test: an agent process that starts twenty tasks at once.
 #[test]
 fn helper_busy_daemon() {
-    let Some(folder) = std::env::var_os("NOMADD_TEST_FOLDER") else { return };
+    let Some(temp_dir) = std::env::var_os("NOMADD_TEST_FOLDER") else { return };
     let parent = std::env::var("NOMADD_TEST_PARENT").unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
-        let host = Host::at(PathBuf::from(folder), &parent);
+        let host = Host::at(PathBuf::from(temp_dir), &parent);
         let names: Vec<_> = (0..20).map(|number| format!("t{number}")).collect();
         join_all(names.iter().map(|name| host.start(name, "sleep 1000"))).await;
         std::future::pending::<()>().await;
@@ -45,7 +45,7 @@ async fn a_daemon_killed_at_any_instant_of_its_starts_leaves_nothing_unaccounted
     let host = Host::new();
     for round in 0..20 {
         let mut child = helper("adopt::helper_busy_daemon", &host, "").stdout(Stdio::null()).spawn().unwrap();
-        let count = || std::fs::read_dir(host.folder.join("state")).map_or(0, Iterator::count);
+        let count = || std::fs::read_dir(host.temp_dir.join("state")).map_or(0, Iterator::count);
         until("some have begun", || count() > round).await;
         child.kill().unwrap();
         child.wait().unwrap();
@@ -75,7 +75,7 @@ fn helper(test: &str, host: &Host, script: &str) -> Command {
     command
         .args(["--exact", test, "--nocapture"])
         .env("NOMADD_EXECUTOR", crate::support::executor())
-        .env("NOMADD_TEST_FOLDER", &host.folder)
+        .env("NOMADD_TEST_FOLDER", &host.temp_dir)
         .env("NOMADD_TEST_PARENT", &host.parent)
         .env("NOMADD_TEST_SCRIPT", script);
     command
@@ -114,7 +114,7 @@ async fn a_task_outlives_kill_9_of_its_daemon_and_loses_no_byte() {
 #[tokio::test]
 async fn the_exit_status_survives_a_daemon_outage() {
     let host = Host::new();
-    let gate = host.folder.join("gate");
+    let gate = host.temp_dir.join("gate");
     let (mut child, _) = daemon(&host, &format!("while [ ! -e {} ]; do sleep 0.01; done; exit 42", gate.display()));
     child.kill().unwrap();
     child.wait().unwrap();
@@ -226,7 +226,7 @@ async fn adoption_retries_until_the_state_files_are_readable() {
     let task = host.start("web", "sleep 1000").await;
     let state = host.state("web");
     let (socket, exit) = (state.join(nomadd_executor::SOCKET_FILE), state.join(nomadd_executor::EXIT_FILE));
-    let aside = host.folder.join("aside");
+    let aside = host.temp_dir.join("aside");
     std::fs::rename(&socket, &aside).unwrap();
     // A directory in place of the file causes a read error.
     std::fs::create_dir(&exit).unwrap();

@@ -23,7 +23,7 @@ use crate::support::{Host, alive, ended, program, until, within};
 
 /// Returns true and prints a notice if this host cannot create containers.
 fn skip() -> bool {
-    let cannot = nomadd_supervisor::user_id() != 0 || !nomadd_supervisor::mounts_by_descriptor();
+    let cannot = nomadd_supervisor::user_id() != 0 || !nomadd_supervisor::has_mount_api();
     if cannot {
         eprintln!("SKIPPED: containers need root and Linux 5.12");
     }
@@ -32,7 +32,7 @@ fn skip() -> bool {
 
 /// Returns the specification of a shell in a root with the host's programs, adjusted by `change`.
 fn spec(host: &Host, task: &str, script: &str, change: impl FnOnce(&mut ContainerSpec)) -> ProcessSpec {
-    let root = host.folder.join(format!("root-{task}"));
+    let root = host.temp_dir.join(format!("root-{task}"));
     fs::create_dir_all(&root).unwrap();
     fs::set_permissions(&root, fs::Permissions::from_mode(0o755)).unwrap();
     let mut container = ContainerSpec::new(root);
@@ -49,8 +49,8 @@ fn spec(host: &Host, task: &str, script: &str, change: impl FnOnce(&mut Containe
 async fn run(host: &Host, script: &str, change: impl FnOnce(&mut ContainerSpec)) -> String {
     let status = ended(&host.direct.start(spec(host, "web", script, change)).await.unwrap()).await;
     let (out, err) = (host.stdout("web"), host.log("web", nomadd_supervisor::logs::Stream::Stderr));
-    fs::remove_dir_all(host.folder.join("logs")).unwrap();
-    fs::create_dir(host.folder.join("logs")).unwrap();
+    fs::remove_dir_all(host.temp_dir.join("logs")).unwrap();
+    fs::create_dir(host.temp_dir.join("logs")).unwrap();
     assert!(status.is_success(), "{status:?}\n{out}\n{err}");
     assert!(host.cgroups("web").is_empty());
     out
@@ -76,9 +76,9 @@ async fn a_container_sees_its_root_and_its_own_processes() {
     assert!(tail[0].parse::<u32>().unwrap() <= 3, "{out}");
     assert_eq!(tail[2], "fd full mqueue null ptmx pts random shm stderr stdin stdout tty urandom zero read-only");
     assert_eq!(&tail[3..], ["3"]);
-    assert!(host.folder.join("root-web/new").exists(), "the root is the folder");
+    assert!(host.temp_dir.join("root-web/new").exists(), "the root is the folder");
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-    assert!(!mounts.contains(&*host.folder.to_string_lossy()), "nothing of it is mounted on the host");
+    assert!(!mounts.contains(&*host.temp_dir.to_string_lossy()), "nothing of it is mounted on the host");
 }
 
 #[tokio::test]
@@ -179,13 +179,13 @@ async fn mounts_are_what_was_asked_for_and_links_inside_do_not_lead_out() {
         return;
     }
     let host = Host::new();
-    let data = host.folder.join("data");
+    let data = host.temp_dir.join("data");
     fs::create_dir_all(data.join("sub")).unwrap();
     fs::write(data.join("file"), "text\n").unwrap();
-    let root = host.folder.join("root-web");
+    let root = host.temp_dir.join("root-web");
     fs::create_dir_all(&root).unwrap();
     // A malicious root whose /var/run links to a host directory.
-    let outside = host.folder.join("outside");
+    let outside = host.temp_dir.join("outside");
     fs::create_dir(&outside).unwrap();
     symlink(&outside, root.join("escape")).unwrap();
     symlink("../../../../../../tmp/up", root.join("up")).unwrap();
@@ -225,7 +225,7 @@ async fn a_job_can_mount_below_a_masked_path() {
         return;
     }
     let host = Host::new();
-    fs::create_dir_all(host.folder.join("root-web/hidden/secret")).unwrap();
+    fs::create_dir_all(host.temp_dir.join("root-web/hidden/secret")).unwrap();
     let change = |container: &mut ContainerSpec| {
         container.masked_paths.push("/hidden".into());
         container.mounts.push(Mount::bind("/usr", "/hidden/usr", Access::ReadOnly));
@@ -262,7 +262,7 @@ async fn later_mounts_pass_as_the_propagation_says() {
         return;
     }
     let host = Host::new();
-    let data = host.folder.join("data");
+    let data = host.temp_dir.join("data");
     fs::create_dir_all(data.join("late")).unwrap();
     let (place, late) = (data.to_str().unwrap(), data.join("late"));
     // A shared mount, as on hosts with systemd.
@@ -291,7 +291,7 @@ async fn later_mounts_pass_to_and_from_a_process_of_the_host_as_the_propagation_
         return;
     }
     let host = Host::new();
-    let data = host.folder.join("data");
+    let data = host.temp_dir.join("data");
     fs::create_dir_all(data.join("late")).unwrap();
     fs::create_dir_all(data.join("own")).unwrap();
     let (place, late, own) = (data.to_str().unwrap(), data.join("late"), data.join("own"));
@@ -303,7 +303,7 @@ async fn later_mounts_pass_to_and_from_a_process_of_the_host_as_the_propagation_
     for (name, propagation) in
         [("slave", Propagation::HostToTask), ("private", Propagation::Private), ("shared", Propagation::Bidirectional)]
     {
-        spec.mounts.push(Mount { propagation, ..Mount::bind(&data, host.folder.join(name), Access::ReadWrite) });
+        spec.mounts.push(Mount { propagation, ..Mount::bind(&data, host.temp_dir.join(name), Access::ReadWrite) });
     }
     let handle = host.direct.start(spec).await.unwrap();
     mount(&["mount", "-t", "tmpfs", "x", late.to_str().unwrap()]);
@@ -328,7 +328,7 @@ async fn a_program_is_found_inside_and_one_that_is_not_there_is_named() {
         spec.program = program.into();
         spec
     };
-    let local = host.folder.join("root-web/local/folder");
+    let local = host.temp_dir.join("root-web/local/folder");
     fs::create_dir_all(&local).unwrap();
     symlink("/bin/sh", local.parent().unwrap().join("mine")).unwrap();
     fs::write(local.join("plain"), "x").unwrap();
@@ -506,7 +506,7 @@ async fn a_process_of_the_host_can_have_mounts_of_its_own() {
         return;
     }
     let host = Host::new();
-    let (data, place) = (host.folder.join("data"), host.folder.join("place"));
+    let (data, place) = (host.temp_dir.join("data"), host.temp_dir.join("place"));
     fs::create_dir_all(&data).unwrap();
     fs::create_dir_all(&place).unwrap();
     let mut spec = host.spec("web", &format!("echo x > {}/new; sleep 1000", place.display()));

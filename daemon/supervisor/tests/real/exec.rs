@@ -13,7 +13,7 @@ fn request(host: &Host, script: &str, terminal: Option<TerminalSize>) -> ExecReq
         argv: ["sh", "-c", script].map(str::to_owned).to_vec(),
         terminal,
         env: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned()), ("A".to_owned(), "b".to_owned())]),
-        working_directory: host.folder.clone(),
+        working_directory: host.temp_dir.clone(),
         user: None,
     }
 }
@@ -37,7 +37,7 @@ async fn a_command_without_terminal_has_three_streams_and_a_code() {
     let mut session = exec(&host, &task, "cat; echo $A >&2; pwd; ls /proc/self/fd | wc -l; exit 3", None).await;
     session.stdin.write_all(b"hello\n").await.unwrap();
     drop(session.stdin);
-    assert_eq!(all(session.stdout).await, format!("hello\n{}\n4\n", host.folder.display()));
+    assert_eq!(all(session.stdout).await, format!("hello\n{}\n4\n", host.temp_dir.display()));
     assert_eq!(all(session.stderr).await, "b\n");
     assert_eq!(within(session.control.wait()).await.exit_code, 3);
     assert!(task.exit_status().is_none());
@@ -117,7 +117,7 @@ async fn a_session_that_is_dropped_ends_its_command() {
 async fn a_command_whose_start_was_cancelled_is_reaped() {
     let host = Host::new();
     let task = host.start("web", "sleep 1000").await;
-    let program = host.folder.join("unwanted-exec");
+    let program = host.temp_dir.join("unwanted-exec");
     std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
     for _ in 0..4 {
         let mut request = request(&host, "true", None);

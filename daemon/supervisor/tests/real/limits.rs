@@ -98,8 +98,8 @@ async fn a_task_makes_no_more_processes_than_its_limit() {
     }
     let script = "for i in 1 2 3 4 5 6 7 8 9; do sleep 1000 & done; echo unreachable";
     let handle = start(&host, script, Limits { pids: Some(5), ..Limits::default() }).await;
-    let mut trouble = handle.trouble();
-    crate::support::within(trouble.wait_for(|trouble| trouble.is_crowded)).await.unwrap();
+    let mut conditions = handle.conditions();
+    crate::support::within(conditions.wait_for(|conditions| conditions.pids_exhausted)).await.unwrap();
     let status = ended(&handle).await;
     assert!(!status.is_success());
     assert_eq!(host.stdout("web"), "");

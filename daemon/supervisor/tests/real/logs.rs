@@ -22,7 +22,7 @@ async fn no_byte_is_lost_over_many_lines_and_files() {
     spec.log.max_files = 1000;
     spec.log.max_file_size_bytes = 10_000;
     ended(&host.direct.start(spec).await.unwrap()).await;
-    let files = list(&host.folder.join("logs"), "web", Stream::Stdout).unwrap();
+    let files = list(&host.temp_dir.join("logs"), "web", Stream::Stdout).unwrap();
     assert!(files.len() > 100);
     assert!(files.iter().all(|file| file.size <= 10_000));
     assert!(files.iter().all(|file| fs::read(&file.path).unwrap().ends_with(b"\n")), "lines stay whole");
@@ -37,7 +37,7 @@ async fn only_the_newest_files_are_kept() {
     spec.log.max_files = 3;
     spec.log.max_file_size_bytes = 1000;
     ended(&host.direct.start(spec).await.unwrap()).await;
-    let files = list(&host.folder.join("logs"), "web", Stream::Stdout).unwrap();
+    let files = list(&host.temp_dir.join("logs"), "web", Stream::Stdout).unwrap();
     assert_eq!(files.len(), 3);
     assert!(host.stdout("web").ends_with("9999\n10000\n"));
 }
@@ -48,7 +48,7 @@ async fn a_restart_appends_to_the_newest_file() {
     for run in ["one", "two"] {
         ended(&host.start("web", &format!("echo {run}")).await).await;
     }
-    assert_eq!(list(&host.folder.join("logs"), "web", Stream::Stdout).unwrap().len(), 1);
+    assert_eq!(list(&host.temp_dir.join("logs"), "web", Stream::Stdout).unwrap().len(), 1);
     assert_eq!(host.stdout("web"), "one\ntwo\n");
 }
 
@@ -58,13 +58,13 @@ async fn disabled_logs_leave_no_file() {
     let mut spec = host.spec("web", "seq 1 100000");
     spec.log.disabled = true;
     assert!(ended(&host.direct.start(spec).await.unwrap()).await.is_success());
-    assert!(fs::read_dir(host.folder.join("logs")).unwrap().next().is_none());
+    assert!(fs::read_dir(host.temp_dir.join("logs")).unwrap().next().is_none());
 }
 
 #[tokio::test]
 async fn a_task_whose_log_directory_vanishes_goes_on_and_the_loss_is_counted() {
     let host = Host::new();
-    let script = format!("rm -r {0}/logs; seq 1 100000; exit 3", host.folder.display());
+    let script = format!("rm -r {0}/logs; seq 1 100000; exit 3", host.temp_dir.display());
     let mut spec = host.spec("web", &script);
     spec.log.max_file_size_bytes = 1000;
     let status = ended(&host.direct.start(spec).await.unwrap()).await;
@@ -76,15 +76,15 @@ async fn a_task_whose_log_directory_vanishes_goes_on_and_the_loss_is_counted() {
 struct SmallDisk(std::path::PathBuf);
 
 impl SmallDisk {
-    fn at(folder: &std::path::Path, kilobytes: u32) -> Option<Self> {
+    fn at(temp_dir: &std::path::Path, kilobytes: u32) -> Option<Self> {
         let options = format!("size={kilobytes}k");
         let mounted =
-            std::process::Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(folder).status();
+            std::process::Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(temp_dir).status();
         if !mounted.is_ok_and(|status| status.success()) {
             eprintln!("SKIPPED: nothing can be mounted here");
             return None;
         }
-        Some(Self(folder.to_owned()))
+        Some(Self(temp_dir.to_owned()))
     }
 }
 
@@ -97,7 +97,7 @@ impl Drop for SmallDisk {
 #[tokio::test]
 async fn on_a_full_disk_the_oldest_rotated_files_go_and_no_line_is_lost() {
     let host = Host::new();
-    let logs = host.folder.join("logs");
+    let logs = host.temp_dir.join("logs");
     let Some(_disk) = SmallDisk::at(&logs, 400) else { return };
     let mut spec = host.spec("web", "echo first >&2; seq 1 200000");
     (spec.log.max_files, spec.log.max_file_size_bytes) = (100, 50_000);
@@ -113,7 +113,7 @@ async fn on_a_full_disk_the_oldest_rotated_files_go_and_no_line_is_lost() {
 #[tokio::test]
 async fn without_files_to_remove_whole_lines_are_dropped_counted_and_reported() {
     let host = Host::new();
-    let logs = host.folder.join("logs");
+    let logs = host.temp_dir.join("logs");
     let Some(_disk) = SmallDisk::at(&logs, 400) else { return };
     let filler = logs.join("filler");
     // All lines fit once the filler is removed, which may happen while they are written.
@@ -123,9 +123,9 @@ async fn without_files_to_remove_whole_lines_are_dropped_counted_and_reported() 
         logs.display()
     );
     let handle = host.start("web", &script).await;
-    let mut trouble = handle.trouble();
-    crate::support::within(trouble.changed()).await.unwrap();
-    assert!(trouble.borrow().log_loss.lines > 0);
+    let mut conditions = handle.conditions();
+    crate::support::within(conditions.changed()).await.unwrap();
+    assert!(conditions.borrow().log_loss.lines > 0);
     fs::remove_file(&filler).unwrap();
     let status = ended(&handle).await;
     let text = host.stdout("web");

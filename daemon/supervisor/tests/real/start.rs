@@ -17,8 +17,8 @@ async fn a_task_runs_with_its_arguments_environment_and_directory_and_nothing_el
     spec.rlimits = vec![Rlimit { number: 7, soft: 100, hard: 200 }];
     let status = ended(&host.direct.start(spec).await.unwrap()).await;
     assert!(status.is_success(), "{status:?}");
-    let folder = host.folder.display();
-    let expected = format!("zero one\ntwo b c\n{folder}\n0027\n4\nA=b c\nPATH=/usr/bin:/bin\nPWD={folder}\n100\n");
+    let temp_dir = host.temp_dir.display();
+    let expected = format!("zero one\ntwo b c\n{temp_dir}\n0027\n4\nA=b c\nPATH=/usr/bin:/bin\nPWD={temp_dir}\n100\n");
     assert_eq!(host.stdout("web"), expected);
 }
 
@@ -40,11 +40,11 @@ async fn exit_codes_and_signals_are_reported_as_in_nomad() {
 #[tokio::test]
 async fn each_failing_step_of_a_start_has_its_own_message() {
     let host = Host::new();
-    let script = host.folder.join("script");
+    let script = host.temp_dir.join("script");
     program(&script, b"#!/no/such/interpreter\n");
-    let plain = host.folder.join("plain");
+    let plain = host.temp_dir.join("plain");
     fs::write(&plain, "text").unwrap();
-    let garbage = host.folder.join("garbage");
+    let garbage = host.temp_dir.join("garbage");
     program(&garbage, &[0x7f, b'E', b'L', b'F', 0, 0]);
 
     let with = |change: &dyn Fn(&mut nomadd_supervisor::ProcessSpec)| {
@@ -90,7 +90,7 @@ async fn a_missing_log_directory_is_recoverable() {
 #[tokio::test]
 async fn a_task_runs_as_its_user_with_that_users_groups() {
     let host = Host::new();
-    fs::set_permissions(&host.folder, fs::Permissions::from_mode(0o755)).unwrap();
+    fs::set_permissions(&host.temp_dir, fs::Permissions::from_mode(0o755)).unwrap();
     let mut spec = host.spec("web", "id -u; id -g; id -G; cat /proc/self/oom_score_adj");
     spec.user = Some("daemon".into());
     spec.oom_score_adj = 300;

@@ -81,9 +81,9 @@ async fn a_task_has_ended_when_the_last_of_its_processes_has() {
         eprintln!("SKIPPED: this host has no freezer of version 1");
         return;
     };
-    std::fs::write(host.folder.join("go"), "").unwrap();
-    let mut trouble = handle.trouble();
-    within(trouble.wait_for(|trouble| trouble.remains)).await.unwrap();
+    std::fs::write(host.temp_dir.join("go"), "").unwrap();
+    let mut conditions = handle.conditions();
+    within(conditions.wait_for(|conditions| conditions.has_stuck_processes)).await.unwrap();
     assert!(alive(child) && handle.exit_status().is_none());
     drop(ice);
     let status = ended(&handle).await;
@@ -122,7 +122,7 @@ async fn a_task_that_is_being_stopped_gets_the_signal_once() {
 #[tokio::test]
 async fn a_task_whose_executor_hangs_gets_its_signal_all_the_same_and_once() {
     let host = Host::new();
-    let message = host.folder.join("said");
+    let message = host.temp_dir.join("said");
     let traps = format!("trap 'echo saving >> {}' INT; trap 'exit 5' USR1", message.display());
     let handle = host.start("web", &format!("{traps}; echo ready; while :; do sleep 0.01; done")).await;
     until("the traps are set", || host.stdout("web") == "ready\n").await;

@@ -27,9 +27,9 @@ pub fn executor() -> PathBuf {
             return PathBuf::from(named);
         }
         let program = std::env::current_exe().unwrap();
-        let folder = program.parent().unwrap().parent().unwrap();
+        let temp_dir = program.parent().unwrap().parent().unwrap();
         // `make test` has already built the binary, and other tests are using it.
-        if !folder.ends_with("ci") {
+        if !temp_dir.ends_with("ci") {
             let mut cargo = Command::new(env!("CARGO"));
             cargo.args(["build", "--quiet", "--bins", "--package", "nomadd-executor", "--package", "nomadd-launcher"]);
             if !cfg!(debug_assertions) {
@@ -37,7 +37,7 @@ pub fn executor() -> PathBuf {
             }
             assert!(cargo.current_dir(env!("CARGO_MANIFEST_DIR")).status().unwrap().success());
         }
-        let path = folder.join("nomadd-executor");
+        let path = temp_dir.join("nomadd-executor");
         assert!(path.is_file(), "no {}", path.display());
         path
     };
@@ -46,7 +46,7 @@ pub fn executor() -> PathBuf {
 
 /// One test's directory and supervisor, cleaned up on drop.
 pub struct Host {
-    pub folder: PathBuf,
+    pub temp_dir: PathBuf,
     pub parent: String,
     pub direct: Direct,
     remove: bool,
@@ -62,16 +62,16 @@ impl Host {
     }
 
     /// Opens the same directory and cgroup as another agent would.
-    pub fn at(folder: PathBuf, parent: &str) -> Self {
-        fs::create_dir_all(folder.join("logs")).unwrap();
+    pub fn at(temp_dir: PathBuf, parent: &str) -> Self {
+        fs::create_dir_all(temp_dir.join("logs")).unwrap();
         let config = Config { cgroup_parent: parent.to_owned(), executor: Some(executor()), ..Config::default() };
         let direct = Direct::new(&config, Runtime::real(2)).unwrap();
-        Self { folder, parent: parent.to_owned(), direct, remove: false }
+        Self { temp_dir, parent: parent.to_owned(), direct, remove: false }
     }
 
     /// Simulates an agent restart.
     pub fn again(&self) -> Self {
-        Self::at(self.folder.clone(), &self.parent)
+        Self::at(self.temp_dir.clone(), &self.parent)
     }
 
     pub fn id(task: &str) -> TaskHandleId {
@@ -79,7 +79,7 @@ impl Host {
     }
 
     pub fn state(&self, task: &str) -> PathBuf {
-        self.folder.join("state").join(task)
+        self.temp_dir.join("state").join(task)
     }
 
     pub fn spec(&self, task: &str, script: &str) -> ProcessSpec {
@@ -90,11 +90,11 @@ impl Host {
             argv: vec!["sh".into(), "-c".into(), script.into()],
             env: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),
             user: None,
-            working_directory: self.folder.clone(),
+            working_directory: self.temp_dir.clone(),
             container: None,
             mounts: Vec::new(),
             log: LogSpec {
-                directory: self.folder.join("logs"),
+                directory: self.temp_dir.join("logs"),
                 task: task.to_owned(),
                 max_files: 10,
                 max_file_size_bytes: 10 << 20,
@@ -124,7 +124,7 @@ impl Host {
 
     /// Returns a stream's content from all its log files.
     pub fn log(&self, task: &str, stream: nomadd_supervisor::logs::Stream) -> String {
-        let files = nomadd_supervisor::logs::list(&self.folder.join("logs"), task, stream).unwrap();
+        let files = nomadd_supervisor::logs::list(&self.temp_dir.join("logs"), task, stream).unwrap();
         files.iter().map(|file| fs::read_to_string(&file.path).unwrap()).collect()
     }
 
@@ -178,7 +178,7 @@ impl Drop for Host {
             cgroup::remove(&tasks.filter(|path| path.is_dir()).map(own).collect::<Vec<_>>());
             drop(fs::remove_dir(parent));
         }
-        drop(fs::remove_dir_all(&self.folder));
+        drop(fs::remove_dir_all(&self.temp_dir));
     }
 }
 

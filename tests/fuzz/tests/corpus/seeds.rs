@@ -90,9 +90,9 @@ fn write_the_stored_inputs() {
     let mut state = State::new();
     let mut empty = Vec::new();
     snapshot::write(&state, &mut empty).expect("a snapshot of nothing");
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus");
     let keep = |target: &str, name: &str, bytes: &[u8]| {
-        std::fs::write(folder.join(target).join(name), bytes).expect("a written input")
+        std::fs::write(directory.join(target).join(name), bytes).expect("a written input")
     };
     for (index, (name, command)) in commands().into_iter().enumerate() {
         keep("command", name, &command.encode().expect("a command has a stored form"));
@@ -115,11 +115,11 @@ fn write_the_stored_inputs() {
 fn write_the_wire_inputs() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let keep = |target: &str, name: &str, bytes: &[u8]| {
-        let folder = root.join("fuzz/corpus").join(target);
-        std::fs::create_dir_all(&folder).expect("a folder of the corpus");
-        std::fs::write(folder.join(name), bytes).expect("a written input");
+        let directory = root.join("fuzz/corpus").join(target);
+        std::fs::create_dir_all(&directory).expect("a directory of the corpus");
+        std::fs::write(directory.join(name), bytes).expect("a written input");
     };
-    let (packets, messages) = nomadd_gossip::spoken();
+    let (packets, messages) = nomadd_gossip::sample_messages();
     // One of each length: the others differ in numbers only.
     for (target, spoken) in [("gossip_packet", packets), ("gossip_message", messages)] {
         let lengths: std::collections::BTreeMap<usize, Vec<u8>> =

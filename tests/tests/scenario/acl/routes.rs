@@ -88,7 +88,7 @@ async fn every_route_rejects_unauthorized_callers_and_admits_the_right_capabilit
     let listed = run_in(&agent, &root, "hidden").await;
     let allocation = root.get(&agent, &format!("/v1/allocation/{}", listed["ID"].as_str().unwrap())).await;
     let scaling_policy = root.get(&agent, "/v1/scaling/policies?namespace=hidden").await[0]["ID"].take();
-    let stranger = root.create(&agent, "stranger", &[&owner_of("other")]).await;
+    let outsider = root.create(&agent, "stranger", &[&owner_of("other")]).await;
     let walk = Walk { agent, allocation, scaling_policy };
     let calls = || {
         ROUTES.iter().flat_map(|route| {
@@ -99,7 +99,7 @@ async fn every_route_rejects_unauthorized_callers_and_admits_the_right_capabilit
 
     // All refusals first: the calls that are admitted change the cluster.
     for (method, route, rule) in calls().filter(|(_, _, rule)| *rule != Access::Public) {
-        for (who, token) in [("no token", &Token::default()), ("a stranger", &stranger)] {
+        for (who, token) in [("no token", &Token::default()), ("a stranger", &outsider)] {
             let (status, text) = walk.call(token, method, route, rule).await;
             let is_fine = match rule {
                 _ if status == 403 => text.starts_with("Permission denied: this needs"),

@@ -65,7 +65,7 @@ impl Site {
         .await
     }
 
-    async fn order(&self, agent: usize, command: &str, arguments: &[&str]) -> String {
+    async fn ctl_with_retry(&self, agent: usize, command: &str, arguments: &[&str]) -> String {
         self.until(agent, command, arguments, |_| true).await
     }
 
@@ -83,13 +83,13 @@ impl Site {
             self.agents[number].file("agent.hcl", &text);
             self.agents[number].spawn();
             self.leader(number).await;
-            self.order(number, "operator api", &["/v1/agent/health"]).await;
+            self.ctl_with_retry(number, "operator api", &["/v1/agent/health"]).await;
         }
     }
 
     async fn run(&self, agent: usize, name: &str, text: &str) {
         std::fs::write(self.path(name), text).unwrap();
-        self.order(agent, "job run", &["-detach", name]).await;
+        self.ctl_with_retry(agent, "job run", &["-detach", name]).await;
     }
 
     /// The running allocations of a job by their node, once `accept` takes them.
@@ -120,7 +120,7 @@ async fn a_running_cluster_is_secured_and_renders_vault_and_kv_across_a_leader_c
     let script = format!("echo >> local/starts; {IDLE}");
     let steady = job("steady", &script, &template("local/a", r#"{{ (nomadVar "nomad/jobs/steady").v }}"#, ""));
     let steady = steady.replace("reschedule {\n attempts = 0\n unlimited = false\n }", "");
-    site.order(0, "var put", &["-force", "nomad/jobs/steady", "v=1"]).await;
+    site.ctl_with_retry(0, "var put", &["-force", "nomad/jobs/steady", "v=1"]).await;
     site.run(0, "steady", &steady.replacen("group ", "type = \"system\"\n group ", 1)).await;
     let before = site.running(0, "steady", |all| all.len() == 3).await;
 
@@ -139,13 +139,14 @@ async fn a_running_cluster_is_secured_and_renders_vault_and_kv_across_a_leader_c
     assert!(site.ctl(0, "job status", &["steady"]).await.code(1).err.contains("Permission denied"));
 
     // Steps 4 to 6: the management token, a policy, and a token for deployments.
-    site.token = value(&site.order(0, "acl bootstrap", &[]).await, "Secret ID");
+    site.token = value(&site.ctl_with_retry(0, "acl bootstrap", &[]).await, "Secret ID");
     let root = site.token.clone();
     std::fs::write(site.path("deploy.hcl"), "namespace \"default\" {\n  policy = \"write\"\n}\n").unwrap();
     std::fs::write(site.path("web.hcl"), "kv \"web/*\" { policy = \"read\" }\n").unwrap();
-    site.order(0, "acl policy apply", &["deploy", "deploy.hcl"]).await;
-    site.order(0, "acl policy apply", &["-namespace", "default", "-job", "web", "web", "web.hcl"]).await;
-    let ci = value(&site.order(0, "acl token create", &["-name", "ci", "-policy", "deploy"]).await, "Secret ID");
+    site.ctl_with_retry(0, "acl policy apply", &["deploy", "deploy.hcl"]).await;
+    site.ctl_with_retry(0, "acl policy apply", &["-namespace", "default", "-job", "web", "web", "web.hcl"]).await;
+    let ci =
+        value(&site.ctl_with_retry(0, "acl token create", &["-name", "ci", "-policy", "deploy"]).await, "Secret ID");
 
     let leader = site.leader(0).await;
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -158,7 +159,7 @@ async fn a_running_cluster_is_secured_and_renders_vault_and_kv_across_a_leader_c
         )
         .await;
     vault.put("secret/data/web", json!({"data": {"password": "hunter2"}})).await;
-    site.order(first, "kv put", &["web/color", "red"]).await;
+    site.ctl_with_retry(first, "kv put", &["web/color", "red"]).await;
     let data = r#"{{ (secret "secret/data/web").Data.data.password }} {{ key "web/color" }}"#;
     let web = job("web", &script, &format!("vault {{}}\n{}", template("secrets/a", data, "change_mode = \"noop\"")));
     let group = format!(
@@ -178,12 +179,13 @@ async fn a_running_cluster_is_secured_and_renders_vault_and_kv_across_a_leader_c
     site.agents[leader].kill();
     site.leader(first).await;
     site.token = root;
-    site.order(second, "kv put", &["web/color", "blue"]).await;
+    site.ctl_with_retry(second, "kv put", &["web/color", "blue"]).await;
     until_file(&site.agents[node], &allocation, "secrets/a", |text| text == "hunter2 blue").await;
     assert_eq!(read(&site.agents[node], &allocation, "local/starts"), "\n");
 
     // The new leader signs the identities of a replacement, which also fetches its files from the other node with one.
-    site.order(first, "node drain", &["-enable", "-yes", "-detach", allocation["NodeID"].as_str().unwrap()]).await;
+    site.ctl_with_retry(first, "node drain", &["-enable", "-yes", "-detach", allocation["NodeID"].as_str().unwrap()])
+        .await;
     let (other, moved) = site.running(first, "web", |all| all.len() == 1 && all[0].0 != node).await.remove(0);
     assert_eq!(read(&site.agents[other], &moved, "secrets/a"), "hunter2 blue");
     until_file(&site.agents[other], &moved, "local/starts", |text| text == "\n\n").await;

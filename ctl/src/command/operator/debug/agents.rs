@@ -174,7 +174,7 @@ mod tests {
     }
 
     fn check(words: &[&str]) -> Result<Targets, String> {
-        let told = json!({ "Members": [
+        let reported = json!({ "Members": [
             { "Name": "a.global", "Status": "alive", "Tags": { "region": "global", "id": "1" } },
             { "Name": "b.global", "Status": "failed", "Tags": { "region": "global", "id": "2" } },
             { "Name": "c.west", "Status": "alive", "Tags": { "region": "west", "id": "3" } },
@@ -185,7 +185,8 @@ mod tests {
             { "ID": "bb33", "NodeClass": "", "Status": "down" },
         ]);
         let (args, mut targets) = (args(words), Targets::default());
-        choose_servers(&mut targets, &members(&told), &args.server_id, "global").map_err(|failure| failure.message)?;
+        choose_servers(&mut targets, &members(&reported), &args.server_id, "global")
+            .map_err(|failure| failure.message)?;
         choose_nodes(&mut targets, nodes(&list), &args).map_err(|failure| failure.message)?;
         Ok(targets)
     }

@@ -219,16 +219,18 @@ fn cpu_hard_limit_caps_a_task_at_its_cpu() {
 
 #[test]
 fn an_image_ends_by_its_own_signal_unless_the_job_names_one() {
-    let signal = |stop_signal: &str, signal_of| {
+    let signal = |stop_signal: &str, signal_source| {
         let image = ImageConfig { stop_signal: stop_signal.to_owned(), ..ImageConfig::default() };
-        let change = Box::new(move |task: &mut TaskContext| task.signal_of = signal_of);
+        let change = Box::new(move |task: &mut TaskContext| task.signal_source = signal_source);
         Given { image, change, ..given(json!({})) }.process().map(|spec| spec.kill_signal)
     };
-    assert_eq!(signal("SIGQUIT", SignalOf::Driver), Ok(libc::SIGQUIT));
-    assert_eq!(signal("SIGRTMIN+3", SignalOf::Driver), Ok(37));
-    assert_eq!((signal("SIGQUIT", SignalOf::Job), signal("", SignalOf::Driver)), (Ok(2), Ok(2)));
+    assert_eq!(signal("SIGQUIT", SignalSource::Driver), Ok(libc::SIGQUIT));
+    assert_eq!(signal("SIGRTMIN+3", SignalSource::Driver), Ok(37));
+    assert_eq!((signal("SIGQUIT", SignalSource::Job), signal("", SignalSource::Driver)), (Ok(2), Ok(2)));
     assert!(
-        signal("SIGNOPE", SignalOf::Driver).unwrap_err().contains("its STOPSIGNAL \"SIGNOPE\" is not a valid signal")
+        signal("SIGNOPE", SignalSource::Driver)
+            .unwrap_err()
+            .contains("its STOPSIGNAL \"SIGNOPE\" is not a valid signal")
     );
 }
 

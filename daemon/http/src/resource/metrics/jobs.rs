@@ -28,8 +28,8 @@ pub(super) fn read(state: &State) -> Vec<Gauge> {
         ("nomad.nomad.job_status.dead", count(JobStatus::Dead)),
     ];
     let mut read = Vec::from(gauges(&Labels::default(), by_status));
-    let told = state.jobs().filter(|job| is_reported(job.status, live, dead));
-    let summaries = told.filter_map(|job| state.job_summary(&job.namespace, &job.id));
+    let reported = state.jobs().filter(|job| is_reported(job.status, live, dead));
+    let summaries = reported.filter_map(|job| state.job_summary(&job.namespace, &job.id));
     read.extend(summaries.flat_map(|summary| of_groups(summary)));
     read
 }
@@ -80,10 +80,10 @@ mod tests {
 
     #[test]
     fn dead_jobs_are_dropped_first_over_the_group_limit() {
-        let told = |live, dead| [JobStatus::Running, JobStatus::Dead].map(|status| is_reported(status, live, dead));
-        assert_eq!(told(1, MAX_GROUPS - 1), [true, true]);
-        assert_eq!(told(MAX_GROUPS, 1), [true, false]);
-        assert_eq!(told(MAX_GROUPS + 1, 0), [false, false]);
+        let reported = |live, dead| [JobStatus::Running, JobStatus::Dead].map(|status| is_reported(status, live, dead));
+        assert_eq!(reported(1, MAX_GROUPS - 1), [true, true]);
+        assert_eq!(reported(MAX_GROUPS, 1), [true, false]);
+        assert_eq!(reported(MAX_GROUPS + 1, 0), [false, false]);
     }
 
     #[test]

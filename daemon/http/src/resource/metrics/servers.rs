@@ -35,12 +35,12 @@ mod tests {
             last_index: 0,
             stable_since: Default::default(),
         };
-        let told = |healthy: &[bool]| {
+        let reported = |healthy: &[bool]| {
             let servers: Vec<_> = healthy.iter().map(|healthy| server(*healthy)).collect();
             read(&servers).map(|gauge| gauge.value)
         };
-        assert_eq!(told(&[true]), [1.0, 0.0]);
-        assert_eq!(told(&[true, true, true]), [1.0, 1.0]);
-        assert_eq!(told(&[true, false, true]), [0.0, 0.0]);
+        assert_eq!(reported(&[true]), [1.0, 0.0]);
+        assert_eq!(reported(&[true, true, true]), [1.0, 1.0]);
+        assert_eq!(reported(&[true, false, true]), [0.0, 0.0]);
     }
 }

@@ -17,25 +17,25 @@ pub const HELPER: &str = env!("CARGO_BIN_EXE_nomadd-image");
 
 /// An allocation's directory with the task `t`.
 pub struct Allocation {
-    pub folder: tempfile::TempDir,
+    pub temp_dir: tempfile::TempDir,
     pub config: ArtifactConfig,
     pub helper: PathBuf,
 }
 
 impl Allocation {
     pub fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir_all(folder.path().join("alloc/t/local")).unwrap();
-        Self { folder, config: ArtifactConfig::default(), helper: HELPER.into() }
+        let temp_dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(temp_dir.path().join("alloc/t/local")).unwrap();
+        Self { temp_dir, config: ArtifactConfig::default(), helper: HELPER.into() }
     }
 
     pub fn local(&self, path: &str) -> PathBuf {
-        self.folder.path().join("alloc/t/local").join(path)
+        self.temp_dir.path().join("alloc/t/local").join(path)
     }
 
     pub fn read(&self, path: &str) -> String {
         fs::read_to_string(self.local(path))
-            .unwrap_or_else(|error| panic!("{path}: {error}: {:#?}", describe(self.folder.path())))
+            .unwrap_or_else(|error| panic!("{path}: {error}: {:#?}", describe(self.temp_dir.path())))
     }
 
     /// An artifact for a directory below `local`.
@@ -43,7 +43,7 @@ impl Allocation {
         Artifact {
             source: source.to_owned(),
             options: options.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
-            root: self.folder.path().join("alloc"),
+            root: self.temp_dir.path().join("alloc"),
             destination: Path::new("t/local").join(destination),
             ..Artifact::default()
         }
@@ -60,14 +60,14 @@ impl Allocation {
 
     /// Asserts that the artifact fails with `reason`, leaks no secret and leaves no files.
     pub async fn refuses(&self, artifact: &Artifact, reason: &str) {
-        let before = describe(self.folder.path());
+        let before = describe(self.temp_dir.path());
         let error = self.fetch(artifact).await.expect_err(reason).to_string();
         assert!(error.contains(reason) && !error.contains("hunter2"), "{error}");
-        assert_eq!(describe(self.folder.path()), before, "{error}");
+        assert_eq!(describe(self.temp_dir.path()), before, "{error}");
     }
 
     fn has_staging(&self) -> bool {
-        fs::read_dir(self.folder.path().join("alloc")).unwrap().count() > 1
+        fs::read_dir(self.temp_dir.path().join("alloc")).unwrap().count() > 1
     }
 }
 
@@ -99,8 +99,8 @@ async fn archives_of_the_usual_tools_are_unpacked_with_modes_times_and_inner_lin
         tar cf a.tar app-1; tar czf a.tgz ./app-1; tar cjf a.tar.bz2 app-1; tar cJf a.tar.xz app-1; tar --zstd -cf a.tar.zst app-1
         TZ=UTC zip -qry a.zip app-1; echo one > one; for tool in gzip bzip2 xz 'zstd -q'; do $tool -k one; done; tar cf one.tar one";
     run("sh", &["-c", script, made.path().to_str().unwrap()]);
-    let folder = made.path().to_owned();
-    let web = Web::new(move |request, stream| reply(stream, 200, "", &fs::read(folder.join(&request.path[1..]))?));
+    let temp_dir = made.path().to_owned();
+    let web = Web::new(move |request, stream| reply(stream, 200, "", &fs::read(temp_dir.join(&request.path[1..]))?));
     for name in ["a.tar", "a.tgz", "a.tar.bz2", "a.tar.xz", "a.tar.zst", "a.zip"] {
         allocation.get(&web.url(&format!("/{name}//app-*")), name, &[]).await;
         let tool = fs::metadata(allocation.local(name).join("bin/tool")).unwrap();
@@ -262,7 +262,7 @@ async fn a_long_download_reports_progress_and_one_that_is_cancelled_leaves_nothi
 async fn archives_that_expand_without_bound_or_lead_outside_are_rejected() {
     let mut allocation = Allocation::new();
     (allocation.config.decompression_size_limit, allocation.config.decompression_file_count_limit) = (1 << 20, 5);
-    let outside = allocation.folder.path().join("outside");
+    let outside = allocation.temp_dir.path().join("outside");
     fs::create_dir(&outside).unwrap();
     let zeros = vec![0; 4 << 20];
     let mut zip = zip::ZipWriter::new(std::io::Cursor::new(Vec::new()));
@@ -294,7 +294,7 @@ async fn archives_that_expand_without_bound_or_lead_outside_are_rejected() {
 #[tokio::test]
 async fn a_destination_stays_in_the_allocation_whatever_links_a_task_has_made() {
     let (allocation, web) = (Allocation::new(), Web::files([("/f", b"x".to_vec())]));
-    let outside = allocation.folder.path().join("outside");
+    let outside = allocation.temp_dir.path().join("outside");
     fs::create_dir(&outside).unwrap();
     symlink(&outside, allocation.local("absolute")).unwrap();
     symlink("../../../outside", allocation.local("relative")).unwrap();

@@ -32,7 +32,7 @@ async fn bench_a_large_image() {
     });
     let made = image(layers.collect(), GZIP, json!({}));
     let layout = build::layout(&place.path("layout"), &made, "1");
-    let registry = Registry::new(place.folder.path(), None);
+    let registry = Registry::new(place.temp_dir.path(), None);
     let name = registry.push(&layout, "1", "large:1");
     let (copied, bundle) = (place.path("copied"), place.path("bundle"));
     let begun = Instant::now();

@@ -142,11 +142,11 @@ async fn links_devices_and_odd_names_stay_in_the_layer() {
     let (place, fake) = (TestStore::new(), Fake::new());
     let outside = Outside::new(&place);
     let absolute = outside.0.to_str().unwrap();
-    let folder = outside.0.parent().unwrap().to_str().unwrap();
+    let dir = outside.0.parent().unwrap().to_str().unwrap();
     let layer = Layer::new()
         // A symlink to the outside, then a file, a whiteout and a directory through it.
-        .symlink("out", folder)
-        .directory(&folder[1..])
+        .symlink("out", dir)
+        .directory(&dir[1..])
         .file("out/outside", b"theirs")
         .file("out/.wh.outside", b"")
         .symlink("direct", absolute)
@@ -211,12 +211,12 @@ async fn a_layer_of_many_small_files_leaves_inodes_to_the_host() {
 
 /// Creates a store on its own tmpfs.
 fn on_disk(options: &CStr) -> (TestStore, Unmount) {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = folder.path().join("disk");
+    let dir = tempfile::tempdir().unwrap();
+    let disk = dir.path().join("disk");
     fs::create_dir(&disk).unwrap();
     rustix::mount::mount("tmpfs", &disk, "tmpfs", rustix::mount::MountFlags::empty(), Some(options)).unwrap();
     let mounted = Unmount(disk.clone());
-    (TestStore::in_store(folder, &disk.join("images")), mounted)
+    (TestStore::in_store(dir, &disk.join("images")), mounted)
 }
 
 struct Unmount(PathBuf);

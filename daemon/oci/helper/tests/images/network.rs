@@ -96,8 +96,8 @@ async fn redirects_are_followed_without_credentials_and_loops_fail() {
     place.pull_with(options, |_| ()).await.unwrap();
     assert!(fake.headers().iter().any(|header| header.to_ascii_lowercase().starts_with("authorization: basic")));
     assert!(elsewhere.requests(&format!("/blob/{}", Digest::of(&made.layers[0]))) > 0);
-    let strangers = elsewhere.headers();
-    assert!(!strangers.iter().any(|header| header.to_ascii_lowercase().starts_with("authorization")), "{strangers:?}");
+    let outsiders = elsewhere.headers();
+    assert!(!outsiders.iter().any(|header| header.to_ascii_lowercase().starts_with("authorization")), "{outsiders:?}");
 
     let place = TestStore::new();
     let name = fake.put("circle", &made);
@@ -160,21 +160,21 @@ async fn a_token_service_outage_is_recoverable() {
 
 #[tokio::test]
 async fn credentials_come_from_a_credential_helper() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let program = |name: &str, text: String| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         script(&path, &text);
         path
     };
-    let (requests, score) = (folder.path().join("asked"), folder.path().join("score"));
+    let (requests, score) = (directory.path().join("asked"), directory.path().join("score"));
     let answer = r#"{"Username":"me","Secret":"hunter2"}"#;
     let note = format!("cat >{} && cat /proc/self/oom_score_adj >{}", requests.display(), score.display());
     program("docker-credential-safe", format!("[ $1 = get ] && {note} && echo '{answer}'"));
     program("docker-credential-empty", "echo credentials not found in native keychain; exit 1".to_owned());
     let image = env!("CARGO_BIN_EXE_nomadd-image");
-    let helper = program("helper", format!("PATH={}:$PATH exec {image} \"$@\"", folder.path().display()));
-    let config = folder.path().join("config.json");
-    let store = folder.path().join("images");
+    let helper = program("helper", format!("PATH={}:$PATH exec {image} \"$@\"", directory.path().display()));
+    let config = directory.path().join("config.json");
+    let store = directory.path().join("images");
     let place = TestStore::with_helper(tempfile::tempdir().unwrap(), &store, helper);
     // The plugin's credential helper is the fallback when the file has no entry.
     for (in_file, helper) in [(None, Some("safe")), (Some("safe"), None), (Some("empty"), Some("safe"))] {

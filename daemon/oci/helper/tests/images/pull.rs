@@ -21,12 +21,12 @@ pub struct Registry {
 }
 
 impl Registry {
-    pub fn new(folder: &Path, tls: Option<(&Path, &Path)>) -> Self {
-        Self::with(folder, tls, "")
+    pub fn new(temp_dir: &Path, tls: Option<(&Path, &Path)>) -> Self {
+        Self::with(temp_dir, tls, "")
     }
 
     /// Starts the registry with `more` appended to its configuration.
-    pub fn with(folder: &Path, tls: Option<(&Path, &Path)>, more: &str) -> Self {
+    pub fn with(temp_dir: &Path, tls: Option<(&Path, &Path)>, more: &str) -> Self {
         // Ports below the ephemeral range cannot be taken by a connection between the check and the bind.
         static NEXT: AtomicU16 = AtomicU16::new(19_000);
         let mut ports = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed));
@@ -34,13 +34,13 @@ impl Registry {
         let address = format!("127.0.0.1:{port}");
         let tls =
             tls.map(|(cert, key)| format!("  tls:\n    certificate: {}\n    key: {}\n", cert.display(), key.display()));
-        let storage = folder.join("registry");
+        let storage = temp_dir.join("registry");
         let config = format!(
             "version: 0.1\nlog:\n  level: error\nstorage:\n  filesystem:\n    rootdirectory: {}\nhttp:\n  addr: {address}\n{}{more}",
             storage.display(),
             tls.unwrap_or_default()
         );
-        let path = folder.join("registry.yml");
+        let path = temp_dir.join("registry.yml");
         fs::write(&path, config).unwrap();
         let mut command = Command::new("docker-registry");
         command.arg("serve").arg(&path).stdout(Stdio::null()).stderr(Stdio::null());
@@ -71,8 +71,8 @@ impl Drop for Registry {
 }
 
 /// Builds a two-layer image with every file type. Returns the layout and the expected root.
-pub fn layout(folder: &Path) -> (PathBuf, PathBuf) {
-    let (layout, bundle) = (folder.join("layout"), folder.join("bundle"));
+pub fn layout(temp_dir: &Path) -> (PathBuf, PathBuf) {
+    let (layout, bundle) = (temp_dir.join("layout"), temp_dir.join("bundle"));
     let image = format!("{}:1", layout.display());
     run("umoci", &["init", "--layout", layout.to_str().unwrap()]);
     run("umoci", &["new", "--image", &image]);
@@ -109,8 +109,8 @@ line'; touch -d @1000000000 etc/shadow; chmod 1777 run";
 #[tokio::test]
 async fn an_image_is_pulled_and_its_root_is_what_umoci_makes_of_it() {
     let place = TestStore::new();
-    let (layout, expected) = layout(place.folder.path());
-    let registry = Registry::new(place.folder.path(), None);
+    let (layout, expected) = layout(place.temp_dir.path());
+    let registry = Registry::new(place.temp_dir.path(), None);
     let name = registry.push(&layout, "1", "some/image:1");
     let mut reported: Vec<Progress> = Vec::new();
     let manifest = place.pull_with(PullOptions::of(&name), |progress| reported.push(progress)).await.unwrap();
@@ -196,8 +196,8 @@ async fn a_layer_from_a_failed_pull_is_synced_with_the_image_that_reuses_it() {
 #[tokio::test]
 async fn an_image_is_found_by_its_digest_and_in_another_way_it_is_absent() {
     let place = TestStore::new();
-    let (layout, _) = layout(place.folder.path());
-    let registry = Registry::new(place.folder.path(), None);
+    let (layout, _) = layout(place.temp_dir.path());
+    let registry = Registry::new(place.temp_dir.path(), None);
     let name = registry.push(&layout, "1", "some/image:1");
     let manifest = place.pull(&name).await.unwrap();
     let by_digest = format!("{}/some/image@{manifest}", registry.address);
@@ -214,8 +214,8 @@ async fn an_image_is_found_by_its_digest_and_in_another_way_it_is_absent() {
 
 #[tokio::test]
 async fn only_a_registry_with_a_trusted_certificate_is_accepted() {
-    let folder = tempfile::tempdir().unwrap();
-    let at = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| temp_dir.path().join(name).to_str().unwrap().to_owned();
     run(
         "openssl",
         &[
@@ -238,17 +238,17 @@ async fn only_a_registry_with_a_trusted_certificate_is_accepted() {
             &at("cert"),
         ],
     );
-    let (layout, _) = layout(folder.path());
-    let registry = Registry::new(folder.path(), Some((Path::new(&at("cert")), Path::new(&at("key")))));
+    let (layout, _) = layout(temp_dir.path());
+    let registry = Registry::new(temp_dir.path(), Some((Path::new(&at("cert")), Path::new(&at("key")))));
     let name = registry.push(&layout, "1", "some/image:1");
     // This variable selects the host's trusted certificates.
-    let wrapper = folder.path().join("helper");
+    let wrapper = temp_dir.path().join("helper");
     let helper = env!("CARGO_BIN_EXE_nomadd-image");
     script(&wrapper, &format!("SSL_CERT_FILE={} exec {helper} \"$@\"", at("cert")));
     let place = TestStore::new();
     let reason = reason(place.pull(&name).await);
     assert!(reason.contains("the registry 127.0.0.1") && reason.contains("certificate"), "{reason}");
-    let store = folder.path().join("images");
-    let trusting = TestStore::with_helper(folder, &store, wrapper);
+    let store = temp_dir.path().join("images");
+    let trusting = TestStore::with_helper(temp_dir, &store, wrapper);
     trusting.pull(&name).await.unwrap();
 }

@@ -27,23 +27,23 @@ fn content(made: &BuiltImage, request: &Request) -> Vec<u8> {
 
 /// Creates `NAME.cert` and `NAME.key`, signed by `ca` or self-signed. As in the registry's guide, a self-signed
 /// certificate is marked as a CA.
-fn certificate(folder: &Path, name: &str, address: &str, ca: Option<&str>) {
+fn certificate(temp_dir: &Path, name: &str, address: &str, ca: Option<&str>) {
     let signed =
         ca.map(|ca| format!("-CA {ca}.cert -CAkey {ca}.key -addext basicConstraints=CA:FALSE")).unwrap_or_default();
     let make = format!(
         "cd $0 && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN={name} \
         -addext subjectAltName=IP:{address} {signed} -keyout {name}.key -out {name}.cert"
     );
-    run("sh", &["-c", &make, folder.to_str().unwrap()]);
+    run("sh", &["-c", &make, temp_dir.to_str().unwrap()]);
 }
 
 #[tokio::test]
 async fn a_self_signed_registry_works_by_certs_d_or_when_it_is_named_insecure() {
     let place = TestStore::new();
     let at = |name: &str| place.path(name);
-    certificate(place.folder.path(), "own", "127.0.0.1", None);
-    certificate(place.folder.path(), "other", "127.0.0.1", None);
-    let registry = Registry::new(place.folder.path(), Some((&at("own.cert"), &at("own.key"))));
+    certificate(place.temp_dir.path(), "own", "127.0.0.1", None);
+    certificate(place.temp_dir.path(), "other", "127.0.0.1", None);
+    let registry = Registry::new(place.temp_dir.path(), Some((&at("own.cert"), &at("own.key"))));
     let name = registry.push(&layout(&at("layout"), &small(), "1"), "1", "image:1");
     let pull = |name: &str| {
         let mut options = PullOptions::of(name);
@@ -79,13 +79,13 @@ async fn a_self_signed_registry_works_by_certs_d_or_when_it_is_named_insecure() 
 #[tokio::test]
 async fn a_registry_of_a_private_ca_gets_the_client_certificate_from_certs_d() {
     let place = TestStore::new();
-    let (folder, at) = (place.folder.path(), |name: &str| place.path(name));
-    certificate(folder, "ca", "127.0.0.9", None);
-    certificate(folder, "server", "127.0.0.1", Some("ca"));
-    certificate(folder, "client", "127.0.0.1", Some("ca"));
-    Registry::new(folder, None).push(&layout(&at("layout"), &small(), "1"), "1", "image:1");
+    let (temp_dir, at) = (place.temp_dir.path(), |name: &str| place.path(name));
+    certificate(temp_dir, "ca", "127.0.0.9", None);
+    certificate(temp_dir, "server", "127.0.0.1", Some("ca"));
+    certificate(temp_dir, "client", "127.0.0.1", Some("ca"));
+    Registry::new(temp_dir, None).push(&layout(&at("layout"), &small(), "1"), "1", "image:1");
     let registry = Registry::with(
-        folder,
+        temp_dir,
         Some((&at("server.cert"), &at("server.key"))),
         &format!("    clientcas: [{}]\n", at("ca.cert").display()),
     );

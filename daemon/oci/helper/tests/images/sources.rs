@@ -16,15 +16,15 @@ use crate::support::{run, script};
 use crate::web::{Request, Web, reply};
 
 /// Serves the repositories of a directory by `git http-backend`, to `me` with the password `hunter2`.
-fn git_server(folder: &Path) -> Web {
-    let folder = folder.to_owned();
+fn git_server(temp_dir: &Path) -> Web {
+    let temp_dir = temp_dir.to_owned();
     Web::new(move |request, stream| {
         if request.header("authorization") != "Basic bWU6aHVudGVyMg==" {
             return reply(stream, 401, "WWW-Authenticate: Basic realm=\"git\"\r\n", b"");
         }
         let mut child = Command::new("git")
             .arg("http-backend")
-            .env("GIT_PROJECT_ROOT", &folder)
+            .env("GIT_PROJECT_ROOT", &temp_dir)
             .envs([("GIT_HTTP_EXPORT_ALL", "1"), ("REQUEST_METHOD", &request.method), ("PATH_INFO", &request.path)])
             .envs([("QUERY_STRING", request.query.as_str()), ("CONTENT_TYPE", request.header("content-type"))])
             .env("GIT_PROTOCOL", request.header("git-protocol"))
@@ -71,7 +71,7 @@ async fn a_repository_is_cloned_at_its_ref_with_submodules_and_without_its_passw
 #[tokio::test]
 async fn a_download_has_no_capabilities_and_sees_only_what_the_client_allows() {
     let (mut allocation, tools) = (Allocation::new(), tempfile::tempdir().unwrap());
-    let (secret, written) = (allocation.folder.path().join("secret"), allocation.local("written"));
+    let (secret, written) = (allocation.temp_dir.path().join("secret"), allocation.local("written"));
     fs::write(&secret, "visible").unwrap();
     // A stand-in for git that records what it can access.
     let (secret, written_path) = (secret.display(), written.display());
@@ -168,8 +168,8 @@ fn s3_server() -> Web {
 async fn objects_and_prefixes_come_from_a_store_that_verifies_the_signature() {
     let (mut allocation, web) = (Allocation::new(), s3_server());
     // Keep the developer's own AWS credentials out of the test.
-    allocation.helper = allocation.folder.path().join("helper");
-    script(&allocation.helper, &format!("HOME={} exec {HELPER} \"$@\"", allocation.folder.path().display()));
+    allocation.helper = allocation.temp_dir.path().join("helper");
+    script(&allocation.helper, &format!("HOME={} exec {HELPER} \"$@\"", allocation.temp_dir.path().display()));
     let source = |key: &str| format!("s3::{}?region=eu-north-1", web.url(&format!("/b/{key}")));
     let keys = [("aws_access_key_id", "id"), ("aws_access_key_secret", "hunter2"), ("aws_access_token", "session")];
     allocation.get(&source("a.tgz"), "", &keys).await;
@@ -188,9 +188,9 @@ async fn objects_and_prefixes_come_from_a_store_that_verifies_the_signature() {
         .await;
     allocation.refuses(&artifact("a.tgz", &[]), "the request had no credentials").await;
     allocation.refuses(&artifact("a.tgz", &[("aws_profile", "ci")]), "no keys for the profile \"ci\"").await;
-    fs::create_dir(allocation.folder.path().join(".aws")).unwrap();
+    fs::create_dir(allocation.temp_dir.path().join(".aws")).unwrap();
     fs::write(
-        allocation.folder.path().join(".aws/credentials"),
+        allocation.temp_dir.path().join(".aws/credentials"),
         "[ci]\naws_access_key_id=id\naws_secret_access_key=hunter2\n",
     )
     .unwrap();

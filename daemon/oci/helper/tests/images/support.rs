@@ -16,7 +16,7 @@ pub const LIMIT: Duration = Duration::from_secs(300);
 
 /// A store in a temporary directory that is removed on drop.
 pub struct TestStore {
-    pub folder: tempfile::TempDir,
+    pub temp_dir: tempfile::TempDir,
     pub store: Store,
     pub puller: Puller,
 }
@@ -47,25 +47,25 @@ impl PullOptions {
 
 impl TestStore {
     pub fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let store = folder.path().join("images");
-        Self::in_store(folder, &store)
+        let temp_dir = tempfile::tempdir().unwrap();
+        let store = temp_dir.path().join("images");
+        Self::in_store(temp_dir, &store)
     }
 
     /// Creates the store at a custom path.
-    pub fn in_store(folder: tempfile::TempDir, store: &Path) -> Self {
-        Self::with_helper(folder, store, env!("CARGO_BIN_EXE_nomadd-image").into())
+    pub fn in_store(temp_dir: tempfile::TempDir, store: &Path) -> Self {
+        Self::with_helper(temp_dir, store, env!("CARGO_BIN_EXE_nomadd-image").into())
     }
 
-    pub fn with_helper(folder: tempfile::TempDir, store: &Path, helper: PathBuf) -> Self {
+    pub fn with_helper(temp_dir: tempfile::TempDir, store: &Path, helper: PathBuf) -> Self {
         assert!(rustix::process::geteuid().is_root(), "these tests unpack images: run them as root");
         let store = Store::open(store).unwrap();
         let puller = Puller::new(helper, store.clone());
-        Self { folder, store, puller }
+        Self { temp_dir, store, puller }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.temp_dir.path().join(name)
     }
 
     pub async fn pull(&self, name: &str) -> Result<Digest, PullError> {
@@ -123,7 +123,7 @@ impl TestStore {
 
     /// Lists the entries of these store directories.
     pub fn left(&self, directories: &[&str]) -> Vec<PathBuf> {
-        let entries = directories.iter().flat_map(|folder| fs::read_dir(self.store.root().join(folder)).unwrap());
+        let entries = directories.iter().flat_map(|temp_dir| fs::read_dir(self.store.root().join(temp_dir)).unwrap());
         entries.map(|entry| entry.unwrap().path()).collect()
     }
 }
@@ -154,8 +154,8 @@ pub fn run(program: &str, arguments: &[&str]) -> String {
 pub fn describe(root: &Path) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     let mut directories = vec![root.to_owned()];
-    while let Some(folder) = directories.pop() {
-        for entry in fs::read_dir(&folder).unwrap() {
+    while let Some(temp_dir) = directories.pop() {
+        for entry in fs::read_dir(&temp_dir).unwrap() {
             let path = entry.unwrap().path();
             let metadata = fs::symlink_metadata(&path).unwrap();
             let kind = metadata.file_type();

@@ -3,7 +3,7 @@
 use nomadd_model::{
     Allocation, AllocationId, ClientStatus, DesiredStatus, Duration, Evaluation, EvaluationId, Job, JobType, Time,
 };
-use nomadd_scheduler::reconcile::classify::{is_done, is_left_behind, is_succeeded};
+use nomadd_scheduler::reconcile::classify::{awaits_successor, has_successor, is_done};
 use nomadd_scheduler::reconcile::names::index_of;
 use nomadd_state::{Command, EvaluationDelete, State};
 
@@ -49,7 +49,7 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
 /// would run the work again, for example when a node joins. Allocations of earlier versions do not count. Neither does
 /// a replaced one, unless it completed after all, in which case its replacement was stopped.
 fn records_batch_result(job: &Job, allocation: &Allocation) -> bool {
-    job.kind.is_batch() && !job.stop && allocation.is_of(job) && (is_done(allocation) || !is_succeeded(allocation))
+    job.kind.is_batch() && !job.stop && allocation.is_of(job) && (is_done(allocation) || !has_successor(allocation))
 }
 
 /// Whether deleting a result could make the work run again. A sysbatch result belongs to its node, which must exist or
@@ -97,7 +97,7 @@ pub(super) fn is_allocation_collectable(
     if !allocation.client_status.is_terminal() || allocation.modify_time > cutoff.0 {
         return false;
     }
-    let Some(job) = job.filter(|job| !job.stop && !nomadd_state::job_is_over(job)) else { return true };
+    let Some(job) = job.filter(|job| !job.stop && !nomadd_state::job_is_finished(job)) else { return true };
     // Its replacement may have to wait until the client has stopped it, and needs this record for that.
     let is_followed_up =
         state.evaluation(allocation.followup_eval_id).is_some_and(|followup| !followup.status.is_terminal());
@@ -106,7 +106,7 @@ pub(super) fn is_allocation_collectable(
     }
     if allocation.desired_status == DesiredStatus::Stop
         || allocation.client_status != ClientStatus::Failed
-        || is_succeeded(allocation)
+        || has_successor(allocation)
     {
         return true;
     }
@@ -126,14 +126,14 @@ pub(super) fn is_allocation_collectable(
 fn has_disk_for_successor(state: &State, job: &Job, allocation: &Allocation) -> bool {
     let inherits = job.group(&allocation.task_group).is_some_and(|group| {
         let is_wanted = i64::try_from(index_of(allocation)).is_ok_and(|index| index < group.count);
-        is_wanted && group.ephemeral_disk.is_kept()
+        is_wanted && group.ephemeral_disk.is_sticky_or_migrated()
     });
     let next = |one: &&Allocation| state.allocation(one.next_allocation).map(AsRef::as_ref);
     let mut line = std::iter::successors(Some(allocation), next).take(MAX_SUCCESSOR_CHAIN);
     // A successor that has not started may be waiting for disk space, or be disconnected, and can still be replaced.
     let waits = |one: &Allocation| {
         matches!(one.client_status, ClientStatus::Pending | ClientStatus::Unknown)
-            || is_left_behind(job, one)
+            || awaits_successor(job, one)
             || has_failed_permanently(job, one)
     };
     // The successor in a system job finds the disk only on the same node.

@@ -1,7 +1,7 @@
 //! Collects dead jobs with their evaluations and allocations.
 
 use nomadd_model::Job;
-use nomadd_state::{Command, JobDelete, JobDeletion, JobKey, State, is_parent, job_is_over};
+use nomadd_state::{Command, JobDelete, JobDeletion, JobKey, State, is_parent, job_is_finished};
 
 use super::evaluations::{Garbage, is_allocation_collectable, is_collectable};
 use super::{CHUNK, Cutoffs};
@@ -37,7 +37,7 @@ pub(super) fn retain_deleted_jobs(state: &State, mut command: Command) -> Comman
 }
 
 fn is_expired(job: &Job, cutoffs: &Cutoffs) -> bool {
-    job_is_over(job) && (!is_parent(job) || job.stop) && job.submit_time <= cutoffs.jobs.0
+    job_is_finished(job) && (!is_parent(job) || job.stop) && job.submit_time <= cutoffs.jobs.0
 }
 
 /// Adds all evaluations and allocations of a job. Returns false if any of them is not collectable.

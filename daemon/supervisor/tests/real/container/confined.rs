@@ -64,13 +64,13 @@ async fn a_setuid_binary_from_another_task_grants_no_privileges() {
         return;
     }
     let host = Host::new();
-    let shared = host.folder.join("alloc");
+    let shared = host.temp_dir.join("alloc");
     fs::create_dir(&shared).unwrap();
     fs::copy("/usr/bin/id", shared.join("id")).unwrap();
     fs::set_permissions(shared.join("id"), fs::Permissions::from_mode(0o4755)).unwrap();
     let change = |container: &mut ContainerSpec| {
         container.user = ContainerUser { uid: 1, gid: 1, groups: Vec::new(), is_own: false };
-        container.mounts.push(Mount::beneath(&host.folder, &shared, "/alloc"));
+        container.mounts.push(Mount::beneath(&host.temp_dir, &shared, "/alloc"));
     };
     assert_eq!(run(&host, "/alloc/id -u", change).await, "1\n");
 }
@@ -99,10 +99,10 @@ async fn host_device_nodes_are_usable_but_not_modifiable() {
         return;
     }
     let host = Host::new();
-    let folder = host.folder.join("devices");
-    fs::create_dir(&folder).unwrap();
+    let temp_dir = host.temp_dir.join("devices");
+    fs::create_dir(&temp_dir).unwrap();
     let change = |container: &mut ContainerSpec| {
-        container.devices = vec![Device { host: folder, target: "/dev/folder".into() }];
+        container.devices = vec![Device { host: temp_dir, target: "/dev/folder".into() }];
     };
     let script = "chmod 666 /dev/null 2>/dev/null || echo kept; mknod /dev/folder/x c 1 5 2>/dev/null || echo none";
     assert_eq!(run(&host, script, change).await, "kept\nnone\n");
@@ -114,7 +114,7 @@ async fn mounts_below_a_shared_volume_do_not_reach_the_host() {
         return;
     }
     let host = Host::new();
-    let data = host.folder.join("data");
+    let data = host.temp_dir.join("data");
     fs::create_dir_all(data.join("below")).unwrap();
     let place = data.to_str().unwrap();
     mount(&["mount", "--bind", place, place]);
@@ -137,7 +137,7 @@ async fn a_root_whose_proc_is_a_link_is_rejected() {
         return;
     }
     let host = Host::new();
-    let root = host.folder.join("root-web");
+    let root = host.temp_dir.join("root-web");
     fs::create_dir_all(root.join("s")).unwrap();
     symlink("/s/p", root.join("proc")).unwrap();
     symlink("/real", root.join("s/p")).unwrap();

@@ -22,7 +22,7 @@ fn launcher_of(host: &Host) -> Option<i32> {
 fn assert_nothing_is_left(host: &Host, processes: &[i32]) {
     assert!(host.cgroups("web").is_empty());
     assert!(processes.iter().all(|pid| !alive(*pid)), "{processes:?}");
-    assert!(!fs::read_to_string("/proc/self/mountinfo").unwrap().contains(&format!("{}/", host.folder.display())));
+    assert!(!fs::read_to_string("/proc/self/mountinfo").unwrap().contains(&format!("{}/", host.temp_dir.display())));
 }
 
 #[tokio::test]
@@ -32,7 +32,7 @@ async fn a_launcher_that_is_killed_half_way_leaves_nothing_and_is_named() {
         return;
     }
     // The launcher blocks on opening this FIFO after it has mounted the volumes and the root.
-    let fifo = host.folder.join("namespace");
+    let fifo = host.temp_dir.join("namespace");
     assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
     let spec = spec(&host, "web", "true", |container| container.namespaces.ipc = Share::Path(fifo));
     let killer = async {
@@ -109,7 +109,7 @@ async fn without_the_launcher_only_tasks_that_need_it_fail() {
         return;
     }
     let host = Host::new();
-    let alone = host.folder.join("nomadd-executor");
+    let alone = host.temp_dir.join("nomadd-executor");
     program(&alone, &fs::read(executor()).unwrap());
     let config = Config { cgroup_parent: host.parent.clone(), executor: Some(alone), ..Config::default() };
     let direct = Direct::new(&config, Runtime::real(2)).unwrap();
@@ -129,7 +129,7 @@ async fn a_container_may_be_limited_to_one_process_and_reads_its_limits_but_cann
     let mut spec = spec(&host, "web", script, |_| ());
     spec.limits.pids = Some(1);
     let handle = host.direct.start(spec).await.unwrap();
-    assert!(ended(&handle).await.is_success() && !handle.trouble().borrow().is_crowded);
+    assert!(ended(&handle).await.is_success() && !handle.conditions().borrow().pids_exhausted);
     assert_eq!(host.stdout("web"), "1\nkept\n");
 }
 
@@ -150,12 +150,12 @@ async fn nothing_is_written_into_a_directory_of_the_host_that_stands_for_dev() {
         return;
     }
     let host = Host::new();
-    let outside = host.folder.join("outside");
+    let outside = host.temp_dir.join("outside");
     fs::create_dir(&outside).unwrap();
     let bound = |container: &mut ContainerSpec| container.mounts.push(Mount::bind(&outside, "/dev", Access::ReadWrite));
     assert_eq!(run(&host, "ls /dev", bound).await, "");
-    fs::remove_dir(host.folder.join("root-web/dev")).unwrap();
-    symlink(&outside, host.folder.join("root-web/dev")).unwrap();
+    fs::remove_dir(host.temp_dir.join("root-web/dev")).unwrap();
+    symlink(&outside, host.temp_dir.join("root-web/dev")).unwrap();
     let error = host.start_error(spec(&host, "web", "true", |_| ())).await.chain();
     assert!(error.contains("at /dev (the root must have a directory there, not a link)"), "{error}");
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
@@ -177,7 +177,7 @@ async fn mounts_below_a_volume_stay_on_the_host_and_are_read_only_with_it() {
         return;
     }
     let host = Host::new();
-    let data = host.folder.join("data");
+    let data = host.temp_dir.join("data");
     let (below, own) = (data.join("below"), data.join("own"));
     [&below, &own].into_iter().for_each(|path| fs::create_dir_all(path).unwrap());
     let place = data.to_str().unwrap();

@@ -70,7 +70,7 @@ async fn a_namespace_is_applied_used_and_deleted_when_it_is_empty() {
     })
     .await;
     let default = agent.ctl(&["namespace", "delete", "default"]).await.code(1).err;
-    assert_eq!(default, "Error deleting namespace: Unexpected response code: 500 (can not delete default namespace)\n");
+    assert_eq!(default, "Error deleting namespace: can not delete default namespace\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -112,7 +112,7 @@ async fn a_node_pool_comes_with_its_first_node_and_goes_when_nothing_uses_it() {
     let busy = agent.ctl(&["node", "pool", "delete", "edge"]).await.code(1).err;
     assert!(busy.contains("* node pool \"edge\" has nodes in regions: [global]"), "{busy}");
     let built_in = agent.ctl(&["node", "pool", "delete", "all"]).await.code(1).err;
-    assert!(built_in.contains("500 (deleting node pool \"all\" is not allowed)"), "{built_in}");
+    assert!(built_in.contains(": deleting node pool \"all\" is not allowed"), "{built_in}");
     let unknown = agent.ctl(&["node", "pool", "info", "nope"]).await.code(1).err;
     assert_eq!(unknown, "Node pool \"nope\" not found\n");
 

@@ -32,7 +32,7 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
     if !available() {
         return;
     }
-    let (folder, kernel, port) = (tempfile::tempdir().unwrap(), Kernel::find(), free_port());
+    let (directory, kernel, port) = (tempfile::tempdir().unwrap(), Kernel::find(), free_port());
     let mut initrd = Initrd::new(&kernel, FIRST);
     initrd.program("bin/nomadd", &binary("nomadd"));
     initrd.program("bin/nomadd-executor", &binary("nomadd-executor"));
@@ -40,21 +40,21 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
     initrd.file("etc/passwd", b"root:x:0:0::/:/bin/sh\nnobody:x:65534:65534::/:/bin/sh\n");
     initrd.file("etc/group", b"root:x:0:\nnogroup:x:65534:\n");
     initrd.file("etc/agent.hcl", AGENT.as_bytes());
-    let archive = folder.path().join("initrd");
+    let archive = directory.path().join("initrd");
     initrd.write(&archive);
-    let disk = Disk::ext4(640, folder.path());
+    let disk = Disk::ext4(640, directory.path());
     let hardware = Hardware {
         kernel: kernel.image(),
         initrd: archive,
         append: String::new(),
         memory: 768,
-        disks: vec![disk.plug(folder.path())],
+        disks: vec![disk.plug(directory.path())],
         images: Vec::new(),
         processors: 1,
         reboot: Reboot::Ends,
         forwards: vec![(port, 4646)],
     };
-    let machine = Machine::boot(&hardware, &folder.path().join("console"));
+    let machine = Machine::boot(&hardware, &directory.path().join("console"));
     let ask = async |request: Request| {
         let asked = tokio::time::timeout(Duration::from_secs(20), api(port).call::<Value>(request)).await;
         asked.map_err(|_| "no answer".to_owned())?.map(|answer| answer.value).map_err(|error| error.to_string())
@@ -106,18 +106,18 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
         let logs = Request::get(format!("/v1/client/fs/logs/{}", id.as_str().unwrap()));
         let mut lines =
             api(port).lines(logs.query("task", "t").query("type", "stdout").query("plain", true)).await.unwrap();
-        let mut said = Vec::new();
+        let mut output = Vec::new();
         while let Some(line) = lines.next().await.unwrap() {
-            said.push(line);
+            output.push(line);
         }
-        said
+        output
     };
-    let said = output_of("raw_exec", &config).await;
+    let output = output_of("raw_exec", &config).await;
     let quota = (100 * 1_000_000 / of_core / 10).max(1000);
-    assert_eq!(said[0], format!("cpu.max {quota} 100000"));
-    assert!(said[1].contains("riops=900") && said[1].contains("wbps=5000000"), "{said:?}");
+    assert_eq!(output[0], format!("cpu.max {quota} 100000"));
+    assert!(output[1].contains("riops=900") && output[1].contains("wbps=5000000"), "{output:?}");
     let rest = ["pids.max 30", "memory.max 33554432", "memory.swap.max 0", "nice 4, files 100 200"];
-    assert_eq!(said[2..], rest);
+    assert_eq!(output[2..], rest);
     // A container has the same limits at the root of its own cgroup namespace. The machine's root is its ramdisk.
-    assert_eq!(output_of("exec", &config).await, said);
+    assert_eq!(output_of("exec", &config).await, output);
 }

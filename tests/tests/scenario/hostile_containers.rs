@@ -66,8 +66,9 @@ async fn tasks_that_fork_without_end_take_too_much_memory_or_do_not_obey_end_wit
         agent.allocations_until(name, "it has started", started).await;
         // Without a PID limit it runs out of memory first.
         if more.starts_with("pids_limit") {
-            let is_told = |all: &[Value]| all.iter().any(|one| events(one).contains("cannot start more"));
-            agent.allocations_until(name, "its events tell of too many processes", is_told).await;
+            let is_reported =
+                |all: &[Value]| all.iter().any(|one| events(one).contains("limit of processes and threads"));
+            agent.allocations_until(name, "its events tell of too many processes", is_reported).await;
         }
         agent.ctl(&["job", "stop", "-detach", name]).await.ok();
         let over = |all: &[Value]| all.iter().all(|one| one["TaskStates"]["t"]["State"] == "dead");
@@ -105,9 +106,9 @@ async fn a_digest_mismatch_is_reported_and_leaves_nothing() {
     ] {
         run(&agent, name, &docker(&jobs::batch(name, 1, "true"), image, "")).await;
         let failed = until_status(&agent, name, "failed").await;
-        let told = events(&failed);
-        println!("{told}");
-        assert!(told.contains(expected), "{name}: {told}");
+        let reported = events(&failed);
+        println!("{reported}");
+        assert!(reported.contains(expected), "{name}: {reported}");
         clean(&agent, &failed).await;
     }
     // The image store still works for other jobs.
@@ -135,8 +136,8 @@ async fn of_two_jobs_with_the_same_port_one_is_blocked_with_the_reason() {
     until("it is told what the second one waits for", || async {
         let why = agent.ctl(&["job", "why", "second"]).await;
         let status = agent.ctl(&["job", "status", "second"]).await;
-        let told = why.out.contains(&port.to_string()) && status.out.contains("reserved port collision");
-        if told { Ok(()) } else { Err((why, status)) }
+        let reported = why.out.contains(&port.to_string()) && status.out.contains("reserved port collision");
+        if reported { Ok(()) } else { Err((why, status)) }
     })
     .await;
     agent.ctl(&["job", "stop", "-detach", "first"]).await.ok();
