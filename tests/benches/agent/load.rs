@@ -17,7 +17,7 @@ const ROUND: Duration = Duration::from_secs(3);
 
 /// GET /v1/jobs with 100 jobs, GET /v1/job/x.
 pub async fn reads() {
-    let agent = Agent::dev().await;
+    let agent = Agent::start(&["-dev", "-log-level=info"], "").await;
     register(agent.port, 8, 100, "read").await;
     // Reused between rounds, because an agent allows one address only 100 connections.
     let mut connections = Vec::new();

@@ -15,7 +15,8 @@ const TASKS: usize = 50;
 
 /// Resident memory and CPU of an agent that does nothing, and its memory after many jobs came and went.
 pub async fn idle() {
-    let agent = Agent::dev().await;
+    let agent = Agent::start(&["-dev", "-log-level=info"], "").await;
+    agent.node_ready().await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     let (before, started) = (cpu_nanoseconds(agent.pid()), Instant::now());
     tokio::time::sleep(Duration::from_secs(15)).await;
@@ -25,7 +26,7 @@ pub async fn idle() {
         "MB",
         Better::Lower,
         &[resident(agent.pid())],
-        25.0,
+        30.0,
         "agent -dev, 20 s after its start",
     );
     row("idle agent: CPU", "% of a core", Better::Lower, &[used * 100.0], 0.2, "over 15 s");

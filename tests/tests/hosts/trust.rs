@@ -5,7 +5,7 @@ use nomadd_tests::until;
 
 #[test]
 fn untrusted_peers_are_rejected_with_the_setting_to_fix() {
-    on_hosts(outsiders);
+    on_hosts(untrusted_peers);
 }
 
 /// Creates an expired certificate of the cluster's CA, which nomadctl cannot do.

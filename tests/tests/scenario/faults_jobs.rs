@@ -2,7 +2,7 @@
 
 use nomadd_tests::Agent;
 
-use crate::jobs;
+use super::jobs;
 
 async fn run(agent: &Agent, job: &str) {
     let file = agent.file("job.nomad.hcl", job);
