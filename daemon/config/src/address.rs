@@ -44,10 +44,10 @@ impl InterfaceAddress<'_> {
     /// keepalived or a similar tool may move to another host. The kernel lists IPv6 addresses newest first, so the
     /// lowest one is chosen, which is stable across restarts.
     fn rank(&self) -> (bool, bool, bool, Option<IpAddr>, u8, Option<IpAddr>) {
-        let is_reached = is_private(self.address) || is_public(self.address);
+        let is_routable = is_private(self.address) || is_public(self.address);
         let device = self.interface.addresses.first().map(|(address, _)| *address);
-        let of_ipv6 = Some(self.address).filter(IpAddr::is_ipv6);
-        (!self.interface.default_route, !is_reached, of_ipv6.is_some(), device, self.prefix, of_ipv6)
+        let ipv6_address = Some(self.address).filter(IpAddr::is_ipv6);
+        (!self.interface.default_route, !is_routable, ipv6_address.is_some(), device, self.prefix, ipv6_address)
     }
 }
 
@@ -72,8 +72,8 @@ impl Interfaces {
         found.retain(|InterfaceAddress { interface, address, .. }| {
             let is_external = interface.default_route || !interface.inner;
             let is_bound_family = address.is_ipv4() || bound.is_none_or(|bound| bound.is_ipv6());
-            let is_good = is_bound_family && (is_private(*address) || is_public(*address));
-            interface.up && !interface.loopback && is_external && is_good
+            let is_usable = is_bound_family && (is_private(*address) || is_public(*address));
+            interface.up && !interface.loopback && is_external && is_usable
         });
         found.sort_by_key(|found| (!is_private(found.address), found.rank()));
         found.first().map(|found| found.address)
@@ -101,23 +101,23 @@ pub fn expand(text: &str, interfaces: &Interfaces) -> Result<String, String> {
     if text.len() > MAX_ADDRESS_BYTES {
         return Err(format!("the address has {} bytes; the limit is {MAX_ADDRESS_BYTES}", text.len()));
     }
-    let mut filled = String::new();
+    let mut expanded = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("{{") {
         let (template, after) =
             after.split_once("}}").ok_or_else(|| format!("the template {text:?} has no closing \"}}}}\""))?;
-        filled.push_str(before);
-        filled.push_str(&evaluate_template(template, interfaces)?);
+        expanded.push_str(before);
+        expanded.push_str(&evaluate_template(template, interfaces)?);
         rest = after;
     }
-    filled.push_str(rest);
-    Ok(filled)
+    expanded.push_str(rest);
+    Ok(expanded)
 }
 
 /// Expands the templates in `text` and parses the result as one or more space-separated addresses.
 pub fn resolve(text: &str, interfaces: &Interfaces) -> Result<Vec<IpAddr>, String> {
-    let filled = expand(text, interfaces)?;
-    let parts: Vec<&str> = filled.split_whitespace().collect();
+    let expanded = expand(text, interfaces)?;
+    let parts: Vec<&str> = expanded.split_whitespace().collect();
     if parts.is_empty() {
         return Err(format!("{text:?} matches no address of this host"));
     }
@@ -141,10 +141,11 @@ fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, 
         let Some((name, arguments)) = words.split_first() else {
             return Err(format!("an empty stage in the template {template:?}"));
         };
-        let argument =
-            |at: usize| arguments.get(at).map(String::as_str).ok_or_else(|| format!("{name} needs another argument"));
+        let argument = |index: usize| {
+            arguments.get(index).map(String::as_str).ok_or_else(|| format!("{name} needs another argument"))
+        };
         let all = || interfaces.all();
-        let chosen = |keep: &dyn Fn(&InterfaceAddress<'_>) -> bool| {
+        let ranked_addresses = |keep: &dyn Fn(&InterfaceAddress<'_>) -> bool| {
             let mut addresses: Vec<_> = all().into_iter().filter(|found| keep(found)).collect();
             addresses.sort_by_key(InterfaceAddress::rank);
             addresses.into_iter().map(|found| found.address.to_string()).collect::<Vec<_>>()
@@ -160,25 +161,27 @@ fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, 
             "GetPublicInterfaces" => found = Some(all().into_iter().filter(|found| is_public(found.address)).collect()),
             "GetPrivateIP" => {
                 texts = Some(
-                    chosen(&|found| is_private(found.address) && !found.interface.loopback)
+                    ranked_addresses(&|found| is_private(found.address) && !found.interface.loopback)
                         .into_iter()
                         .take(1)
                         .collect(),
                 )
             }
-            "GetPrivateIPs" => texts = Some(chosen(&|found| is_private(found.address))),
-            "GetPublicIP" => texts = Some(chosen(&|found| is_public(found.address)).into_iter().take(1).collect()),
-            "GetPublicIPs" => texts = Some(chosen(&|found| is_public(found.address))),
+            "GetPrivateIPs" => texts = Some(ranked_addresses(&|found| is_private(found.address))),
+            "GetPublicIP" => {
+                texts = Some(ranked_addresses(&|found| is_public(found.address)).into_iter().take(1).collect())
+            }
+            "GetPublicIPs" => texts = Some(ranked_addresses(&|found| is_public(found.address))),
             "GetInterfaceIP" | "GetInterfaceIPs" => {
                 let wanted = argument(0)?;
                 if !interfaces.0.iter().any(|interface| interface.name == wanted) {
                     let known: Vec<&str> = interfaces.0.iter().map(|interface| interface.name.as_str()).collect();
                     return Err(format!("this host has no interface {wanted:?}; it has {}", known.join(", ")));
                 }
-                let mut of: Vec<_> = all().into_iter().filter(|found| found.interface.name == wanted).collect();
-                of.sort_by_key(InterfaceAddress::rank);
-                let count = if name == "GetInterfaceIP" { 1 } else { of.len() };
-                texts = Some(of.into_iter().take(count).map(|found| found.address.to_string()).collect());
+                let mut candidates: Vec<_> = all().into_iter().filter(|found| found.interface.name == wanted).collect();
+                candidates.sort_by_key(InterfaceAddress::rank);
+                let count = if name == "GetInterfaceIP" { 1 } else { candidates.len() };
+                texts = Some(candidates.into_iter().take(count).map(|found| found.address.to_string()).collect());
             }
             "include" | "exclude" => {
                 let (attribute, value) = (argument(0)?.to_ascii_lowercase(), argument(1)?.to_owned());
@@ -192,9 +195,10 @@ fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, 
                 found = Some(kept);
             }
             "sort" => {
-                let by = argument(0)?;
+                let sort_key = argument(0)?;
                 let mut list = found.take().ok_or("sort needs a list of interfaces before it")?;
-                let (key, down) = by.strip_prefix('-').map_or((by.trim_start_matches('+'), false), |key| (key, true));
+                let (key, descending) =
+                    sort_key.strip_prefix('-').map_or((sort_key.trim_start_matches('+'), false), |key| (key, true));
                 match key {
                     "default" => list.sort_by_key(|item| (!item.interface.default_route, item.address)),
                     "name" => list.sort_by(|a, b| a.interface.name.cmp(&b.interface.name)),
@@ -208,7 +212,7 @@ fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, 
                         ));
                     }
                 }
-                if down {
+                if descending {
                     list.reverse();
                 }
                 found = Some(list);
@@ -246,8 +250,9 @@ fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, 
                 let mut list = found.take().ok_or("math needs a list of interfaces before it")?;
                 for item in &mut list {
                     if let IpAddr::V4(v4) = item.address {
-                        let moved = i64::from(u32::from(v4)).saturating_add(step).clamp(0, i64::from(u32::MAX));
-                        item.address = IpAddr::from(std::net::Ipv4Addr::from(u32::try_from(moved).unwrap_or(u32::MAX)));
+                        let shifted = i64::from(u32::from(v4)).saturating_add(step).clamp(0, i64::from(u32::MAX));
+                        item.address =
+                            IpAddr::from(std::net::Ipv4Addr::from(u32::try_from(shifted).unwrap_or(u32::MAX)));
                     }
                 }
                 found = Some(list);
@@ -277,19 +282,19 @@ fn value(item: &InterfaceAddress<'_>, attribute: &str) -> Result<String, String>
 }
 
 fn matches(item: &InterfaceAddress<'_>, attribute: &str, wanted: &str) -> Result<bool, String> {
-    let fits = |text: &str| {
+    let matches_pattern = |text: &str| {
         let pattern = Regex::new(wanted).map_err(|_| format!("{wanted:?} is not a valid regular expression"))?;
         Ok::<_, String>(pattern.is_match(text))
     };
     Ok(match attribute {
-        "name" => fits(&item.interface.name)?,
+        "name" => matches_pattern(&item.interface.name)?,
         "type" => match wanted.to_ascii_lowercase().as_str() {
             "ipv4" | "v4" => item.address.is_ipv4(),
             "ipv6" | "v6" => item.address.is_ipv6(),
             "ip" => true,
             other => return Err(format!("the type must be ipv4, ipv6 or ip, not {other:?}")),
         },
-        "address" => fits(&item.address.to_string())?,
+        "address" => matches_pattern(&item.address.to_string())?,
         "network" => {
             let (base, length) = wanted
                 .split_once('/')

@@ -209,15 +209,18 @@ impl Decoder {
         // must start without a network.
         let is_server = top.block("server").flag("enabled", false) && !development;
         let local = (!is_server).then(|| interfaces.own_address(None).unwrap_or(IpAddr::from([127, 0, 0, 1])));
-        let or_own = |bound: Option<IpAddr>| {
+        let or_host_address = |bound: Option<IpAddr>| {
             bound.filter(|address| !address.is_unspecified()).or_else(|| interfaces.own_address(bound).or(local))
         };
-        let bound = or_own(http.first().map(SocketAddr::ip));
+        let bound = or_host_address(http.first().map(SocketAddr::ip));
         let advertise_http = self.advertised(advertise, "http", bound, ports.http, interfaces);
-        let advertise_rpc = self.advertised(advertise, "rpc", or_own(rpc.first().copied()), ports.rpc, interfaces);
-        let advertise_serf = self.advertised(advertise, "serf", or_own(serf.first().copied()), ports.serf, interfaces);
-        let at = |addresses: Vec<IpAddr>, port| addresses.into_iter().map(|ip| SocketAddr::new(ip, port)).collect();
-        let (rpc, serf): (Vec<SocketAddr>, Vec<SocketAddr>) = (at(rpc, ports.rpc), at(serf, ports.serf));
+        let advertise_rpc =
+            self.advertised(advertise, "rpc", or_host_address(rpc.first().copied()), ports.rpc, interfaces);
+        let advertise_serf =
+            self.advertised(advertise, "serf", or_host_address(serf.first().copied()), ports.serf, interfaces);
+        let with_port =
+            |addresses: Vec<IpAddr>, port| addresses.into_iter().map(|ip| SocketAddr::new(ip, port)).collect();
+        let (rpc, serf): (Vec<SocketAddr>, Vec<SocketAddr>) = (with_port(rpc, ports.rpc), with_port(serf, ports.serf));
         let tls = self.tls(top.block("tls"));
         let autopilot = self.autopilot(top.block("autopilot"));
         let server = self.server(top.block("server"), development);
@@ -316,24 +319,24 @@ impl Decoder {
         }
     }
 
-    /// Returns the configured advertise address, or else `own` with `port`.
+    /// Returns the configured advertise address, or else `fallback` with `port`.
     fn advertised(
         &mut self,
         block: Block<'_>,
         key: &str,
-        own: Option<IpAddr>,
+        fallback: Option<IpAddr>,
         port: u16,
         interfaces: &Interfaces,
     ) -> String {
         let text = block.text(key).unwrap_or_default();
         if text.is_empty() {
-            if own.is_none() {
+            if fallback.is_none() {
                 self.error(
                     block.position(key),
                     format!("\"advertise.{key}\": this host has no address that others reach. Defaulting advertise to localhost is unsafe, please set advertise manually"),
                 );
             }
-            return own.map(|address| SocketAddr::new(address, port).to_string()).unwrap_or_default();
+            return fallback.map(|address| SocketAddr::new(address, port).to_string()).unwrap_or_default();
         }
         if let Ok(address) = text.parse::<SocketAddr>() {
             return address.to_string();

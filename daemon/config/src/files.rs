@@ -21,16 +21,17 @@ pub struct Source {
 pub fn read(paths: &[PathBuf]) -> Result<Vec<Source>, Problem> {
     let mut sources = Vec::new();
     for path in paths {
-        let wrong = |error: io::Error| problem(path, format!("cannot be read: {}", nomadd_text::error_chain(&error)));
-        if fs::metadata(path).map_err(wrong)?.is_dir() {
-            let mut inside: Vec<PathBuf> = fs::read_dir(path)
-                .map_err(wrong)?
+        let read_error =
+            |error: io::Error| problem(path, format!("cannot be read: {}", nomadd_text::error_chain(&error)));
+        if fs::metadata(path).map_err(read_error)?.is_dir() {
+            let mut config_files: Vec<PathBuf> = fs::read_dir(path)
+                .map_err(read_error)?
                 .flatten()
                 .map(|entry| entry.path())
                 .filter(|path| is_configuration(path) && path.is_file())
                 .collect();
-            inside.sort();
-            for path in inside {
+            config_files.sort();
+            for path in config_files {
                 sources.push(read_one(&path)?);
             }
         } else {

@@ -18,41 +18,41 @@ pub struct Findings {
 /// Checks keys and types. Drops unknown keys with a warning, and converts values such as `"5"` to the expected type.
 pub fn check(path: &str, entries: &mut BTreeMap<String, Entry>, table: &'static [Key], findings: &mut Findings) {
     entries.retain(|name, entry| {
-        let full = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
+        let key_path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
         let Some(key) = table.iter().find(|key| key.0 == name) else {
-            let near = nearest(name, table.iter().map(|key| key.0))
-                .map(|near| format!(" Did you mean {near:?}?"))
+            let suggestion = nearest(name, table.iter().map(|key| key.0))
+                .map(|suggestion| format!(" Did you mean {suggestion:?}?"))
                 .unwrap_or_default();
             findings.warnings.push(Warning {
                 position: entry.position.clone(),
-                message: format!("unknown key {full:?}: it is ignored.{near}"),
+                message: format!("unknown key {key_path:?}: it is ignored.{suggestion}"),
             });
             return false;
         };
         if matches!(entry.node, Node::Null) {
             return false;
         }
-        check_value(&full, entry, key, findings);
+        check_value(&key_path, entry, key, findings);
         true
     });
 }
 
-fn check_value(full: &str, entry: &mut Entry, key: &'static Key, findings: &mut Findings) {
-    let before = findings.problems.len();
-    convert(full, entry, key.1, findings);
-    if findings.problems.len() > before {
+fn check_value(key_path: &str, entry: &mut Entry, key: &'static Key, findings: &mut Findings) {
+    let earlier_problems = findings.problems.len();
+    convert(key_path, entry, key.1, findings);
+    if findings.problems.len() > earlier_problems {
         return;
     }
     match key.2 {
         Support::Supported => {}
         Support::Ignored => findings.warnings.push(Warning {
             position: entry.position.clone(),
-            message: format!("{full:?} is not supported and has no effect."),
+            message: format!("{key_path:?} is not supported and has no effect."),
         }),
         Support::Rejected if is_enabled(&entry.node) => findings.problems.push(Problem {
             position: entry.position.clone(),
             message: format!(
-                "{full:?} enables a safeguard that nomadd does not support; remove the key to start without it."
+                "{key_path:?} enables a safeguard that nomadd does not support; remove the key to start without it."
             ),
         }),
         Support::Rejected => {}
@@ -70,15 +70,15 @@ fn is_enabled(node: &Node) -> bool {
     }
 }
 
-fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
-    let wrong = |expected: &str, entry: &Entry| Problem {
+fn convert(key_path: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
+    let type_mismatch = |expected: &str, entry: &Entry| Problem {
         position: entry.position.clone(),
-        message: format!("{full:?} must be {expected}, not {}", entry.node.shown()),
+        message: format!("{key_path:?} must be {expected}, not {}", entry.node.shown()),
     };
     match (kind, &mut entry.node) {
         // Repeated blocks, or a JSON list of objects, are merged as in Nomad.
         (Kind::Any, Node::List(list)) if list.iter().all(|item| matches!(item.node, Node::Block(_))) => {
-            entry.node = Node::Block(flatten(full, list, findings));
+            entry.node = Node::Block(flatten(key_path, list, findings));
         }
         (Kind::Any, _)
         | (Kind::Text, Node::Text(_))
@@ -95,12 +95,12 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
             if let Err(error) = Duration::parse(text) {
                 findings
                     .problems
-                    .push(Problem { position: entry.position.clone(), message: format!("{full:?}: {error}") });
+                    .push(Problem { position: entry.position.clone(), message: format!("{key_path:?}: {error}") });
             }
         }
         (Kind::TextList, Node::List(list)) => {
             for item in list.iter_mut() {
-                convert(full, item, Kind::Text, findings);
+                convert(key_path, item, Kind::Text, findings);
             }
         }
         // A single string counts as a list of one.
@@ -112,15 +112,15 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
             for (name, item) in block.iter_mut() {
                 match &item.node {
                     Node::Bool(flag) => item.node = Node::Text(flag.to_string()),
-                    _ => convert(&format!("{full}.{name}"), item, Kind::Text, findings),
+                    _ => convert(&format!("{key_path}.{name}"), item, Kind::Text, findings),
                 }
             }
         }
         (Kind::Map, Node::List(list)) => {
-            entry.node = Node::Block(flatten(full, list, findings));
-            convert(full, entry, kind, findings);
+            entry.node = Node::Block(flatten(key_path, list, findings));
+            convert(key_path, entry, kind, findings);
         }
-        (Kind::Block(table), Node::Block(block)) => check(full, block, table, findings),
+        (Kind::Block(table), Node::Block(block)) => check(key_path, block, table, findings),
         (Kind::Block(table), Node::List(list)) if list.iter().all(|item| matches!(item.node, Node::Block(_))) => {
             // In a repeated block, the later one overrides the earlier.
             let mut merged = BTreeMap::new();
@@ -129,17 +129,17 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
                     overlay(&mut merged, block, &mut findings.warnings);
                 }
             }
-            check(full, &mut merged, table, findings);
+            check(key_path, &mut merged, table, findings);
             entry.node = Node::Block(merged);
         }
         (Kind::Named(table), Node::Block(block)) => {
             for (name, item) in block.iter_mut() {
-                convert(&format!("{full}.{name}"), item, Kind::Block(table), findings);
+                convert(&format!("{key_path}.{name}"), item, Kind::Block(table), findings);
             }
         }
         (Kind::Named(_), Node::List(list)) => {
-            entry.node = Node::Block(flatten(full, list, findings));
-            convert(full, entry, kind, findings);
+            entry.node = Node::Block(flatten(key_path, list, findings));
+            convert(key_path, entry, kind, findings);
         }
         (Kind::Clusters(table), Node::Block(_) | Node::List(_)) => {
             let blocks = match std::mem::replace(&mut entry.node, Node::Null) {
@@ -148,7 +148,7 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
             };
             let mut clusters = BTreeMap::new();
             for mut block in blocks {
-                convert(full, &mut block, Kind::Block(table), findings);
+                convert(key_path, &mut block, Kind::Block(table), findings);
                 let Node::Block(keys) = &block.node else { continue };
                 let name = match keys.get("name").map(|name| &name.node) {
                     Some(Node::Text(name)) if !name.is_empty() => name.clone(),
@@ -158,17 +158,17 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
             }
             entry.node = Node::Block(clusters);
         }
-        (kind, _) => findings.problems.push(wrong(expected(kind), entry)),
+        (kind, _) => findings.problems.push(type_mismatch(expected(kind), entry)),
     }
 }
 
-fn flatten(full: &str, list: &mut Vec<Entry>, findings: &mut Findings) -> BTreeMap<String, Entry> {
+fn flatten(key_path: &str, list: &mut Vec<Entry>, findings: &mut Findings) -> BTreeMap<String, Entry> {
     let mut merged = BTreeMap::new();
     for item in list.drain(..) {
         match item.node {
             Node::Block(block) => merged.extend(block),
             other => {
-                let message = format!("{full:?} must be a block; {} in a list is ignored", other.word());
+                let message = format!("{key_path:?} must be a block; {} in a list is ignored", other.word());
                 findings.warnings.push(Warning { position: item.position, message });
             }
         }
@@ -211,12 +211,12 @@ fn overlay_block(
                 overlay_block(old, new, resettable || RESETTABLE_BLOCKS.contains(&name.as_str()), warnings);
             }
             (Node::Block(old), Node::Block(new)) => {
-                for (key, lost) in old.iter().filter(|(key, _)| !new.contains_key(*key)) {
+                for (key, discarded) in old.iter().filter(|(key, _)| !new.contains_key(*key)) {
                     let message = format!(
                         "{key:?} has no effect: the {name:?} block at {} replaces this one; repeat the key there",
                         entry.position
                     );
-                    warnings.push(Warning { position: lost.position.clone(), message });
+                    warnings.push(Warning { position: discarded.position.clone(), message });
                 }
                 *existing = Entry { position: entry.position, node: Node::Block(new) };
             }

@@ -12,25 +12,30 @@ impl RawConfig {
     /// Returns the paths of the keys that differ, such as `client.node_class`. Values are omitted because some are
     /// secrets.
     pub fn differences(&self, other: &Self) -> Vec<String> {
-        let mut found = Vec::new();
-        compare("", &self.0, &other.0, &mut found);
-        found
+        let mut changed_keys = Vec::new();
+        compare("", &self.0, &other.0, &mut changed_keys);
+        changed_keys
     }
 }
 
-fn compare(path: &str, left: &BTreeMap<String, Entry>, right: &BTreeMap<String, Entry>, found: &mut Vec<String>) {
+fn compare(
+    path: &str,
+    left: &BTreeMap<String, Entry>,
+    right: &BTreeMap<String, Entry>,
+    changed_keys: &mut Vec<String>,
+) {
     let empty = BTreeMap::new();
     let names: BTreeSet<&String> = left.keys().chain(right.keys()).collect();
     for name in names {
-        let full = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
+        let key_path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
         let node = |side: &'_ BTreeMap<String, Entry>| side.get(name).map(|entry| entry.node.clone());
         match (node(left), node(right)) {
             // A block that exists on only one side is compared with an empty one.
-            (Some(Node::Block(left)), Some(Node::Block(right))) => compare(&full, &left, &right, found),
-            (Some(Node::Block(left)), None) => compare(&full, &left, &empty, found),
-            (None, Some(Node::Block(right))) => compare(&full, &empty, &right, found),
+            (Some(Node::Block(left)), Some(Node::Block(right))) => compare(&key_path, &left, &right, changed_keys),
+            (Some(Node::Block(left)), None) => compare(&key_path, &left, &empty, changed_keys),
+            (None, Some(Node::Block(right))) => compare(&key_path, &empty, &right, changed_keys),
             (Some(left), Some(right)) if same(&left, &right) => {}
-            _ => found.push(full),
+            _ => changed_keys.push(key_path),
         }
     }
 }

@@ -52,21 +52,21 @@ fn a_server_advertises_an_address_that_other_hosts_reach_or_does_not_start() {
     let [lo, private, public] = interfaces().0.try_into().unwrap();
     let docker = Interface { name: "docker0".into(), default_route: false, inner: true, ..private.clone() };
     let down = Interface { up: false, ..private.clone() };
-    let of = |interfaces: &[&Interface], text: &str| {
+    let advertised = |interfaces: &[&Interface], text: &str| {
         let interfaces = Interfaces(interfaces.iter().copied().cloned().collect());
         load(Mode::Configured, &[source("a.hcl", text)], &[], &interfaces).map(|loaded| loaded.config.advertise_rpc)
     };
-    assert_eq!(of(&[&lo, &docker, &down, &public], SERVER).unwrap(), "192.0.2.7:4647");
+    assert_eq!(advertised(&[&lo, &docker, &down, &public], SERVER).unwrap(), "192.0.2.7:4647");
     let other = Interface { default_route: false, ..private };
     let default = Interface { default_route: true, ..public };
-    assert_eq!(of(&[&lo, &default, &other], SERVER).unwrap(), "10.1.2.3:4647", "the private one, as in Nomad");
-    let alone = of(&[&lo, &docker], SERVER).unwrap_err().to_string();
-    assert!(alone.contains("\"advertise.serf\": this host has no address that others reach"), "{alone}");
-    assert_eq!(of(&[&lo], &format!("{SERVER}bind_addr = \"127.0.0.1\"\n")).unwrap(), "127.0.0.1:4647");
+    assert_eq!(advertised(&[&lo, &default, &other], SERVER).unwrap(), "10.1.2.3:4647", "the private one, as in Nomad");
+    let error = advertised(&[&lo, &docker], SERVER).unwrap_err().to_string();
+    assert!(error.contains("\"advertise.serf\": this host has no address that others reach"), "{error}");
+    assert_eq!(advertised(&[&lo], &format!("{SERVER}bind_addr = \"127.0.0.1\"\n")).unwrap(), "127.0.0.1:4647");
     let client = "data_dir = \"/opt/nomad\"\nclient {\n  enabled = true\n}\n";
-    assert!(of(&[&lo], client).is_ok(), "its tasks need it without a network, too");
-    let six = Interface { addresses: vec![("2001:db8::7".parse().unwrap(), 64)], ..default };
-    assert_eq!(of(&[&lo, &six], client).unwrap(), "[2001:db8::7]:4647");
+    assert!(advertised(&[&lo], client).is_ok(), "a client must start without a network");
+    let ipv6_only = Interface { addresses: vec![("2001:db8::7".parse().unwrap(), 64)], ..default };
+    assert_eq!(advertised(&[&lo, &ipv6_only], client).unwrap(), "[2001:db8::7]:4647");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_later_file_replaces_driver_config_and_warns_about_booleans_it_cannot_reset(
     let second = format!("{}server {{ enabled = false }}\n", drivers("enabled = false", ""));
     let Loaded { config, warnings, .. } = loaded(&[("a.hcl", &first), ("b.hcl", &second)], "").unwrap();
     assert_eq!(config.plugins["raw_exec"]["enabled"], false);
-    assert_eq!(config.plugins["docker"]["allow_privileged"], true, "an empty block says nothing");
+    assert_eq!(config.plugins["docker"]["allow_privileged"], true, "an empty block changes nothing");
     assert!(config.server.enabled);
     let reported: Vec<String> = warnings.iter().map(ToString::to_string).collect();
     assert_eq!(reported, ["b.hcl:3:10: \"enabled\" stays true: a later file cannot reset it; change it at a.hcl:3:3."]);
@@ -256,31 +256,31 @@ fn a_floating_ip_is_not_chosen_as_the_host_address() {
 
 #[test]
 fn network_interface_accepts_a_template() {
-    let of = |template: &str, enabled: bool| {
+    let interface_for = |template: &str, enabled: bool| {
         let client = format!("client {{\n  enabled = {enabled}\n  network_interface = {template:?}\n}}");
         loaded(&[("a.hcl", SERVER), ("b.hcl", &client)], "").map(|loaded| loaded.config.client.network_interface)
     };
     let by_network = "{{ GetAllInterfaces | include \"network\" \"192.0.2.0/24\" | attr \"name\" }}";
-    assert_eq!(of(by_network, true).unwrap(), "eth1");
-    assert_eq!(of("eth7", true).unwrap(), "eth7", "the client says that it is not there");
+    assert_eq!(interface_for(by_network, true).unwrap(), "eth1");
+    assert_eq!(interface_for("eth7", true).unwrap(), "eth7", "a missing interface is reported later, by the client");
     let none = "{{ GetAllInterfaces | include \"name\" \"eth7\" | attr \"name\" }}";
-    let problem = of(none, true).unwrap_err().to_string();
+    let problem = interface_for(none, true).unwrap_err().to_string();
     assert!(
         problem.starts_with("b.hcl:3:3: ") && problem.contains("matches no network interface of this host"),
         "{problem}"
     );
-    assert!(of(none, false).is_ok(), "who is no client needs none");
+    assert!(interface_for(none, false).is_ok(), "a disabled client needs no interface");
 }
 
 #[test]
 fn a_host_network_interface_template_may_match_nothing() {
-    let of = |template: &str| {
+    let interface_for = |template: &str| {
         let client = format!("client {{\n  host_network \"x\" {{\n    interface = {template:?}\n  }}\n}}");
         loaded(&[("a.hcl", SERVER), ("b.hcl", &client)], "").unwrap().config.client.host_networks["x"].interface.clone()
     };
-    assert_eq!(of("{{ GetAllInterfaces | include \"network\" \"192.0.2.0/24\" | attr \"name\" }}"), "eth1");
+    assert_eq!(interface_for("{{ GetAllInterfaces | include \"network\" \"192.0.2.0/24\" | attr \"name\" }}"), "eth1");
     for elsewhere in ["eth7", "{{ GetAllInterfaces | include \"name\" \"eth7\" | attr \"name\" }}"] {
-        assert_eq!(of(elsewhere), elsewhere);
+        assert_eq!(interface_for(elsewhere), elsewhere);
     }
 }
 
@@ -316,10 +316,10 @@ fn several_config_blocks_in_one_plugin_block_count_together() {
 
 #[test]
 fn suites_and_versions_of_tls_have_nomads_names() {
-    let of = |text: &str| loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap().config.tls;
-    assert_eq!((of("").min_version, of("").cipher_suites), (TlsVersion::V12, vec![]));
+    let load_tls = |text: &str| loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap().config.tls;
+    assert_eq!((load_tls("").min_version, load_tls("").cipher_suites), (TlsVersion::V12, vec![]));
     let suites = "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305,TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
-    let tls = of(&format!("tls {{\n  tls_min_version = \"tls13\"\n  tls_cipher_suites = \"{suites}\"\n}}"));
+    let tls = load_tls(&format!("tls {{\n  tls_min_version = \"tls13\"\n  tls_cipher_suites = \"{suites}\"\n}}"));
     assert_eq!(tls.min_version, TlsVersion::V13);
     let expected = ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"];
     assert_eq!(tls.cipher_suites, expected);
@@ -327,12 +327,14 @@ fn suites_and_versions_of_tls_have_nomads_names() {
 
 #[test]
 fn differences_list_keys_and_never_values() {
-    let of = |text: &str| loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap().written;
-    let old = of("name = \"a\"\nclient {\n  node_class = \"x\"\n  meta {\n    rack = \"1\"\n  }\n}");
-    let moved = of("\n\nclient {\n  meta {\n    rack = \"1\"\n  }\n  node_class = \"x\"\n}\nname = \"a\"");
-    assert_eq!(old.differences(&moved), [""; 0], "places do not matter");
-    let new = of("name = \"a\"\nserver {\n  encrypt = \"secret\"\n}\nclient {\n  meta {\n    rack = \"2\"\n  }\n  \
-         host_volume \"data\" {\n    path = \"/srv\"\n  }\n}");
+    let load_raw = |text: &str| loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap().written;
+    let old = load_raw("name = \"a\"\nclient {\n  node_class = \"x\"\n  meta {\n    rack = \"1\"\n  }\n}");
+    let moved = load_raw("\n\nclient {\n  meta {\n    rack = \"1\"\n  }\n  node_class = \"x\"\n}\nname = \"a\"");
+    assert_eq!(old.differences(&moved), [""; 0], "positions in the file are ignored");
+    let new = load_raw(
+        "name = \"a\"\nserver {\n  encrypt = \"secret\"\n}\nclient {\n  meta {\n    rack = \"2\"\n  }\n  \
+         host_volume \"data\" {\n    path = \"/srv\"\n  }\n}",
+    );
     let expected = ["client.host_volume.data.path", "client.meta.rack", "client.node_class", "server.encrypt"];
     assert_eq!(old.differences(&new), expected);
 }
@@ -341,8 +343,8 @@ fn differences_list_keys_and_never_values() {
 fn the_manual_lists_every_key_with_its_type_and_status() {
     use crate::schema::{AGENT, Key, Kind, Support};
     fn walk(prefix: &str, keys: &[Key], rows: &mut Vec<String>) {
-        for Key(name, kind, effect) in keys {
-            let takes = match kind {
+        for Key(name, kind, support) in keys {
+            let type_name = match kind {
                 Kind::Text => "string",
                 Kind::Number => "number",
                 Kind::Bool => "bool",
@@ -353,12 +355,12 @@ fn the_manual_lists_every_key_with_its_type_and_status() {
                 Kind::Block(_) | Kind::Clusters(_) => "block",
                 Kind::Named(_) => "named blocks",
             };
-            let here = match effect {
+            let status = match support {
                 Support::Supported => "supported",
                 Support::Ignored => "ignored",
                 Support::Rejected => "rejected",
             };
-            rows.push(format!("| `{prefix}{name}` | {takes} | {here} |"));
+            rows.push(format!("| `{prefix}{name}` | {type_name} | {status} |"));
             if let Kind::Block(inner) | Kind::Named(inner) | Kind::Clusters(inner) = kind {
                 walk(&format!("{prefix}{name}."), inner, rows);
             }
@@ -372,26 +374,27 @@ fn the_manual_lists_every_key_with_its_type_and_status() {
         let position = rows.iter().position(|line| line.starts_with(row.as_str()));
         rows.remove(position.unwrap_or_else(|| panic!("docs/configuration.md lacks a line that begins with {row}")));
     }
-    assert!(rows.is_empty(), "docs/configuration.md has lines for keys that there are not: {rows:#?}");
+    assert!(rows.is_empty(), "docs/configuration.md has lines for unknown keys: {rows:#?}");
 }
 
 #[test]
 fn discovery_listeners_move_switch_off_and_leave_their_ports_to_consul() {
-    let of = |text: &str| loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").map(|loaded| loaded.config.discovery);
+    let load_discovery =
+        |text: &str| loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").map(|loaded| loaded.config.discovery);
     let address = |text: &str| Some(text.parse().unwrap());
-    let default = of("").unwrap();
+    let default = load_discovery("").unwrap();
     assert_eq!((default.dns, default.consul_api), (address("127.0.0.1:8600"), address("127.0.0.1:8500")));
     assert!(default.task_dns && default.systemd_resolved && default.recursors.is_none());
 
     let text = "discovery {\n dns_address = \"off\"\n consul_api_address = \"[::1]:1\"\n recursors = [\"10.0.0.1\"]\n}";
-    let moved = of(text).unwrap();
+    let moved = load_discovery(text).unwrap();
     assert_eq!((moved.dns, moved.consul_api, moved.task_dns), (None, address("[::1]:1"), false));
     assert_eq!(moved.recursors, Some(vec!["10.0.0.1:53".parse().unwrap()]));
 
-    let beside = of("consul { address = \"127.0.0.1:8500\" }").unwrap();
-    assert_eq!((beside.dns, beside.consul_api), (None, None));
+    let with_consul = load_discovery("consul { address = \"127.0.0.1:8500\" }").unwrap();
+    assert_eq!((with_consul.dns, with_consul.consul_api), (None, None));
     for (text, expected) in [("dns_address = \"8600\"", "IP:PORT"), ("recursors = [\"ns.lan\"]", "\"ns.lan\"")] {
-        let problems = of(&format!("discovery {{ {text} }}")).unwrap_err().to_string();
+        let problems = load_discovery(&format!("discovery {{ {text} }}")).unwrap_err().to_string();
         assert!(problems.contains("b.hcl:1") && problems.contains(expected), "{problems}");
     }
 }
@@ -400,22 +403,22 @@ fn discovery_listeners_move_switch_off_and_leave_their_ports_to_consul() {
 fn the_consul_api_is_off_where_the_main_api_asks_for_a_certificate() {
     let tls = "tls {\n http = true\n verify_https_client = true\n ca_file = \"/a\"\n cert_file = \"/b\"\n key_file = \"/c\"\n}";
     assert_eq!(loaded(&[("a.hcl", SERVER), ("b.hcl", tls)], "").unwrap().config.discovery.consul_api, None);
-    let asked = loaded(&[("a.hcl", SERVER), ("b.hcl", tls)], "discovery { consul_api_address = \"127.0.0.1:1\" }");
-    assert!(asked.unwrap_err().to_string().contains("verify_https_client"));
+    let explicit = loaded(&[("a.hcl", SERVER), ("b.hcl", tls)], "discovery { consul_api_address = \"127.0.0.1:1\" }");
+    assert!(explicit.unwrap_err().to_string().contains("verify_https_client"));
 }
 
 #[test]
 fn template_settings_replace_the_defaults() {
-    let of = |text: &str| {
+    let load_settings = |text: &str| {
         let client = format!("client {{\n template {{\n{text}\n }}\n}}");
         loaded(&[("a.hcl", SERVER), ("b.hcl", &client)], "").map(|loaded| loaded.config.client.template)
     };
     let seconds = nomadd_model::Duration::from_secs;
-    assert_eq!(of("").unwrap(), nomadd_model::TemplateSettings::default());
-    let set = of("function_denylist = []\nwait { max = \"1s\" }\nwait_bounds { max = \"9s\" }").unwrap();
+    assert_eq!(load_settings("").unwrap(), nomadd_model::TemplateSettings::default());
+    let set = load_settings("function_denylist = []\nwait { max = \"1s\" }\nwait_bounds { max = \"9s\" }").unwrap();
     assert!(set.function_denylist.is_empty());
     assert_eq!((set.wait, set.wait_bounds), ((seconds(1), seconds(1)), Some((seconds(0), seconds(9)))));
-    let problems = of("wait {\n min = \"2s\"\n max = \"1s\"\n}").unwrap_err().to_string();
+    let problems = load_settings("wait {\n min = \"2s\"\n max = \"1s\"\n}").unwrap_err().to_string();
     assert!(problems.contains("min (2s) must be between 0s and max (1s)"), "{problems}");
 }
 

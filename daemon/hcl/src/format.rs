@@ -23,16 +23,16 @@ const MAX_ALIGNMENT: usize = 512;
 /// Formats a job file or a data file. `name` is the file's name in errors.
 pub fn format(name: &str, text: &str) -> Result<String, Box<Diagnostic>> {
     let text = nomadd_text::normalize(text);
-    let located = |problem| Box::new(Diagnostic::at(&File::new(name, &text), problem));
-    let syntax = syntax(&text).map_err(located)?;
+    let to_diagnostic = |problem| Box::new(Diagnostic::at(&File::new(name, &text), problem));
+    let syntax = syntax(&text).map_err(to_diagnostic)?;
     let tokens = lexer::tokens(&text, syntax);
     let formatted = layout(&tokens, syntax);
     // Removing a space can join two tokens, as in `1 . 2`. Such a file is not formatted.
-    let mut again = lexer::tokens(&formatted, syntax).into_iter();
-    if let Some(changed) = tokens.iter().find(|token| again.next().is_none_or(|new| new.text != token.text)) {
+    let mut reformatted = lexer::tokens(&formatted, syntax).into_iter();
+    if let Some(changed) = tokens.iter().find(|token| reformatted.next().is_none_or(|new| new.text != token.text)) {
         let span = Span::new(changed.offset, changed.offset + changed.text.len());
         let detail = "The canonical spacing would change what this means. Put parentheses around it.";
-        return Err(located(Problem::new(span, "Cannot be formatted", detail)));
+        return Err(to_diagnostic(Problem::new(span, "Cannot be formatted", detail)));
     }
     Ok(formatted)
 }
@@ -64,17 +64,17 @@ struct Line<'a> {
 }
 
 fn layout(tokens: &[Token<'_>], syntax: Syntax) -> String {
-    let mut open = Vec::new();
+    let mut open_brackets = Vec::new();
     let mut lines: Vec<Line<'_>> = tokens
         .split_inclusive(|token| token.kind == Kind::Newline)
-        .map(|tokens| line(tokens, &mut open, syntax))
+        .map(|tokens| line(tokens, &mut open_brackets, syntax))
         .collect();
     align(&mut lines, |line| &mut line.assignment);
     align(&mut lines, |line| &mut line.comment);
     lines.iter().flat_map(|line| [line.text.as_str(), line.newline]).collect()
 }
 
-fn line<'a>(tokens: &[Token<'a>], open: &mut Vec<isize>, syntax: Syntax) -> Line<'a> {
+fn line<'a>(tokens: &[Token<'a>], open_brackets: &mut Vec<isize>, syntax: Syntax) -> Line<'a> {
     let (tokens, newline) = match tokens {
         [rest @ .., last] if last.kind == Kind::Newline => (rest, last.text),
         _ => (tokens, ""),
@@ -85,7 +85,7 @@ fn line<'a>(tokens: &[Token<'a>], open: &mut Vec<isize>, syntax: Syntax) -> Line
     };
     let equals = code.iter().skip(1).position(|token| token.is("=")).map(|at| at + 1);
     let (lead, value) = code.split_at(equals.filter(|at| net_brackets(&code[*at..]) == 0).unwrap_or(code.len()));
-    let indent = if code.is_empty() { 0 } else { depth(open, net_brackets(code)) * INDENT };
+    let indent = if code.is_empty() { 0 } else { depth(open_brackets, net_brackets(code)) * INDENT };
     Line {
         text: " ".repeat(indent) + &spacing::join(lead, syntax),
         assignment: (!value.is_empty()).then(|| spacing::join(value, syntax)),
@@ -99,20 +99,20 @@ fn net_brackets(tokens: &[Token<'_>]) -> isize {
 }
 
 /// The depth of a line that opens `net` brackets more than it closes. One line indents by one level, however many it opens.
-fn depth(open: &mut Vec<isize>, mut net: isize) -> usize {
+fn depth(open_brackets: &mut Vec<isize>, mut net: isize) -> usize {
     if net > 0 {
-        open.push(net);
-        return open.len() - 1;
+        open_brackets.push(net);
+        return open_brackets.len() - 1;
     }
     while net < 0
-        && let Some(brackets) = open.pop()
+        && let Some(brackets) = open_brackets.pop()
     {
         net += brackets;
         if net > 0 {
-            open.push(net);
+            open_brackets.push(net);
         }
     }
-    open.len()
+    open_brackets.len()
 }
 
 /// Appends a cell to the text of its line, in one column for each run of lines that have the cell.

@@ -48,8 +48,8 @@ pub fn has_no_hcl2_features(body: &Body) -> bool {
     body.items.iter().all(|item| match item {
         Item::Attribute(attribute) => is_literal_value(&attribute.value),
         Item::Block(block) => {
-            let is_fixed = block.labels.iter().all(|label| !label.text.contains("${"));
-            is_fixed
+            let has_literal_labels = block.labels.iter().all(|label| !label.text.contains("${"));
+            has_literal_labels
                 && !matches!(block.kind.as_str(), "variable" | "variables" | "locals" | "dynamic")
                 && has_no_hcl2_features(&block.body)
         }
@@ -59,18 +59,18 @@ pub fn has_no_hcl2_features(body: &Body) -> bool {
 fn is_literal_value(value: &Expression) -> bool {
     match &value.kind {
         Kind::Text(text) => {
-            let opened = text
+            let sequences = text
                 .match_indices("${")
                 .map(|(at, _)| (at, ["var.", "local."]))
                 .chain(text.match_indices("%{").map(|(at, _)| (at, ["if ", "for "])));
             // HCL1 has no template escapes or functions, so the task would receive them verbatim.
             let is_escaped = text.contains("$${") || text.contains("%%{");
             let is_call = |inside: &str| {
-                let of_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-                inside.trim_start_matches(of_name).starts_with('(')
+                let is_name_char = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+                inside.trim_start_matches(is_name_char).starts_with('(')
             };
             !is_escaped
-                && opened.into_iter().all(|(at, words)| {
+                && sequences.into_iter().all(|(at, words)| {
                     let inside = text[at + 2..].trim_start_matches(['~', ' ']);
                     !is_call(inside) && !words.iter().any(|word| inside.starts_with(word))
                 })
@@ -146,14 +146,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads items up to the end of the file, or up to the brace that closes the one at `opened`.
-    fn items(&mut self, depth: usize, opened: Option<usize>) -> ParseResult<Body> {
+    fn items(&mut self, depth: usize, opened_at: Option<usize>) -> ParseResult<Body> {
         let mut items = Vec::new();
         loop {
             self.skip_whitespace()?;
-            match (self.peek(), opened) {
+            match (self.peek(), opened_at) {
                 (None, None) => return Ok(Body { items }),
-                (None, Some(opened)) => {
-                    return self.problem(opened, "Unclosed configuration block", "this brace is never closed");
+                (None, Some(opened_at)) => {
+                    return self.problem(opened_at, "Unclosed configuration block", "this brace is never closed");
                 }
                 (Some('}'), Some(_)) => {
                     self.at += 1;
@@ -222,9 +222,9 @@ impl<'a> Reader<'a> {
         Ok(Some(Label { text, span: Span::new(start, self.at) }))
     }
 
-    fn take(&mut self, belongs: fn(char) -> bool) -> &'a str {
+    fn take(&mut self, accept: fn(char) -> bool) -> &'a str {
         let rest = self.rest();
-        let length = rest.find(|c| !belongs(c)).unwrap_or(rest.len());
+        let length = rest.find(|c| !accept(c)).unwrap_or(rest.len());
         self.at += length;
         &rest[..length]
     }
@@ -246,13 +246,13 @@ impl<'a> Reader<'a> {
     }
 
     fn list(&mut self, depth: usize) -> ParseResult<Kind> {
-        let opened = self.at;
+        let opened_at = self.at;
         self.at += 1;
         let mut items = Vec::new();
         loop {
             self.skip_whitespace()?;
             match self.peek() {
-                None => return self.problem(opened, "Unclosed bracket", "this bracket is never closed"),
+                None => return self.problem(opened_at, "Unclosed bracket", "this bracket is never closed"),
                 Some(']') => {
                     self.at += 1;
                     return Ok(Kind::List(items));

@@ -33,7 +33,7 @@ const MISPLACED: &str = "Argument or block definition required";
 /// Reads a whole file.
 pub fn parse_body(source: &str) -> ParseResult<Body> {
     let body = parse_structure(source).map_err(|problem| problem.with_invisible_cause(source))?;
-    Lower { source, fixed: None }.body(&body)
+    Lower { source, span_override: None }.body(&body)
 }
 
 fn parse_structure(source: &str) -> ParseResult<structure::Body> {
@@ -52,49 +52,49 @@ fn parse_structure(source: &str) -> ParseResult<structure::Body> {
     }
 }
 
-/// Parses a standalone expression. If `fixed` is set, it replaces every span.
-pub fn parse_expression(source: &str, fixed: Option<Span>) -> ParseResult<Expression> {
-    let at = |problem| position(problem, fixed);
+/// Parses a standalone expression. If `span_override` is set, it replaces every span.
+pub fn parse_expression(source: &str, span_override: Option<Span>) -> ParseResult<Expression> {
+    let relocate = |problem| override_span(problem, span_override);
     let source = source.trim();
-    scan::scan(source).map_err(at)?;
+    scan::scan(source).map_err(relocate)?;
     let expression = parser::parse_expr(source).map_err(|error| {
         let mut problem = syntax_problem(source, &error);
         if problem.summary == "Invalid syntax" || problem.summary == MISPLACED {
             problem.summary = "Extra characters after expression".into();
             problem.detail = "An expression was read, but what follows does not belong to it.".to_owned();
         }
-        at(problem.with_invisible_cause(source))
+        relocate(problem.with_invisible_cause(source))
     })?;
-    Lower { source, fixed }.expression(&expression)
+    Lower { source, span_override }.expression(&expression)
 }
 
 /// Parses a string that may contain `${…}`, such as a string in a JSON file.
-pub fn parse_template(source: &str, fixed: Span) -> ParseResult<Expression> {
+pub fn parse_template(source: &str, span_override: Span) -> ParseResult<Expression> {
     if !source.contains("${") && !source.contains("%{") {
-        return Ok(Expression { span: fixed, kind: Kind::Text(Arc::from(source)) });
+        return Ok(Expression { span: span_override, kind: Kind::Text(Arc::from(source)) });
     }
-    let template =
-        parser::parse_template(source).map_err(|error| position(syntax_problem(source, &error), Some(fixed)))?;
-    let lower = Lower { source, fixed: Some(fixed) };
+    let template = parser::parse_template(source)
+        .map_err(|error| override_span(syntax_problem(source, &error), Some(span_override)))?;
+    let lower = Lower { source, span_override: Some(span_override) };
     let kind = lower.template(&template, template::Form::Quoted)?;
-    Ok(lower.wrap(kind, fixed))
+    Ok(lower.wrap(kind, span_override))
 }
 
-fn position(mut problem: Problem, fixed: Option<Span>) -> Problem {
-    if let Some(fixed) = fixed {
-        problem.span = fixed;
+fn override_span(mut problem: Problem, span_override: Option<Span>) -> Problem {
+    if let Some(span_override) = span_override {
+        problem.span = span_override;
     }
     problem
 }
 
 struct Lower<'a> {
     source: &'a str,
-    fixed: Option<Span>,
+    span_override: Option<Span>,
 }
 
 impl Lower<'_> {
     fn span(&self, range: Option<std::ops::Range<usize>>) -> Span {
-        self.fixed.unwrap_or_else(|| range.map(Span::from).unwrap_or_default())
+        self.span_override.unwrap_or_else(|| range.map(Span::from).unwrap_or_default())
     }
 
     fn slice(&self, range: Option<std::ops::Range<usize>>) -> &str {
@@ -227,7 +227,7 @@ impl Lower<'_> {
         let path = call.name.namespace.iter().map(|part| part.as_str()).chain([call.name.name.as_str()]);
         let end = name_span.end as usize;
         let open = self.source.get(end..).and_then(|rest| rest.find('(')).map_or(end, |at| end + at + 1);
-        let head = self.fixed.unwrap_or(Span { start: name_span.start, end: open as u32 });
+        let head = self.span_override.unwrap_or(Span { start: name_span.start, end: open as u32 });
         let arguments = self.expressions(call.args.iter())?;
         let name = path.collect::<Vec<_>>().join("::");
         Ok(Kind::Call(Box::new(Call { name, head, arguments, expand: call.args.expand_final() })))

@@ -40,8 +40,12 @@ impl Number {
             _ => (false, mantissa),
         };
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-        let plain = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-        if whole.len() + fraction.len() == 0 || !plain(whole) || !plain(fraction) || digits.len() > MAX_LITERAL_BYTES {
+        let is_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+        if whole.len() + fraction.len() == 0
+            || !is_digits(whole)
+            || !is_digits(fraction)
+            || digits.len() > MAX_LITERAL_BYTES
+        {
             return None;
         }
         let mut digits = BigInt::parse_bytes(format!("{whole}{fraction}").as_bytes(), 10)?;

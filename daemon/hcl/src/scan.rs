@@ -23,7 +23,7 @@ enum Delimiter {
     },
     /// `{` of an object, with how many items it may still have.
     Object {
-        left: usize,
+        remaining: usize,
     },
     Parenthesis,
     Bracket,
@@ -46,7 +46,7 @@ struct Scanner<'a> {
     /// The last non-whitespace byte of code, which distinguishes a block's brace from an object's.
     last: u8,
     /// The opening and closing offsets of a block whose closing brace is indented like that of an outer block.
-    suspect: Option<(usize, usize)>,
+    misindented_block: Option<(usize, usize)>,
     /// A cache for `line`: the line's start, its first word, and the offset up to which newlines were searched.
     line: (usize, usize, usize),
 }
@@ -64,7 +64,7 @@ pub(crate) fn scan(source: &str) -> ParseResult<()> {
         open: Vec::new(),
         directives: Vec::new(),
         last: b'\n',
-        suspect: None,
+        misindented_block: None,
         line: (0, blank_end(source.as_bytes(), 0), 0),
     }
     .run()
@@ -73,7 +73,7 @@ pub(crate) fn scan(source: &str) -> ParseResult<()> {
 impl Scanner<'_> {
     fn run(&mut self) -> ParseResult<()> {
         while self.at < self.text.len() {
-            match self.open.last().map(|(opened, _)| *opened) {
+            match self.open.last().map(|(delimiter, _)| *delimiter) {
                 Some(Delimiter::Quote) => self.quote()?,
                 Some(Delimiter::Heredoc { tag }) => self.heredoc(tag)?,
                 _ => self.code()?,
@@ -81,7 +81,7 @@ impl Scanner<'_> {
         }
         match self.open.last() {
             None => Ok(()),
-            Some(&(opened, at)) => Err(self.unclosed(opened, at)),
+            Some(&(delimiter, at)) => Err(self.unclosed(delimiter, at)),
         }
     }
 
@@ -89,12 +89,12 @@ impl Scanner<'_> {
         self.text.get(self.at + ahead).copied().unwrap_or(0)
     }
 
-    fn push(&mut self, opened: Delimiter, length: usize) -> ParseResult<()> {
+    fn push(&mut self, delimiter: Delimiter, length: usize) -> ParseResult<()> {
         if self.open.len() >= MAX_DEPTH {
             let detail = format!("Brackets, templates and strings are nested more than {MAX_DEPTH} deep here.");
             return Err(Problem::new(Span::new(self.at, self.at + length), "Nesting too deep", detail));
         }
-        self.open.push((opened, self.at));
+        self.open.push((delimiter, self.at));
         self.at += length;
         Ok(())
     }
@@ -117,7 +117,7 @@ impl Scanner<'_> {
             },
             b'"' => self.push(Delimiter::Quote, 1)?,
             b'<' if self.peek(1) == b'<' => self.heredoc_start()?,
-            b'{' if self.begins_object() => self.push(Delimiter::Object { left: MAX_OBJECT_ITEMS }, 1)?,
+            b'{' if self.begins_object() => self.push(Delimiter::Object { remaining: MAX_OBJECT_ITEMS }, 1)?,
             b'{' => {
                 let (line_start, first) = self.line();
                 self.push(Delimiter::Brace { line_start, first }, 1)?;
@@ -144,20 +144,21 @@ impl Scanner<'_> {
     }
 
     fn count_item(&mut self) -> ParseResult<()> {
-        if let Some((Delimiter::Object { left }, at)) = self.open.last_mut() {
-            if *left == 0 {
+        if let Some((Delimiter::Object { remaining }, at)) = self.open.last_mut() {
+            if *remaining == 0 {
                 let detail = format!("An object literal may have at most {MAX_OBJECT_ITEMS} lines or items.");
                 return Err(Problem::new(Span::new(*at, *at + 1), "Object too large", detail));
             }
-            *left -= 1;
+            *remaining -= 1;
         }
         Ok(())
     }
 
     /// Returns the offsets of the current line and of its first word. Each byte is searched only once.
     fn line(&mut self) -> (usize, usize) {
-        let (start, first, looked) = self.line;
-        let newline = self.text[looked..self.at].iter().rposition(|byte| *byte == b'\n').map(|at| looked + at + 1);
+        let (start, first, searched_to) = self.line;
+        let newline =
+            self.text[searched_to..self.at].iter().rposition(|byte| *byte == b'\n').map(|at| searched_to + at + 1);
         let (start, first) = newline.map_or((start, first), |start| (start, blank_end(self.text, start)));
         self.line = (start, first, self.at);
         (start, first)
@@ -169,9 +170,9 @@ impl Scanner<'_> {
         let (closer_line, closer_first) = self.line();
         match (self.open.last(), byte) {
             (Some((Delimiter::Brace { line_start, first }, _)), b'}') => {
-                let alone = closer_first == self.at && closer_line != *line_start;
-                if alone && closer_first - closer_line < first - line_start && self.suspect.is_none() {
-                    self.suspect = Some((*first, self.at));
+                let starts_line = closer_first == self.at && closer_line != *line_start;
+                if starts_line && closer_first - closer_line < first - line_start && self.misindented_block.is_none() {
+                    self.misindented_block = Some((*first, self.at));
                 }
             }
             (Some((Delimiter::Template | Delimiter::Object { .. }, _)), b'}')
@@ -181,15 +182,15 @@ impl Scanner<'_> {
                 let detail = format!("This {closer} has no matching opening bracket.");
                 return Err(Problem::new(span, "Unexpected closing bracket", detail));
             }
-            (Some((opened, at)), _) => {
-                let (opener, wanted) = match opened {
+            (Some((delimiter, at)), _) => {
+                let (opener, expected) = match delimiter {
                     Delimiter::Parenthesis => ("(", ')'),
                     Delimiter::Bracket => ("[", ']'),
                     Delimiter::Template => ("${", '}'),
                     _ => ("{", '}'),
                 };
                 let line = self.line_of(*at);
-                let detail = format!("The {opener} of line {line} must be closed by {wanted} before this {closer}.");
+                let detail = format!("The {opener} of line {line} must be closed by {expected} before this {closer}.");
                 return Err(Problem::new(span, "Unexpected closing bracket", detail));
             }
         }
@@ -272,14 +273,14 @@ impl Scanner<'_> {
             let rest = rest.strip_prefix('~').unwrap_or(rest).trim_start();
             let word = &rest[..rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len())];
             let depth = self.open.len();
-            let ends = match word {
+            let opening_keyword = match word {
                 "if" => return self.directive("if"),
                 "for" => return self.directive("for"),
                 "endif" => Some("if"),
                 "endfor" => Some("for"),
                 _ => None,
             };
-            if let Some(begin) = ends {
+            if let Some(begin) = opening_keyword {
                 let last = self.directives.last().filter(|(at, known, _)| *at == depth && *known == begin);
                 if last.is_none() {
                     let detail = format!("This %{{ {word} }} has no matching %{{ {begin} }}.");
@@ -323,10 +324,10 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn unclosed(&self, opened: Delimiter, at: usize) -> Problem {
+    fn unclosed(&self, delimiter: Delimiter, at: usize) -> Problem {
         let end = self.text.len();
         let line = self.line_of(at);
-        match opened {
+        match delimiter {
             Delimiter::Quote => {
                 let detail = format!(
                     "No closing marker was found for the string: the quote that opens in line {line} is never closed."
@@ -359,7 +360,7 @@ impl Scanner<'_> {
             Delimiter::Brace { .. } => {
                 let detail = "There is no closing brace for this block before the end of the file.";
                 let problem = Problem::new(Span::new(at, at + 1), UNCLOSED_BLOCK, detail);
-                match self.suspect {
+                match self.misindented_block {
                     Some((first, closer)) => {
                         let head = self
                             .source

@@ -46,7 +46,7 @@ struct Lines {
 const CHECKPOINT_INTERVAL: usize = 2_048;
 
 impl Lines {
-    fn of(text: &str) -> Self {
+    fn index(text: &str) -> Self {
         let mut lines = Self { starts: Vec::new(), checkpoints: Vec::new() };
         let mut start = 0;
         for line in text.split_inclusive('\n') {
@@ -75,7 +75,7 @@ impl<'a> File<'a> {
     }
 
     fn lines(&self) -> &Lines {
-        self.lines.get_or_init(|| Lines::of(self.text))
+        self.lines.get_or_init(|| Lines::index(self.text))
     }
 
     /// Line and column of a byte offset.

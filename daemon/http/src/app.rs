@@ -63,10 +63,10 @@ pub trait Control: Send + Sync {
     async fn set_servers(&self, addresses: Vec<String>) -> Result<(), String>;
     /// When the agent started.
     fn started_at(&self) -> nomadd_model::Time;
-    /// The metrics in Prometheus' text format, including the gauges in `read`.
-    fn prometheus(&self, read: &[Gauge]) -> String;
-    /// The metrics in Nomad's JSON format, including the gauges in `read`.
-    fn metrics(&self, read: &[Gauge]) -> nomadd_model::MetricsSummary;
+    /// The metrics in Prometheus' text format, including the given `gauges`.
+    fn prometheus(&self, gauges: &[Gauge]) -> String;
+    /// The metrics in Nomad's JSON format, including the given `gauges`.
+    fn metrics(&self, gauges: &[Gauge]) -> nomadd_model::MetricsSummary;
 }
 
 /// A gauge that is sampled when metrics are requested.

@@ -47,7 +47,7 @@ impl Authorization {
         if self.acl.is_management() || (namespace != "*" && self.allows(namespace, capabilities)) {
             return Ok(());
         }
-        Err(denied(format_args!("{} in namespace {namespace:?}", decide::either(capabilities))))
+        Err(denied(format_args!("{} in namespace {namespace:?}", decide::describe_capabilities(capabilities))))
     }
 
     /// Whether the caller has one of the capabilities in the namespace.
@@ -126,7 +126,7 @@ pub(crate) async fn enforce(
     }
     let subject = match rule {
         _ if req.access.acl.is_management() => Subject::default(),
-        Access::Of(Object::Allocation, [Capability::ReadJob]) if is_of_callers_node(app, &req.access, name) => {
+        Access::Of(Object::Allocation, [Capability::ReadJob]) if caller_node_runs_job(app, &req.access, name) => {
             return Ok(None);
         }
         Access::Of(object, capabilities) => {
@@ -142,13 +142,13 @@ pub(crate) async fn enforce(
 
 /// Whether the caller is a node that runs this allocation's job. Such a node watches the allocation in order to migrate
 /// its data.
-fn is_of_callers_node(app: &App, caller: &Authorization, id: &str) -> bool {
+fn caller_node_runs_job(app: &App, caller: &Authorization, id: &str) -> bool {
     let (Some(node), Some(server), Ok(id)) = (caller.grant.node, &app.server, id.parse()) else { return false };
     let state = server.state();
     state.allocation(id).is_some_and(|requested| {
         state
             .allocations_by_node(node)
-            .any(|own| (&own.namespace, &own.job_id) == (&requested.namespace, &requested.job_id))
+            .any(|local| (&local.namespace, &local.job_id) == (&requested.namespace, &requested.job_id))
     })
 }
 
@@ -157,7 +157,7 @@ fn subject_of(app: &App, object: Object, id: &str) -> Result<Subject, ApiError> 
     let state = app.server.as_ref().map(nomadd_server::Server::state);
     let subject =
         |namespace: &Text, job: &Text| Subject { namespace: namespace.clone(), job: job.clone(), name: id.into() };
-    let (found, missing) = match object {
+    let (found, kind) = match object {
         Object::Allocation => {
             let id = id.parse().unwrap_or_default();
             let stored = state.as_ref().and_then(|state| state.allocation(id));
@@ -177,7 +177,7 @@ fn subject_of(app: &App, object: Object, id: &str) -> Result<Subject, ApiError> 
             (found.map(|found| subject(&found.namespace, &found.job_id)), "deployment")
         }
     };
-    found.ok_or_else(|| ApiError::not_found(format!("{missing} not found")))
+    found.ok_or_else(|| ApiError::not_found(format!("{kind} not found")))
 }
 
 /// Authorizes `alloc exec` in a task on this node. Without file system isolation, it also needs `alloc-node-exec`.

@@ -26,18 +26,18 @@ pub async fn query<T>(
     keys: &[WatchKey],
     read: impl Fn(&Arc<State>) -> Result<(u64, T), ApiError>,
 ) -> Result<(Meta, T), ApiError> {
-    let seen = req.index()?;
+    let min_index = req.index()?;
     let wait = req.wait()?;
     app.check_region(req.text("region"))?;
     let server = app.server()?;
-    let meta = |index: u64| Meta::of(server, req, index);
+    let meta = |index: u64| Meta::new(server, req, index);
     let read = || {
         let state = server.state();
         let (index, value) = read(&state)?;
         // Restored data counts as new, whenever it was written.
         Ok::<_, ApiError>((index.max(state.oldest_table_index()), value))
     };
-    if seen == 0 {
+    if min_index == 0 {
         let (index, value) = read()?;
         return Ok((meta(index), value));
     }
@@ -45,12 +45,12 @@ pub async fn query<T>(
     loop {
         let watcher = server.watch(keys.iter().cloned());
         let (index, value) = read()?;
-        if index > seen || Instant::now() >= deadline {
+        if index > min_index || Instant::now() >= deadline {
             return Ok((meta(index), value));
         }
         let wait = async move {
             // After a timeout, the next iteration returns the current data.
-            let _time_is_up = tokio::time::timeout_at(deadline, watcher.changed()).await;
+            let _timed_out = tokio::time::timeout_at(deadline, watcher.changed()).await;
         };
         req.wait_or_park(deadline, wait).await;
     }
@@ -65,14 +65,14 @@ pub async fn long_query<T: Send + 'static>(
     tables: &'static [Table],
     read: impl Fn(&State) -> Result<(u64, T), ApiError> + Send + Sync + 'static,
 ) -> Result<(Meta, Arc<State>, T), ApiError> {
-    let seen = req.index()?;
+    let min_index = req.index()?;
     let wait = req.wait()?;
     app.check_region(req.text("region"))?;
     let server = app.server()?;
     let deadline = deadline(app, req, wait);
     let read = Arc::new(read);
     loop {
-        let next = Instant::now() + MIN_SCAN_INTERVAL;
+        let next_scan = Instant::now() + MIN_SCAN_INTERVAL;
         let scan = {
             let (read, server) = (Arc::clone(&read), server.clone());
             // The snapshot is taken when the job runs, so queued jobs do not pin an old state.
@@ -84,8 +84,8 @@ pub async fn long_query<T: Send + 'static>(
         let (state, index, value) = app.cache.scan_pool.run(scan).await.map_err(ApiError::internal)??;
         // Restored data counts as new, whenever it was written.
         let index = index.max(state.oldest_table_index());
-        if seen == 0 || index > seen || Instant::now() >= deadline {
-            return Ok((Meta::of(server, req, index), state, value));
+        if min_index == 0 || index > min_index || Instant::now() >= deadline {
+            return Ok((Meta::new(server, req, index), state, value));
         }
         let scanned_at = max_index(&state, tables);
         // Do not pin an old state while waiting.
@@ -93,7 +93,7 @@ pub async fn long_query<T: Send + 'static>(
         let (server, cache) = (server.clone(), Arc::clone(&app.cache));
         let wait = async move {
             wait_for_round(&server, &cache, tables, scanned_at, deadline).await;
-            tokio::time::sleep_until(next.min(deadline)).await;
+            tokio::time::sleep_until(next_scan.min(deadline)).await;
         };
         req.wait_or_park(deadline, wait).await;
     }
@@ -110,12 +110,12 @@ fn deadline(app: &App, req: &ApiRequest, wait: Duration) -> Instant {
 ///
 /// With many watchers, wake-ups are throttled into rounds.
 pub async fn changed(app: &App, req: &ApiRequest, tables: &'static [Table]) -> Result<(Meta, Arc<State>), ApiError> {
-    let seen = req.index()?;
+    let min_index = req.index()?;
     let wait = req.wait()?;
     app.check_region(req.text("region"))?;
     let server = app.server()?;
-    let meta = |index: u64| Meta::of(server, req, index);
-    if seen == 0 || max_index(&server.state(), tables) > seen {
+    let meta = |index: u64| Meta::new(server, req, index);
+    if min_index == 0 || max_index(&server.state(), tables) > min_index {
         let state = server.state();
         return Ok((meta(max_index(&state, tables)), state));
     }
@@ -123,7 +123,8 @@ pub async fn changed(app: &App, req: &ApiRequest, tables: &'static [Table]) -> R
     // A request that was parked has already waited for its round.
     if req.replayed_deadline().is_none() {
         let (server, cache) = (server.clone(), Arc::clone(&app.cache));
-        req.wait_or_park(deadline, async move { wait_for_round(&server, &cache, tables, seen, deadline).await }).await;
+        req.wait_or_park(deadline, async move { wait_for_round(&server, &cache, tables, min_index, deadline).await })
+            .await;
     }
     let state = server.state();
     Ok((meta(max_index(&state, tables)), state))
@@ -134,16 +135,16 @@ pub fn max_index(state: &State, tables: &[Table]) -> u64 {
     tables.iter().map(|table| state.table_index(*table)).max().unwrap_or(0)
 }
 
-/// Waits until a table is newer than `seen` and the throttle lets this watcher respond, or until the deadline.
-async fn wait_for_round(server: &Server, cache: &Cache, tables: &[Table], seen: u64, deadline: Instant) {
+/// Waits until a table is newer than `min_index` and the throttle lets this watcher respond, or until the deadline.
+async fn wait_for_round(server: &Server, cache: &Cache, tables: &[Table], min_index: u64, deadline: Instant) {
     let throttle = cache.throttle.join();
     loop {
         let watcher = server.watch(tables.iter().copied().map(WatchKey::Table));
-        let late = Instant::now() >= deadline;
-        if late {
+        let timed_out = Instant::now() >= deadline;
+        if timed_out {
             return;
         }
-        if max_index(&server.state(), tables) > seen {
+        if max_index(&server.state(), tables) > min_index {
             let Some(next) = throttle.next_round() else { return };
             // Changes need not wake this watcher before its round.
             drop(watcher);
@@ -151,7 +152,7 @@ async fn wait_for_round(server: &Server, cache: &Cache, tables: &[Table], seen: 
             continue;
         }
         // After a timeout, the next iteration returns.
-        let _time_is_up = tokio::time::timeout_at(deadline, watcher.changed()).await;
+        let _timed_out = tokio::time::timeout_at(deadline, watcher.changed()).await;
     }
 }
 
@@ -163,20 +164,20 @@ pub async fn list(
     req: &ApiRequest,
     name: &str,
     tables: &'static [Table],
-    make: impl FnOnce(&State) -> Result<CachedBody, ApiError>,
+    build: impl FnOnce(&State) -> Result<CachedBody, ApiError>,
 ) -> ApiResult {
     let (mut meta, state) = changed(app, req, tables).await?;
-    let made = app.cache.get(&key(name, req.access.cache_key, &req.parameters), meta.index, || make(&state))?;
-    meta.next_token = made.next;
-    response::read_bytes(&meta, made.bytes)
+    let body = app.cache.get(&key(name, req.access.cache_key, &req.parameters), meta.index, || build(&state))?;
+    meta.next_token = body.next;
+    response::read_bytes(&meta, body.bytes)
 }
 
 /// The cache key: the list's name, the caller's ACL rules, and the parameters except those that control blocking.
 /// Values are quoted, so that none can imitate another parameter.
-pub fn key(name: &str, rules: u64, parameters: &[(String, String)]) -> String {
-    let waits = |name: &str| matches!(name, "index" | "wait" | "stale" | "region" | "consistent");
-    let asked: Vec<_> = parameters.iter().filter(|(name, _)| !waits(name)).collect();
-    format!("{name} {rules} {asked:?}")
+pub fn key(name: &str, acl_key: u64, parameters: &[(String, String)]) -> String {
+    let is_blocking_parameter = |name: &str| matches!(name, "index" | "wait" | "stale" | "region" | "consistent");
+    let relevant: Vec<_> = parameters.iter().filter(|(name, _)| !is_blocking_parameter(name)).collect();
+    format!("{name} {acl_key} {relevant:?}")
 }
 
 /// Serializes a page for the cache.

@@ -55,7 +55,7 @@ pub(crate) struct IndexedCache<T> {
 /// The response caches, the watch throttle, and the pool for expensive reads.
 #[derive(Debug)]
 pub struct Cache {
-    answers: IndexedCache<CachedBody>,
+    bodies: IndexedCache<CachedBody>,
     /// The allocation IDs of long lists.
     pub(crate) allocations: IndexedCache<allocations::Selection>,
     /// The pages of `/v1/jobs/statuses`.
@@ -69,7 +69,7 @@ pub struct Cache {
 impl Default for Cache {
     fn default() -> Self {
         Self {
-            answers: IndexedCache::default(),
+            bodies: IndexedCache::default(),
             allocations: IndexedCache::default(),
             statuses: IndexedCache::default(),
             throttle: WatchThrottle::default(),
@@ -83,9 +83,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Cache {
-    /// Returns the body for `key` at `index`, building it with `make` on a miss.
-    pub fn get<E>(&self, key: &str, index: u64, make: impl FnOnce() -> Result<CachedBody, E>) -> Result<CachedBody, E> {
-        self.answers.get(key, index, |_| make())
+    /// Returns the body for `key` at `index`, building it with `build` on a miss.
+    pub fn get<E>(
+        &self,
+        key: &str,
+        index: u64,
+        build: impl FnOnce() -> Result<CachedBody, E>,
+    ) -> Result<CachedBody, E> {
+        self.bodies.get(key, index, |_| build())
     }
 }
 
@@ -96,26 +101,26 @@ impl<T> Default for IndexedCache<T> {
 }
 
 impl<T: Cacheable> IndexedCache<T> {
-    /// Returns the value for `key` at `index`. On a miss, `make` builds it and receives the value cached for another
+    /// Returns the value for `key` at `index`. On a miss, `build` builds it and receives the value cached for another
     /// index, if any.
-    pub(crate) fn get<E>(&self, key: &str, index: u64, make: impl FnOnce(Option<&T>) -> Result<T, E>) -> Result<T, E> {
+    pub(crate) fn get<E>(&self, key: &str, index: u64, build: impl FnOnce(Option<&T>) -> Result<T, E>) -> Result<T, E> {
         if key.len() > MAX_KEY_BYTES {
-            return make(None);
+            return build(None);
         }
         let slot = self.slot(key);
         let mut cached = lock(&slot);
         match &*cached {
-            Some((of, made)) if *of == index => return Ok(made.clone()),
+            Some((cached_index, value)) if *cached_index == index => return Ok(value.clone()),
             // A newer value is cached: serve this late request without replacing it.
-            Some((of, newer)) if *of > index => return make(Some(newer)),
+            Some((cached_index, newer)) if *cached_index > index => return build(Some(newer)),
             _ => {}
         }
-        let made = make(cached.as_ref().map(|(_, older)| older))?;
+        let value = build(cached.as_ref().map(|(_, older)| older))?;
         // An evicted entry's memory is freed when its last reader drops it.
-        *cached = Some((index, made.clone())).filter(|(_, made)| made.size() <= T::MAX_ENTRY_BYTES);
+        *cached = Some((index, value.clone())).filter(|(_, value)| value.size() <= T::MAX_ENTRY_BYTES);
         drop(cached);
-        self.trim(made.size());
-        Ok(made)
+        self.trim(value.size());
+        Ok(value)
     }
 
     fn slot(&self, key: &str) -> Slot<T> {
@@ -136,7 +141,7 @@ impl<T: Cacheable> IndexedCache<T> {
         }
         let mut slots = lock(&self.slots);
         let size =
-            |slot: &Slot<T>| slot.try_lock().map_or(0, |cached| cached.as_ref().map_or(0, |(_, made)| made.size()));
+            |slot: &Slot<T>| slot.try_lock().map_or(0, |cached| cached.as_ref().map_or(0, |(_, value)| value.size()));
         if slots.values().map(size).sum::<usize>() > T::MAX_TOTAL_BYTES {
             slots.clear();
         }
@@ -189,7 +194,7 @@ mod tests {
         for number in 0..20 {
             cache.get(&format!("list {number}"), 1, || made(&large)).unwrap();
         }
-        let slots = lock(&cache.answers.slots);
+        let slots = lock(&cache.bodies.slots);
         let cached: usize = slots.values().map(|slot| lock(slot).as_ref().map_or(0, |(_, made)| made.size())).sum();
         assert!(cached <= CachedBody::MAX_TOTAL_BYTES, "{cached} bytes");
     }

@@ -62,7 +62,7 @@ impl ApiError {
 
     /// Adds query metadata headers, so that a client can block on a 404.
     #[must_use]
-    pub fn of(mut self, meta: &Meta) -> Self {
+    pub fn with_meta(mut self, meta: &Meta) -> Self {
         self.meta = Some(meta.clone());
         self
     }

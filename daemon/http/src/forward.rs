@@ -124,21 +124,21 @@ pub struct ConnectionPool(Mutex<BTreeMap<Peer, Vec<SendRequest<Body>>>>);
 impl ConnectionPool {
     fn take(&self, peer: &Peer) -> Option<SendRequest<Body>> {
         let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let waiting = idle.get_mut(peer)?;
-        waiting.retain(|sender| !sender.is_closed());
-        let at = waiting.iter().position(SendRequest::is_ready)?;
-        Some(waiting.swap_remove(at))
+        let senders = idle.get_mut(peer)?;
+        senders.retain(|sender| !sender.is_closed());
+        let at = senders.iter().position(SendRequest::is_ready)?;
+        Some(senders.swap_remove(at))
     }
     fn put(&self, peer: &Peer, sender: SendRequest<Body>) {
         let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let waiting = idle.entry(peer.clone()).or_default();
-        if waiting.len() < MAX_IDLE_CONNECTIONS {
-            waiting.push(sender);
+        let senders = idle.entry(peer.clone()).or_default();
+        if senders.len() < MAX_IDLE_CONNECTIONS {
+            senders.push(sender);
         }
         // Drop closed connections, and with them the peers that have gone.
-        idle.retain(|_, waiting| {
-            waiting.retain(|sender| !sender.is_closed());
-            !waiting.is_empty()
+        idle.retain(|_, senders| {
+            senders.retain(|sender| !sender.is_closed());
+            !senders.is_empty()
         });
     }
 }
@@ -238,8 +238,8 @@ async fn deliver(
     mut request: Request<Body>,
     hops: u8,
 ) -> Result<Routed, ApiError> {
-    let ours = prepare(&mut request, hops);
-    let mut resend = copy_of_read(&request).filter(|_| ours.is_none());
+    let client_upgrade = prepare(&mut request, hops);
+    let mut resend = copy_of_read(&request).filter(|_| client_upgrade.is_none());
     let mut deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let peer = match destination {
@@ -251,7 +251,7 @@ async fn deliver(
         };
         let reason = match peer {
             Ok(Peer::Here) => {
-                let upgrade = ours;
+                let upgrade = client_upgrade;
                 if let Some(upgrade) = upgrade {
                     request.extensions_mut().insert(upgrade);
                 }
@@ -259,7 +259,7 @@ async fn deliver(
             }
             Ok(peer) => match send(app, forwarder, destination, &peer, request).await {
                 Ok(SendOutcome::Response(response)) => {
-                    return Ok(Routed::Forwarded(relay_response(app, response, ours)));
+                    return Ok(Routed::Forwarded(relay_response(app, response, client_upgrade)));
                 }
                 Ok(SendOutcome::Unsent(unsent, reason)) => {
                     request = unsent;
@@ -313,10 +313,10 @@ async fn send(
     peer: &Peer,
     request: Request<Body>,
 ) -> Result<SendOutcome, ApiError> {
-    let mut gone = std::pin::pin!(leader_lost(forwarder, destination, peer));
+    let mut leader_changed = std::pin::pin!(leader_lost(forwarder, destination, peer));
     let opened = tokio::select! {
         opened = sender(app, forwarder, peer) => opened,
-        reason = &mut gone => Err(reason),
+        reason = &mut leader_changed => Err(reason),
     };
     let mut sender = match opened {
         Ok(sender) => sender,
@@ -324,7 +324,7 @@ async fn send(
     };
     let sent = tokio::select! {
         sent = sender.try_send_request(request) => sent,
-        reason = &mut gone => return Err(unknown_outcome(reason)),
+        reason = &mut leader_changed => return Err(unknown_outcome(reason)),
     };
     match sent {
         Ok(response) => {
@@ -376,7 +376,7 @@ async fn sender(app: &App, forwarder: &Arc<dyn Forwarder>, peer: &Peer) -> Resul
 /// Rewrites a received request for forwarding, and returns the caller's side of an upgrade.
 fn prepare(request: &mut Request<Body>, hops: u8) -> Option<hyper::upgrade::OnUpgrade> {
     let upgrades = request.headers().contains_key(header::UPGRADE);
-    let ours = upgrades.then(|| hyper::upgrade::on(&mut *request));
+    let client_upgrade = upgrades.then(|| hyper::upgrade::on(&mut *request));
     let headers = request.headers_mut();
     // `Origin` was checked here; the next agent's configuration may not allow it.
     for name in [header::EXPECT, header::TE, header::TRAILER, header::PROXY_AUTHORIZATION, header::ORIGIN] {
@@ -393,22 +393,22 @@ fn prepare(request: &mut Request<Body>, hops: u8) -> Option<hyper::upgrade::OnUp
     if let Some(path) = request.uri().path_and_query().cloned() {
         *request.uri_mut() = path.into();
     }
-    ours
+    client_upgrade
 }
 
 /// Converts the peer's response. After an upgrade, it proxies bytes in both directions.
 fn relay_response(
     app: &App,
     mut response: Response<Incoming>,
-    ours: Option<hyper::upgrade::OnUpgrade>,
+    client_upgrade: Option<hyper::upgrade::OnUpgrade>,
 ) -> Response<Body> {
-    if let (Some(ours), StatusCode::SWITCHING_PROTOCOLS) = (ours, response.status()) {
-        let theirs = hyper::upgrade::on(&mut response);
+    if let (Some(client_upgrade), StatusCode::SWITCHING_PROTOCOLS) = (client_upgrade, response.status()) {
+        let peer_upgrade = hyper::upgrade::on(&mut response);
         app.runtime.tasks.spawn(TaskKind::Request, async move {
-            if let (Ok(ours), Ok(theirs)) = tokio::join!(ours, theirs) {
-                let (mut ours, mut theirs) = (TokioIo::new(ours), TokioIo::new(theirs));
+            if let (Ok(client_upgrade), Ok(peer_upgrade)) = tokio::join!(client_upgrade, peer_upgrade) {
+                let (mut client_upgrade, mut peer_upgrade) = (TokioIo::new(client_upgrade), TokioIo::new(peer_upgrade));
                 // Either side may close at any time, which also ends the other.
-                let _ended = tokio::io::copy_bidirectional(&mut ours, &mut theirs).await;
+                let _ended = tokio::io::copy_bidirectional(&mut client_upgrade, &mut peer_upgrade).await;
             }
         });
         return response.map(|_| Body::empty());
@@ -437,29 +437,29 @@ fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
 /// The node that a request refers to.
 fn node_ref(app: &App, path: &str, query: &str) -> NodeRef {
     if route::is_action(path) {
-        return of_allocation(app, parameter(query, "allocID").unwrap_or_default());
+        return node_ref_for_allocation(app, parameter(query, "allocID").unwrap_or_default());
     }
     let checks =
         || path.strip_prefix("/v1/").filter(|rest| rest.starts_with("allocation/") && rest.ends_with("/checks"));
     let Some(rest) = path.strip_prefix("/v1/client/").or_else(checks) else {
-        let of_agent = path.starts_with("/v1/agent/") || path == "/v1/metrics";
-        return if of_agent { named_node(app, query) } else { NodeRef::NoNode };
+        let is_agent_path = path.starts_with("/v1/agent/") || path == "/v1/metrics";
+        return if is_agent_path { named_node(app, query) } else { NodeRef::NoNode };
     };
     let mut parts = rest.split('/');
     let id = match (parts.next(), parts.next(), parts.next()) {
         (Some("allocation"), Some(id), _) | (Some("fs"), Some(_), Some(id)) => id,
         _ => return named_node(app, query),
     };
-    of_allocation(app, id)
+    node_ref_for_allocation(app, id)
 }
 
-fn of_allocation(app: &App, id: &str) -> NodeRef {
+fn node_ref_for_allocation(app: &App, id: &str) -> NodeRef {
     let Ok(id) = id.parse::<AllocationId>() else { return NodeRef::Unknown };
     if app.client.as_ref().is_some_and(|client| client.allocation_status(id).is_ok()) {
         return NodeRef::ThisNode;
     }
     match app.server.as_ref().and_then(|server| server.state().allocation(id).map(|found| found.node_id)) {
-        Some(node) => of_node(app, node),
+        Some(node) => node_ref_for_id(app, node),
         None => NodeRef::Unknown,
     }
 }
@@ -467,15 +467,15 @@ fn of_allocation(app: &App, id: &str) -> NodeRef {
 fn named_node(app: &App, query: &str) -> NodeRef {
     match parameter(query, "node_id").filter(|id| !id.is_empty()).map(str::parse::<NodeId>) {
         None => NodeRef::NoNode,
-        Some(Ok(id)) => of_node(app, id),
+        Some(Ok(id)) => node_ref_for_id(app, id),
         // The handler rejects a malformed ID.
         Some(Err(_)) => NodeRef::ThisNode,
     }
 }
 
-fn of_node(app: &App, id: NodeId) -> NodeRef {
+fn node_ref_for_id(app: &App, id: NodeId) -> NodeRef {
     match app.client.as_ref().map(nomadd_client::Client::node_id) {
-        Some(own) if own == id => NodeRef::ThisNode,
+        Some(local_id) if local_id == id => NodeRef::ThisNode,
         _ => NodeRef::Node(id),
     }
 }

@@ -4,26 +4,29 @@ use nomadd_model::InvalidId;
 
 use crate::error::ApiError;
 
-/// Parses a full ID, and rejects a short one with Nomad's message. `what` names the object type in that message.
-pub fn parse<T: std::str::FromStr<Err = InvalidId>>(text: &str, what: &str) -> Result<T, ApiError> {
+/// Parses a full ID, and rejects a short one with Nomad's message. `kind` names the object type in that message.
+pub fn parse<T: std::str::FromStr<Err = InvalidId>>(text: &str, kind: &str) -> Result<T, ApiError> {
     match text.parse() {
         Ok(id) if !text.is_empty() => Ok(id),
         Err(InvalidId::Form(_)) => {
-            Err(ApiError::internal(format!("{what} lookup failed: invalid UUID {text:?}: it must be hexadecimal")))
+            Err(ApiError::internal(format!("{kind} lookup failed: invalid UUID {text:?}: it must be hexadecimal")))
         }
-        _ => Err(ApiError::internal(format!("{what} lookup failed: index error: UUID must be 36 characters"))),
+        _ => Err(ApiError::internal(format!("{kind} lookup failed: index error: UUID must be 36 characters"))),
     }
 }
 
 /// Validates an ID prefix: hexadecimal and of even length, ignoring dashes. Returns its hexadecimal digits.
-pub fn prefix(text: &str, what: &str) -> Result<String, ApiError> {
+pub fn prefix(text: &str, kind: &str) -> Result<String, ApiError> {
     let hex: String = text.chars().filter(|c| *c != '-').collect();
-    let wrong = |reason: String| ApiError::internal(format!("{what} lookup failed: index error: {reason}"));
+    let lookup_error = |reason: String| ApiError::internal(format!("{kind} lookup failed: index error: {reason}"));
     if hex.len() % 2 == 1 {
-        return Err(wrong("Input (without hyphens) must be even length".into()));
+        return Err(lookup_error("Input (without hyphens) must be even length".into()));
     }
     if let Some(bad) = hex.chars().find(|c| !c.is_ascii_hexdigit()) {
-        return Err(wrong(format!("Invalid UUID: encoding/hex: invalid byte: U+{:04X} {bad:?}", u32::from(bad))));
+        return Err(lookup_error(format!(
+            "Invalid UUID: encoding/hex: invalid byte: U+{:04X} {bad:?}",
+            u32::from(bad)
+        )));
     }
     Ok(hex.to_ascii_lowercase())
 }

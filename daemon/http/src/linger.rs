@@ -40,7 +40,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Drop for Lingering<S> {
                 io::Result::Ok(())
             };
             // A peer that does not close in time is reset.
-            let _either = tokio::time::timeout(LINGER, end).await;
+            let _best_effort = tokio::time::timeout(LINGER, end).await;
         });
     }
 }

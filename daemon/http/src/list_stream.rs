@@ -31,7 +31,7 @@ pub(crate) enum Format {
 
 impl Format {
     /// The format for the value of the `pretty` parameter.
-    pub(crate) fn of(pretty: bool) -> Self {
+    pub(crate) fn from_pretty(pretty: bool) -> Self {
         if pretty { Self::Pretty } else { Self::Compact }
     }
     /// Serializes one entry, indented for its place in the list.
@@ -56,7 +56,7 @@ struct Remaining<K, W> {
     state: Weak<State>,
     keys: Arc<Vec<K>>,
     /// How many keys have been written or skipped.
-    done: usize,
+    position: usize,
     form: Format,
     write: W,
     stage: Stage,
@@ -73,16 +73,17 @@ enum Stage {
 }
 
 /// Returns the list as a streamed body. `write` serializes the entry for a key, or returns `None` if there is none.
-pub(crate) fn body<K, W>(tasks: &Tasks, state: Arc<State>, keys: Arc<Vec<K>>, form: Format, write: W) -> Body
+pub(crate) fn body<K, W>(tasks: &Tasks, state: Arc<State>, keys: Arc<Vec<K>>, format: Format, write: W) -> Body
 where
     K: Send + Sync + 'static,
     W: Fn(&State, &K) -> Option<serde_json::Result<Vec<u8>>> + Send + 'static,
 {
-    let rest = Remaining { state: Arc::downgrade(&state), keys, done: 0, form, write, stage: Stage::Before };
-    let (reader, gone) = oneshot::channel::<()>();
+    let rest =
+        Remaining { state: Arc::downgrade(&state), keys, position: 0, form: format, write, stage: Stage::Before };
+    let (reader, reader_dropped) = oneshot::channel::<()>();
     // The timeout runs in its own task. A stalled reader never polls the body, which would pin the state forever.
     tasks.spawn(TaskKind::Request, async move {
-        let _either = tokio::time::timeout(READ_TIMEOUT, gone).await;
+        let _timed_out = tokio::time::timeout(READ_TIMEOUT, reader_dropped).await;
         drop(state);
     });
     let chunks = stream::unfold((rest, reader), |(mut rest, reader)| async move {
@@ -105,12 +106,12 @@ impl<K, W: Fn(&State, &K) -> Option<serde_json::Result<Vec<u8>>>> Remaining<K, W
         let [none, first, between, last] = self.form.delimiters();
         let mut chunk = Vec::with_capacity(CHUNK_BYTES + (4 << 10));
         while chunk.len() < CHUNK_BYTES {
-            let Some(key) = self.keys.get(self.done) else {
+            let Some(key) = self.keys.get(self.position) else {
                 chunk.extend_from_slice(if self.stage == Stage::Before { none } else { last });
                 self.stage = Stage::Done;
                 break;
             };
-            self.done += 1;
+            self.position += 1;
             match (self.write)(&state, key) {
                 None => {}
                 Some(Ok(entry)) => {
@@ -140,23 +141,24 @@ mod tests {
     }
 
     /// The chunks of a list of the even numbers below a limit.
-    fn chunks(limit: u32, form: Format) -> Vec<Bytes> {
+    fn chunks(limit: u32, format: Format) -> Vec<Bytes> {
         let state = Arc::new(State::new());
-        let write = |_: &State, number: &u32| (number & 1 == 0).then(|| form.entry(&entry(*number)));
+        let write = |_: &State, number: &u32| (number & 1 == 0).then(|| format.entry(&entry(*number)));
         let keys = Arc::new((0..limit).collect());
-        let mut rest = Remaining { state: Arc::downgrade(&state), keys, done: 0, form, write, stage: Stage::Before };
+        let mut rest =
+            Remaining { state: Arc::downgrade(&state), keys, position: 0, form: format, write, stage: Stage::Before };
         std::iter::from_fn(|| rest.chunk()).map(Result::unwrap).collect()
     }
 
     #[test]
     fn a_streamed_list_has_bounded_chunks_and_the_same_json() {
-        for (form, pretty) in [(Format::Compact, false), (Format::Pretty, true)] {
+        for (format, pretty) in [(Format::Compact, false), (Format::Pretty, true)] {
             for limit in [0, 1, 2, 3, 20_000] {
-                let chunks = chunks(limit, form);
+                let chunks = chunks(limit, format);
                 assert!(chunks.iter().all(|chunk| chunk.len() < CHUNK_BYTES + (1 << 10)));
                 let whole: Vec<Value> = (0..limit).step_by(2).map(entry).collect();
                 let expected = response::text(&whole, pretty).unwrap();
-                assert!(chunks.concat() == expected, "{limit} numbers, {form:?}");
+                assert!(chunks.concat() == expected, "{limit} numbers, {format:?}");
             }
         }
     }
@@ -164,11 +166,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stalled_reader_does_not_pin_the_state() {
         let (tasks, state) = (Tasks::new(), Arc::new(State::new()));
-        let held = Arc::downgrade(&state);
+        let weak_state = Arc::downgrade(&state);
         let mut body = body(&tasks, state, Arc::new(vec![1]), Format::Compact, |_, _| None);
-        assert_eq!(held.strong_count(), 1);
+        assert_eq!(weak_state.strong_count(), 1);
         tokio::time::sleep(2 * READ_TIMEOUT).await;
-        assert_eq!(held.strong_count(), 0);
+        assert_eq!(weak_state.strong_count(), 0);
         assert!(body.frame().await.is_some_and(|chunk| chunk.is_err()));
         assert!(body.frame().await.is_none());
     }

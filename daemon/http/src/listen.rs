@@ -44,7 +44,7 @@ const MAX_HEAD: usize = 64 << 10;
 const KEEPALIVE: u32 = 15;
 
 /// How long a connection over the per-client limit waits for another one to close.
-const GRACE: Duration = Duration::from_millis(200);
+const SLOT_WAIT: Duration = Duration::from_millis(200);
 /// The maximum number of connections that wait for a slot, across all clients.
 const MAX_WAITING: usize = 1024;
 
@@ -122,8 +122,8 @@ pub fn serve(app: App, listener: Listener, limits: Limits, encryption: Option<En
                     continue;
                 }
             };
-            let open = match clients.open(peer.ip()) {
-                Some(open) => Some(open),
+            let slot = match clients.open(peer.ip()) {
+                Some(slot) => Some(slot),
                 None if clients.waiting.available_permits() > 0 => None,
                 None => {
                     refuse(socket);
@@ -135,16 +135,16 @@ pub fn serve(app: App, listener: Listener, limits: Limits, encryption: Option<En
             let _unsupported = socket.set_nodelay(true);
             let encryption = encryption.clone();
             tasks.spawn(TaskKind::HttpConnection, async move {
-                let open = match open {
-                    Some(open) => Some(open),
-                    None => clients.open_soon(peer.ip()).await,
+                let slot = match slot {
+                    Some(slot) => Some(slot),
+                    None => clients.wait_for_slot(peer.ip()).await,
                 };
-                match open {
+                match slot {
                     None => refuse(socket),
-                    Some(_open) => match encryption {
-                        None => connection(socket, shared).await,
+                    Some(_slot) => match encryption {
+                        None => serve_connection(socket, shared).await,
                         // Boxed, because the handshake future is larger than that of an idle connection.
-                        Some(encryption) => Box::pin(encrypted(socket, encryption, limits.handshake, shared)).await,
+                        Some(encryption) => Box::pin(serve_tls(socket, encryption, limits.handshake, shared)).await,
                     },
                 }
             });
@@ -156,8 +156,9 @@ pub fn serve(app: App, listener: Listener, limits: Limits, encryption: Option<En
 const TLS_RECORD: u8 = 0x16;
 
 /// Serves HTTPS. A plain HTTP request gets an explanatory 400, as in Nomad.
-async fn encrypted(socket: TcpStream, encryption: Encryption, limit: Duration, shared: Arc<ListenerState>) {
-    const PLAIN: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
+async fn serve_tls(socket: TcpStream, encryption: Encryption, limit: Duration, shared: Arc<ListenerState>) {
+    const PLAINTEXT_RESPONSE: &[u8] =
+        b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
     let mut first = [0];
     if !matches!(tokio::time::timeout(limit, socket.peek(&mut first)).await, Ok(Ok(1))) {
         return;
@@ -166,7 +167,7 @@ async fn encrypted(socket: TcpStream, encryption: Encryption, limit: Duration, s
         // Read the request before closing; otherwise a TCP reset would discard the response.
         let reject = async {
             let mut socket = socket;
-            socket.write_all(PLAIN).await?;
+            socket.write_all(PLAINTEXT_RESPONSE).await?;
             socket.shutdown().await?;
             let mut rest = [0; 4096];
             while socket.read(&mut rest).await? > 0 {}
@@ -179,7 +180,7 @@ async fn encrypted(socket: TcpStream, encryption: Encryption, limit: Duration, s
     let handshake = tokio_rustls::TlsAcceptor::from(config).accept(socket);
     match tokio::time::timeout(limit, handshake).await {
         Ok(Ok(stream)) => tokio::select! {
-            () = connection(stream, shared) => {}
+            () = serve_connection(stream, shared) => {}
             () = trust.revoked() => {}
         },
         Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
@@ -203,12 +204,12 @@ pub fn is_valid_header(name: &str, value: &str) -> bool {
 /// Serves the API on one byte stream, such as a tunnel from another agent, until it closes.
 pub async fn serve_stream(app: App, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
     let stream = Lingering::new(stream, app.runtime.tasks.clone());
-    connection(stream, ListenerState::new(app)).await;
+    serve_connection(stream, ListenerState::new(app)).await;
 }
 
 /// Serves one connection of the Task API, which needs a valid token even while ACLs are off.
 pub async fn serve_task_api(app: App, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
-    connection(stream, Arc::new(ListenerState { response_headers: headers(&app), app, needs_token: true })).await;
+    serve_connection(stream, Arc::new(ListenerState { response_headers: headers(&app), app, needs_token: true })).await;
 }
 
 async fn require_token(app: &App, secret: &str) -> Result<(), ApiError> {
@@ -234,7 +235,7 @@ impl ListenerState {
 }
 
 /// Serves one connection.
-async fn connection(socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, shared: Arc<ListenerState>) {
+async fn serve_connection(socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, shared: Arc<ListenerState>) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
@@ -244,18 +245,18 @@ async fn connection(socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static
     park::serve(socket, http, move |request, park_handle| {
         let shared = Arc::clone(&shared);
         async move {
-            let zip = wants_gzip(request.headers());
-            let answered = async {
+            let gzip = wants_gzip(request.headers());
+            let response_future = async {
                 let started = park_handle.as_ref().map_or_else(Instant::now, |park_handle| park_handle.started);
                 let (method, uri) = (request.method().clone(), request.uri().clone());
                 let response = handle(&shared, request, park_handle).await;
                 request_log::log(&method, &uri, response.status(), started.elapsed());
                 response
             };
-            if zip {
-                return compressed(answered).await;
+            if gzip {
+                return compressed(response_future).await;
             }
-            Ok::<_, Infallible>(answered.await)
+            Ok::<_, Infallible>(response_future.await)
         }
     })
     .await;
@@ -267,22 +268,24 @@ pub(crate) fn wants_gzip(headers: &HeaderMap) -> bool {
 }
 
 /// Compresses a response with gzip if that is worthwhile.
-async fn compressed(answered: impl Future<Output = Response<Body>> + Send) -> Result<Response<Body>, Infallible> {
+async fn compressed(
+    response_future: impl Future<Output = Response<Body>> + Send,
+) -> Result<Response<Body>, Infallible> {
     // Small responses gain nothing, and file, event and log streams must not be buffered.
-    let worth_it = SizeAbove::new(1024).and(KnownLength);
+    let predicate = SizeAbove::new(1024).and(KnownLength);
     let mut request = hyper::Request::new(());
     request.headers_mut().insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
-    let mut answered = Some(answered);
+    let mut response_future = Some(response_future);
     let inner = tower::service_fn(move |_| {
-        let answered = answered.take();
+        let response_future = response_future.take();
         async move {
-            Ok::<_, Infallible>(match answered {
-                Some(answered) => answered.await,
+            Ok::<_, Infallible>(match response_future {
+                Some(response_future) => response_future.await,
                 None => Response::default(),
             })
         }
     });
-    let mut service = Compression::new(inner).gzip(true).compress_when(worth_it);
+    let mut service = Compression::new(inner).gzip(true).compress_when(predicate);
     Ok(service.call(request).await?.map(Body::new))
 }
 
@@ -298,11 +301,11 @@ impl Predicate for KnownLength {
 
 /// Responds with 429 to a client that has too many connections, and closes the connection.
 fn refuse(socket: TcpStream) {
-    const ANSWER: &[u8] = b"HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: 73\r\nConnection: close\r\n\r\nToo many connections from this address (limits.http_max_conns_per_client)";
+    const RESPONSE: &[u8] = b"HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: 73\r\nConnection: close\r\n\r\nToo many connections from this address (limits.http_max_conns_per_client)";
     // Write directly, because the reactor has not yet seen the new socket as writable.
     let Ok(mut socket) = socket.into_std() else { return };
     // The response fits in the socket buffer. A client that does not read it sees the closed connection.
-    let _best_effort = socket.write(ANSWER);
+    let _best_effort = socket.write(RESPONSE);
     // Drain the input: closing with unread bytes would reset the connection and discard the response.
     let mut sink = [0; 4096];
     for _ in 0..16 {
@@ -317,7 +320,7 @@ struct Clients {
     max_per_client: usize,
     open: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
     /// Notified whenever a connection closes.
-    over: Arc<Notify>,
+    closed: Arc<Notify>,
     /// Limits the connections that wait for a slot.
     waiting: Arc<Semaphore>,
 }
@@ -328,23 +331,23 @@ impl Clients {
         Self {
             max_per_client,
             open: Arc::default(),
-            over: Arc::default(),
+            closed: Arc::default(),
             waiting: Arc::new(Semaphore::new(MAX_WAITING)),
         }
     }
     /// Waits briefly for a slot. Connections that the client has just closed still count until their tasks notice.
-    async fn open_soon(&self, peer: IpAddr) -> Option<ConnectionSlot> {
-        let _one_of_few = self.waiting.try_acquire().ok()?;
-        let until = Instant::now() + GRACE;
+    async fn wait_for_slot(&self, peer: IpAddr) -> Option<ConnectionSlot> {
+        let _permit = self.waiting.try_acquire().ok()?;
+        let deadline = Instant::now() + SLOT_WAIT;
         loop {
-            let over = self.over.notified();
-            tokio::pin!(over);
+            let closed = self.closed.notified();
+            tokio::pin!(closed);
             // Register first, so that a close just before the next check is not missed.
-            over.as_mut().enable();
+            closed.as_mut().enable();
             if let Some(open) = self.open(peer) {
                 return Some(open);
             }
-            tokio::time::timeout_at(until, over).await.ok()?;
+            tokio::time::timeout_at(deadline, closed).await.ok()?;
         }
     }
     fn open(&self, peer: IpAddr) -> Option<ConnectionSlot> {
@@ -367,7 +370,7 @@ impl Drop for ConnectionSlot {
             }
         }
         drop(open);
-        self.1.over.notify_waiters();
+        self.1.closed.notify_waiters();
     }
 }
 
@@ -385,27 +388,27 @@ fn is_cross_origin_write(
     response_headers: &[(HeaderName, HeaderValue)],
 ) -> bool {
     // Nomad also runs GC on a GET, which a page can trigger with an image tag and no `Origin`.
-    let collects = path.starts_with("/v1/client/")
+    let is_gc = path.starts_with("/v1/client/")
         && percent_encoding::percent_decode_str(path).decode_utf8_lossy().ends_with("/gc");
-    let Some(page) = headers.get(header::ORIGIN) else {
+    let Some(origin) = headers.get(header::ORIGIN) else {
         let site = headers.get("Sec-Fetch-Site");
-        return collects
+        return is_gc
             && site.map_or(headers.contains_key(header::REFERER), |site| site != "same-origin" && site != "none");
     };
     if response_headers
         .iter()
-        .any(|(name, value)| name == header::ACCESS_CONTROL_ALLOW_ORIGIN && (value == "*" || value == page))
+        .any(|(name, value)| name == header::ACCESS_CONTROL_ALLOW_ORIGIN && (value == "*" || value == origin))
     {
         return false;
     }
-    let reads = !collects && matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS);
+    let is_read = !is_gc && matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS);
     // An exec session also starts as a GET.
-    if reads && !headers.contains_key(header::UPGRADE) {
+    if is_read && !headers.contains_key(header::UPGRADE) {
         return false;
     }
-    let page = page.to_str().ok().and_then(|page| page.split_once("://"));
+    let origin = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    page.zip(host).is_none_or(|((_, page), host)| !page.eq_ignore_ascii_case(host))
+    origin.zip(host).is_none_or(|((_, origin), host)| !origin.eq_ignore_ascii_case(host))
 }
 
 /// Handles every request: origin check, forwarding, routing and response headers.
@@ -436,8 +439,8 @@ async fn handle(
     } else {
         None
     };
-    let of_client = parts.uri.path().starts_with("/v1/client/");
-    let answered = async {
+    let is_client_path = parts.uri.path().starts_with("/v1/client/");
+    let response_future = async {
         let path = percent_encoding::percent_decode_str(parts.uri.path())
             .decode_utf8()
             .map_err(|_| ApiError::bad_request("the path is not UTF-8"))?;
@@ -454,10 +457,10 @@ async fn handle(
         };
         route::handle(app, &path, req).await
     };
-    let mut response = answered.await.unwrap_or_else(ApiError::into_response);
+    let mut response = response_future.await.unwrap_or_else(ApiError::into_response);
     let headers = response.headers_mut();
     headers.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
-    if of_client {
+    if is_client_path {
         headers.append(header::VARY, HeaderValue::from_static("Origin"));
     }
     for (name, value) in response_headers {
@@ -487,8 +490,8 @@ mod tests {
         let (clients, peer) = (Clients::new(1), IpAddr::from([127, 0, 0, 1]));
         let first = clients.open(peer).unwrap();
         assert!(clients.open(peer).is_none());
-        let (second, ()) = tokio::join!(clients.open_soon(peer), async { drop(first) });
+        let (second, ()) = tokio::join!(clients.wait_for_slot(peer), async { drop(first) });
         assert!(second.is_some());
-        assert!(clients.open_soon(peer).await.is_none(), "the second one goes on");
+        assert!(clients.wait_for_slot(peer).await.is_none(), "the second connection still holds the slot");
     }
 }

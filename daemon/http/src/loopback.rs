@@ -22,22 +22,23 @@ const BUFFER: usize = 16 << 10;
 /// # Errors
 /// Returns the text of an unsuccessful response, or the transport error.
 pub async fn request(app: &App, method: Method, path: &str, body: &Value) -> Result<Value, String> {
-    let (near, far) = tokio::io::duplex(BUFFER);
-    app.runtime.tasks.spawn(TaskKind::Background, serve_stream(app.clone(), far));
-    let failed = |error: &dyn std::fmt::Display| format!("{path}: {error}");
+    let (client_end, server_end) = tokio::io::duplex(BUFFER);
+    app.runtime.tasks.spawn(TaskKind::Background, serve_stream(app.clone(), server_end));
+    let describe_error = |error: &dyn std::fmt::Display| format!("{path}: {error}");
     let text = if body.is_null() { String::new() } else { body.to_string() };
     let request = Request::builder().method(method).uri(path).header(header::HOST, "localhost");
     let token = app.client.as_ref().map(nomadd_client::Client::api_token).unwrap_or_default();
     let request = request.header("X-Nomad-Token", token.as_str()).body(Body::from(text));
-    let request = request.map_err(|error| failed(&error))?;
-    let answer =
-        nomadd_http1::send(near, request, nomadd_http1::Options::default()).await.map_err(|error| failed(&error))?;
-    let status = answer.status();
-    let bytes = axum::body::to_bytes(Body::new(answer.into_body()), MAX_RESPONSE_BYTES)
+    let request = request.map_err(|error| describe_error(&error))?;
+    let response = nomadd_http1::send(client_end, request, nomadd_http1::Options::default())
         .await
-        .map_err(|error| failed(&error))?;
+        .map_err(|error| describe_error(&error))?;
+    let status = response.status();
+    let bytes = axum::body::to_bytes(Body::new(response.into_body()), MAX_RESPONSE_BYTES)
+        .await
+        .map_err(|error| describe_error(&error))?;
     if !status.is_success() {
         return Err(format!("{path}: {status}: {}", String::from_utf8_lossy(&bytes).trim()));
     }
-    serde_json::from_slice(&bytes).map_err(|error| failed(&error))
+    serde_json::from_slice(&bytes).map_err(|error| describe_error(&error))
 }

@@ -29,7 +29,7 @@ pub struct Paging {
 
 impl Paging {
     /// Parses the parameters.
-    pub fn of(req: &ApiRequest) -> Result<Self, ApiError> {
+    pub fn from_request(req: &ApiRequest) -> Result<Self, ApiError> {
         let filter = match req.text("filter") {
             "" => None,
             text => Some(
@@ -70,13 +70,13 @@ impl Paging {
     pub fn passes<T: Serialize>(&self, object: &T, fields: &[&str]) -> Result<bool, ApiError> {
         let Some(filter) = &self.filter else { return Ok(true) };
         let mut value = Value::Object(filter.fields_of(object).map_err(ApiError::internal)?);
-        fill(&mut value, fields, |field| filter.uses_field(field));
-        let decided = filter.matches(&value).or_else(|_| {
+        add_missing_fields(&mut value, fields, |field| filter.uses_field(field));
+        let result = filter.matches(&value).or_else(|_| {
             // The error suggests a similar field name, which needs all fields to be present.
-            fill(&mut value, fields, |_| true);
+            add_missing_fields(&mut value, fields, |_| true);
             filter.matches(&value)
         });
-        decided.map_err(|error| ApiError::bad_request(format!("failed to read result page: {error}")))
+        result.map_err(|error| ApiError::bad_request(format!("failed to read result page: {error}")))
     }
 
     /// Returns the requested page of a list sorted by `key`, and the token of the next page.
@@ -90,13 +90,13 @@ impl Paging {
         token: impl Fn(&T) -> String,
         parse: impl Fn(&str) -> Option<K>,
         passes: impl Fn(&Self, &T) -> Result<bool, ApiError>,
-        made: impl Fn(&T) -> R,
+        build_entry: impl Fn(&T) -> R,
     ) -> Result<(Vec<R>, Option<String>), ApiError>
     where
         I: DoubleEndedIterator<Item = T>,
         K: PartialOrd,
     {
-        let from = match self.next_token.as_str() {
+        let start_key = match self.next_token.as_str() {
             "" => None,
             text => Some(parse(text).ok_or_else(|| {
                 ApiError::bad_request(format!(
@@ -106,9 +106,9 @@ impl Paging {
         };
         let mut page = Vec::new();
         while let Some(object) = if self.reverse { objects.next_back() } else { objects.next() } {
-            if let Some(from) = &from {
+            if let Some(start_key) = &start_key {
                 let key = key(&object);
-                if if self.reverse { key > *from } else { key < *from } {
+                if if self.reverse { key > *start_key } else { key < *start_key } {
                     continue;
                 }
             }
@@ -118,7 +118,7 @@ impl Paging {
             if self.per_page > 0 && page.len() == self.per_page {
                 return Ok((page, Some(token(&object))));
             }
-            page.push(made(&object));
+            page.push(build_entry(&object));
         }
         Ok((page, None))
     }
@@ -142,10 +142,10 @@ fn decode_token(token: &str) -> String {
     bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_else(|| token.to_owned())
 }
 
-/// Adds each missing field that `which` selects, as null.
-fn fill(value: &mut Value, fields: &[&str], which: impl Fn(&str) -> bool) {
+/// Adds each missing field that `select` selects, as null.
+fn add_missing_fields(value: &mut Value, fields: &[&str], select: impl Fn(&str) -> bool) {
     let Some(present) = value.as_object_mut() else { return };
-    for field in fields.iter().filter(|field| which(field)) {
+    for field in fields.iter().filter(|field| select(field)) {
         present.entry(*field).or_insert(Value::Null);
     }
 }
@@ -165,7 +165,7 @@ mod tests {
             struct Never;
             impl Serialize for Never {
                 fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
-                    Err(S::Error::custom("no filter looks at this"))
+                    Err(S::Error::custom("this field must not be serialized"))
                 }
             }
             let mut fields = serializer.serialize_map(None)?;
@@ -218,7 +218,7 @@ mod tests {
             let mut paging = Paging { per_page: 2, reverse, ..Paging::default() };
             let mut pages = Vec::new();
             loop {
-                let cut = paging.page(
+                let result = paging.page(
                     0..5,
                     |n| *n,
                     ToString::to_string,
@@ -226,7 +226,7 @@ mod tests {
                     |_, _| Ok(true),
                     i32::to_string,
                 );
-                let (page, next) = cut.unwrap();
+                let (page, next) = result.unwrap();
                 pages.push(page.join(" "));
                 assert!(pages.len() <= expected.len(), "{pages:?}");
                 let Some(next) = next else { break };

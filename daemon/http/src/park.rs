@@ -27,20 +27,21 @@ const MAX_PARKED_BYTES: usize = 8 << 10;
 pub(crate) type Wait = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Serves one connection, alternating between serving HTTP and being parked.
-pub(crate) async fn serve<S, A, F>(socket: S, http: http1::Builder, answer: A)
+pub(crate) async fn serve<S, A, F>(socket: S, http: http1::Builder, handler: A)
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     A: Fn(Request<Incoming>, Option<ParkHandle>) -> F,
     F: Future<Output = Result<Response<Body>, Infallible>>,
 {
     let parking = Arc::<Parking>::default();
-    let mut stream = Stream { inner: socket, before: Vec::new(), at: 0, parking: Arc::clone(&parking) };
+    let mut stream =
+        Stream { inner: socket, replay_buffer: Vec::new(), replay_offset: 0, parking: Arc::clone(&parking) };
     loop {
         // Boxed, so that its memory is freed while the request is parked.
-        let busy = Box::pin(serve_until_parked(stream, &http, &parking, &answer));
-        let Some((back, parked, ahead)) = busy.await else { return };
-        stream = back;
-        if !stream.wait_parked(parked, &ahead).await {
+        let serving = Box::pin(serve_until_parked(stream, &http, &parking, &handler));
+        let Some((returned_stream, parked, read_ahead)) = serving.await else { return };
+        stream = returned_stream;
+        if !stream.wait_parked(parked, &read_ahead).await {
             return;
         }
     }
@@ -51,7 +52,7 @@ async fn serve_until_parked<S, A, F>(
     stream: Stream<S>,
     http: &http1::Builder,
     parking: &Arc<Parking>,
-    answer: &A,
+    handler: &A,
 ) -> Option<(Stream<S>, Parked, Vec<u8>)>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -59,11 +60,11 @@ where
     F: Future<Output = Result<Response<Body>, Infallible>>,
 {
     let service = hyper::service::service_fn(|request: Request<Incoming>| {
-        let park_handle = ParkHandle::of(parking, &request);
-        answer(request, park_handle)
+        let park_handle = ParkHandle::for_request(parking, &request);
+        handler(request, park_handle)
     });
-    let mut served = http.serve_connection(TokioIo::new(stream), service).with_upgrades();
-    let parked = poll_fn(|context| match Pin::new(&mut served).poll(context) {
+    let mut connection = http.serve_connection(TokioIo::new(stream), service).with_upgrades();
+    let parked = poll_fn(|context| match Pin::new(&mut connection).poll(context) {
         Poll::Ready(Ok(())) => Poll::Ready(None),
         Poll::Ready(Err(error)) => {
             tracing::debug!(%error, "a connection ended early");
@@ -72,7 +73,7 @@ where
         Poll::Pending => parking.take().map_or(Poll::Pending, |parked| Poll::Ready(Some(parked))),
     });
     let parked = parked.await?;
-    let parts = served.into_parts()?;
+    let parts = connection.into_parts()?;
     // Copy the remaining bytes, usually none, so that they do not keep the whole buffer alive.
     Some((parts.io.into_inner(), parked, parts.read_buf.to_vec()))
 }
@@ -82,7 +83,7 @@ where
 struct Parking {
     state: Mutex<ParkingState>,
     /// Whether the stream has written data that is not yet flushed.
-    unsent: AtomicBool,
+    unflushed: AtomicBool,
 }
 
 #[derive(Default)]
@@ -117,20 +118,21 @@ impl Parking {
 
     /// Takes the request offered for parking, once all earlier responses are flushed.
     fn take(&self) -> Option<Parked> {
-        if self.unsent.load(Ordering::Relaxed) { None } else { self.state().offered.take() }
+        if self.unflushed.load(Ordering::Relaxed) { None } else { self.state().offered.take() }
     }
 }
 
 impl ParkHandle {
     /// Returns a handle for a blocking GET query, which can be replayed from its head alone.
-    fn of(parking: &Arc<Parking>, request: &Request<Incoming>) -> Option<Self> {
+    fn for_request(parking: &Arc<Parking>, request: &Request<Incoming>) -> Option<Self> {
         let (started, until) = parking.state().replay.take().unzip();
-        let waits = |pair: &str| pair.strip_prefix("index=").is_some_and(|index| !matches!(index, "" | "0"));
-        let plain = request.method() == Method::GET
-            && request.uri().query().is_some_and(|query| query.split('&').any(waits))
+        let is_blocking_index =
+            |pair: &str| pair.strip_prefix("index=").is_some_and(|index| !matches!(index, "" | "0"));
+        let is_replayable = request.method() == Method::GET
+            && request.uri().query().is_some_and(|query| query.split('&').any(is_blocking_index))
             && request.body().is_end_stream()
             && ![header::UPGRADE, header::EXPECT].iter().any(|name| request.headers().contains_key(name));
-        let head = plain.then(|| head(request)).flatten()?;
+        let head = is_replayable.then(|| head(request)).flatten()?;
         Some(Self { parking: Arc::clone(parking), head, started: started.unwrap_or_else(Instant::now), until })
     }
 
@@ -169,38 +171,38 @@ fn head(request: &Request<Incoming>) -> Option<Arc<[u8]>> {
 /// A connection's stream, with a buffer of bytes to replay before further input.
 struct Stream<S> {
     inner: S,
-    before: Vec<u8>,
-    at: usize,
+    replay_buffer: Vec<u8>,
+    replay_offset: usize,
     parking: Arc<Parking>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
-    /// Waits while a request is parked; `ahead` is the input read after it. Returns whether the client is still
+    /// Waits while a request is parked; `read_ahead` is the input read after it. Returns whether the client is still
     /// connected, in which case the request is queued for replay.
-    async fn wait_parked(&mut self, parked: Parked, ahead: &[u8]) -> bool {
+    async fn wait_parked(&mut self, parked: Parked, read_ahead: &[u8]) -> bool {
         let Parked { head, started, until, mut wait } = parked;
-        let mut ahead = [ahead, self.before.get(self.at..).unwrap_or_default()].concat();
-        (self.before, self.at) = (Vec::new(), 0);
-        let there = poll_fn(|context| {
+        let mut read_ahead = [read_ahead, self.replay_buffer.get(self.replay_offset..).unwrap_or_default()].concat();
+        (self.replay_buffer, self.replay_offset) = (Vec::new(), 0);
+        let still_connected = poll_fn(|context| {
             if wait.as_mut().poll(context).is_ready() {
                 return Poll::Ready(true);
             }
             // No input is expected, but reading detects a client that disconnects.
-            while ahead.len() < MAX_PARKED_BYTES {
+            while read_ahead.len() < MAX_PARKED_BYTES {
                 let mut bytes = [0; 256];
                 let mut buffer = ReadBuf::new(&mut bytes);
                 match Pin::new(&mut self.inner).poll_read(context, &mut buffer) {
                     Poll::Pending => return Poll::Pending,
-                    Poll::Ready(Ok(())) if !buffer.filled().is_empty() => ahead.extend_from_slice(buffer.filled()),
+                    Poll::Ready(Ok(())) if !buffer.filled().is_empty() => read_ahead.extend_from_slice(buffer.filled()),
                     Poll::Ready(_) => return Poll::Ready(false),
                 }
             }
             Poll::Pending
         });
-        if !there.await {
+        if !still_connected.await {
             return false;
         }
-        self.before = [&head[..], &ahead[..]].concat();
+        self.replay_buffer = [&head[..], &read_ahead[..]].concat();
         self.parking.state().replay = Some((started, until));
         true
     }
@@ -213,15 +215,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for Stream<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        if this.before.is_empty() {
+        if this.replay_buffer.is_empty() {
             return Pin::new(&mut this.inner).poll_read(context, buffer);
         }
-        let rest = this.before.get(this.at..).unwrap_or_default();
+        let rest = this.replay_buffer.get(this.replay_offset..).unwrap_or_default();
         let count = rest.len().min(buffer.remaining());
         buffer.put_slice(&rest[..count]);
-        this.at += count;
-        if this.at >= this.before.len() {
-            (this.before, this.at) = (Vec::new(), 0);
+        this.replay_offset += count;
+        if this.replay_offset >= this.replay_buffer.len() {
+            (this.replay_buffer, this.replay_offset) = (Vec::new(), 0);
         }
         Poll::Ready(Ok(()))
     }
@@ -229,7 +231,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Stream<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Stream<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.parking.unsent.store(true, Ordering::Relaxed);
+        self.parking.unflushed.store(true, Ordering::Relaxed);
         Pin::new(&mut self.inner).poll_write(context, bytes)
     }
     fn poll_write_vectored(
@@ -237,7 +239,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Stream<S> {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.parking.unsent.store(true, Ordering::Relaxed);
+        self.parking.unflushed.store(true, Ordering::Relaxed);
         Pin::new(&mut self.inner).poll_write_vectored(context, parts)
     }
     fn is_write_vectored(&self) -> bool {
@@ -246,7 +248,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Stream<S> {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.inner).poll_flush(context);
         if matches!(flushed, Poll::Ready(Ok(()))) {
-            self.parking.unsent.store(false, Ordering::Relaxed);
+            self.parking.unflushed.store(false, Ordering::Relaxed);
         }
         flushed
     }

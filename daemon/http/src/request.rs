@@ -127,8 +127,8 @@ impl ApiRequest {
     /// The namespace of a write: the parameter, else the body's, else `default`.
     pub fn namespace_for(&self, body: Option<&str>) -> Text {
         match (self.parameter("namespace"), body) {
-            (Some(named), _) if !named.is_empty() => Text::from(named),
-            (_, Some(written)) if !written.is_empty() => Text::from(written),
+            (Some(from_query), _) if !from_query.is_empty() => Text::from(from_query),
+            (_, Some(from_body)) if !from_body.is_empty() => Text::from(from_body),
             _ => Text::from("default"),
         }
     }
@@ -144,9 +144,9 @@ impl ApiRequest {
         match self.text("wait") {
             "" => Ok(MAX_WAIT),
             text => {
-                let span =
+                let duration =
                     nomadd_model::Duration::parse(text).map_err(|_| ApiError::bad_request("Invalid wait time"))?;
-                Ok(if span.0 <= 0 { MAX_WAIT } else { span.to_std().min(MAX_WAIT) })
+                Ok(if duration.0 <= 0 { MAX_WAIT } else { duration.to_std().min(MAX_WAIT) })
             }
         }
     }
@@ -235,16 +235,16 @@ async fn collect(mut body: Body, limit: usize) -> Result<Bytes, ApiError> {
 /// Discards the rest of a body for a short time, because a client that is still sending does not read the response.
 async fn drain(mut body: Body, limit: usize) {
     let read = async {
-        let mut left = 4 * limit;
+        let mut remaining = 4 * limit;
         while let Some(Ok(frame)) = body.frame().await {
-            left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
-            if left == 0 {
+            remaining = remaining.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
+            if remaining == 0 {
                 break;
             }
         }
     };
     // The response is the same whether the body ended or the timeout passed.
-    let _either = tokio::time::timeout(DRAIN_TIMEOUT, read).await;
+    let _timed_out = tokio::time::timeout(DRAIN_TIMEOUT, read).await;
 }
 
 /// Decodes a JSON body.
@@ -265,12 +265,12 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
         }
         if text.starts_with("expected value") {
             let line = bytes.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
-            let at = String::from_utf8_lossy(line.get(error.column().saturating_sub(1)..).unwrap_or_default())
+            let character = String::from_utf8_lossy(line.get(error.column().saturating_sub(1)..).unwrap_or_default())
                 .chars()
                 .next();
             return ApiError::bad_request(format!(
                 "invalid character {:?} looking for beginning of value",
-                at.unwrap_or('\n')
+                character.unwrap_or('\n')
             ));
         }
         ApiError::bad_request(text)
@@ -280,15 +280,15 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
 /// An upper bound on the structs that a JSON text decodes to: its objects, plus each `null` in a list, which decodes to
 /// a default struct.
 fn count_objects(json: &[u8]) -> usize {
-    let (mut count, mut quoted, mut escaped, mut before) = (0, false, false, b' ');
+    let (mut count, mut quoted, mut escaped, mut previous) = (0, false, false, b' ');
     for &byte in json {
         if quoted {
             quoted = escaped || byte != b'"';
             escaped = !escaped && byte == b'\\';
         } else if !byte.is_ascii_whitespace() {
-            count += usize::from(byte == b'{' || (byte == b'n' && before != b':'));
+            count += usize::from(byte == b'{' || (byte == b'n' && previous != b':'));
             quoted = byte == b'"';
-            before = byte;
+            previous = byte;
         }
     }
     count

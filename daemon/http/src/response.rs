@@ -37,7 +37,7 @@ pub struct Meta {
 
 impl Meta {
     /// The metadata for a read of this server's state at `index`.
-    pub fn of(server: &Server, req: &ApiRequest, index: u64) -> Self {
+    pub fn new(server: &Server, req: &ApiRequest, index: u64) -> Self {
         let last_contact = if req.is_stale() { server.raft().last_contact() } else { Duration::ZERO };
         Self {
             index,
@@ -54,7 +54,7 @@ impl Meta {
     }
 
     /// The last contact in nanoseconds, as JSON bodies report it.
-    pub fn contact_in_json(&self) -> u64 {
+    pub fn last_contact_nanos(&self) -> u64 {
         u64::try_from(self.last_contact.as_nanos()).unwrap_or(u64::MAX)
     }
 }
@@ -107,7 +107,7 @@ pub fn written_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, bo
 }
 
 /// Like [`written`], with the index also in the body.
-pub fn written_with<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
+pub fn written_with_index<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
     let mut value = serde_json::to_value(body).map_err(ApiError::internal)?;
     value["Index"] = index.into();
     written(req, index, &value)
@@ -119,7 +119,7 @@ pub fn read_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, meta: &Meta, body
     if let Some(fields) = value.as_object_mut() {
         fields.insert("Index".into(), meta.reported_index().into());
         fields.insert("KnownLeader".into(), meta.known_leader.into());
-        fields.insert("LastContact".into(), meta.contact_in_json().into());
+        fields.insert("LastContact".into(), meta.last_contact_nanos().into());
         fields.insert("NextToken".into(), "".into());
     }
     read(req, meta, &value)
@@ -166,7 +166,7 @@ pub fn json_bytes(bytes: impl Into<Body>) -> Response<Body> {
 }
 
 /// A response with the given content type.
-pub fn typed(content_type: &'static str, body: impl Into<Body>) -> Response<Body> {
+pub fn with_content_type(content_type: &'static str, body: impl Into<Body>) -> Response<Body> {
     let mut response = Response::new(body.into());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response

@@ -91,21 +91,21 @@ pub fn choose_target<'a>(info: &RequestInfo<'a>, role: AgentRole, region: &str) 
     if !info.region.is_empty() && info.region != region {
         return if client { Target::AnyServer } else { Target::Region(info.region) };
     }
-    let reads = served == Served::Query || matches!(*info.method, Method::GET | Method::HEAD | Method::OPTIONS);
+    let is_read = served == Served::Query || matches!(*info.method, Method::GET | Method::HEAD | Method::OPTIONS);
     match served {
         Served::Node => node(info, client),
         _ if client => Target::AnyServer,
         Served::AnyServer => Target::Here,
         _ if role == AgentRole::Alone => Target::Here,
-        Served::Leader => at_leader(role),
-        Served::LeaderUnlessStale if !info.stale => at_leader(role),
-        _ if !reads => at_leader(role),
+        Served::Leader => leader_target(role),
+        Served::LeaderUnlessStale if !info.stale => leader_target(role),
+        _ if !is_read => leader_target(role),
         _ if info.stale => Target::Here,
         _ => Target::AfterReadIndex,
     }
 }
 
-fn at_leader<'a>(role: AgentRole) -> Target<'a> {
+fn leader_target<'a>(role: AgentRole) -> Target<'a> {
     if role == AgentRole::Leader { Target::Here } else { Target::Leader }
 }
 
@@ -165,10 +165,10 @@ mod tests {
         check(RequestInfo { node_ref: NodeRef::Unknown, ..logs }, Here, Here, Here, AnyServer);
         check(RequestInfo { node_ref: NodeRef::Unknown, hops: 2, ..logs }, Here, Here, Here, Here);
         for path in ["/v1/agent/monitor", "/v1/metrics"] {
-            let of_leader = RequestInfo { server: "leader", ..info(&Method::GET, path) };
-            check(of_leader, Server("leader"), Server("leader"), Server("leader"), AnyServer);
-            let of_node = RequestInfo { node_ref: NodeRef::Node(NODE), ..info(&Method::GET, path) };
-            check(of_node, Node(NODE), Node(NODE), Node(NODE), AnyServer);
+            let to_leader = RequestInfo { server: "leader", ..info(&Method::GET, path) };
+            check(to_leader, Server("leader"), Server("leader"), Server("leader"), AnyServer);
+            let to_node = RequestInfo { node_ref: NodeRef::Node(NODE), ..info(&Method::GET, path) };
+            check(to_node, Node(NODE), Node(NODE), Node(NODE), AnyServer);
         }
     }
 
@@ -178,7 +178,7 @@ mod tests {
         let jobs = info(&Method::GET, "/v1/jobs");
         let eu = RequestInfo { region: "eu", ..jobs };
         check(eu, Region("eu"), Region("eu"), Region("eu"), AnyServer);
-        let own = RequestInfo { region: "global", ..jobs };
-        check(own, Here, AfterReadIndex, AfterReadIndex, AnyServer);
+        let same_region = RequestInfo { region: "global", ..jobs };
+        check(same_region, Here, AfterReadIndex, AfterReadIndex, AnyServer);
     }
 }

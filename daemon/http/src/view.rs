@@ -12,14 +12,14 @@ use crate::error::ApiError;
 
 /// A job's summary. A job without children shows zero counts for them.
 pub fn summary(summary: &JobSummary) -> JobSummary {
-    let mut shown = summary.clone();
-    shown.children.get_or_insert_default();
-    shown
+    let mut view = summary.clone();
+    view.children.get_or_insert_default();
+    view
 }
 
 /// A job in a list.
 pub fn job_stub(state: &State, job: &Job, with_meta: bool) -> JobListStub {
-    let summary = state.job_summary(&job.namespace, &job.id).map(|kept| summary(kept));
+    let summary = state.job_summary(&job.namespace, &job.id).map(|stored| summary(stored));
     JobListStub {
         create_index: job.create_index as i64 as u64,
         datacenters: job.datacenters.clone(),
@@ -92,16 +92,16 @@ pub fn allocation_stub(state: &State, allocation: &Allocation, parts: Allocation
 pub fn allocation(state: &State, allocation: &Allocation) -> Result<Value, ApiError> {
     let mut value = serde_json::to_value(allocation).map_err(ApiError::internal)?;
     let job = state.job_of(allocation);
-    let held = &allocation.allocated_resources;
-    let (disk_mb, networks) = (held.shared.disk_mb, held.shared.networks.clone());
+    let allocated = &allocation.allocated_resources;
+    let (disk_mb, networks) = (allocated.shared.disk_mb, allocated.shared.networks.clone());
     let mut tasks = Map::new();
     let mut total = Resources { disk_mb, networks: networks.clone(), ..Resources::default() };
-    for (name, task) in &held.tasks {
-        let (cpu, memory, most) = (task.cpu.cpu_shares, task.memory.memory_mb, task.memory.memory_max_mb);
+    for (name, task) in &allocated.tasks {
+        let (cpu, memory, memory_max) = (task.cpu.cpu_shares, task.memory.memory_mb, task.memory.memory_max_mb);
         total.cpu += cpu;
         total.memory_mb += memory;
-        total.memory_max_mb += if most > 0 { most } else { memory };
-        let resources = Resources { cpu, memory_mb: memory, memory_max_mb: most, ..Resources::default() };
+        total.memory_max_mb += if memory_max > 0 { memory_max } else { memory };
+        let resources = Resources { cpu, memory_mb: memory, memory_max_mb: memory_max, ..Resources::default() };
         tasks.insert(name.to_string(), serde_json::to_value(resources).map_err(ApiError::internal)?);
     }
     let shared_resources = Resources { disk_mb, networks, ..Resources::default() };

@@ -23,7 +23,7 @@ pub struct WatchThrottle {
 
 #[derive(Clone, Copy, Debug)]
 struct Round {
-    began: Instant,
+    started_at: Instant,
     next: Instant,
 }
 
@@ -31,14 +31,14 @@ struct Round {
 #[derive(Debug)]
 pub struct Watcher<'a> {
     throttle: &'a WatchThrottle,
-    since: Instant,
+    registered_at: Instant,
 }
 
 impl WatchThrottle {
     /// Registers a watcher.
     pub fn join(&self) -> Watcher<'_> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        Watcher { throttle: self, since: Instant::now() }
+        Watcher { throttle: self, registered_at: Instant::now() }
     }
 }
 
@@ -53,13 +53,13 @@ impl Watcher<'_> {
         let mut round = self.throttle.round.lock().unwrap_or_else(PoisonError::into_inner);
         match *round {
             // This watcher belongs to the round in progress.
-            Some(Round { began, .. }) if self.since < began => None,
+            Some(Round { started_at, .. }) if self.registered_at < started_at => None,
             Some(Round { next, .. }) if now < next => Some(next),
             _ => {
-                let pause = DELAY_PER_WATCHER
+                let interval = DELAY_PER_WATCHER
                     .saturating_mul(u32::try_from(waiting).unwrap_or(u32::MAX))
                     .min(MAX_ROUND_INTERVAL);
-                *round = Some(Round { began: now, next: now + pause });
+                *round = Some(Round { started_at: now, next: now + interval });
                 None
             }
         }
@@ -83,11 +83,11 @@ mod tests {
         assert!(few.iter().all(|watcher| watcher.next_round().is_none()));
         let many: Vec<_> = (0..1000).map(|_| throttle.join()).collect();
         tokio::time::advance(Duration::from_millis(1)).await;
-        assert!(many.iter().all(|watcher| watcher.next_round().is_none()), "all of one round are answered together");
-        let again = throttle.join();
-        let next = again.next_round();
+        assert!(many.iter().all(|watcher| watcher.next_round().is_none()), "watchers of one round wake together");
+        let late_watcher = throttle.join();
+        let next = late_watcher.next_round();
         assert!(next.is_some_and(|next| next > Instant::now() + Duration::from_millis(200)), "{next:?}");
         tokio::time::advance(MAX_ROUND_INTERVAL).await;
-        assert!(again.next_round().is_none(), "then comes the next round");
+        assert!(late_watcher.next_round().is_none(), "the next round must have started");
     }
 }

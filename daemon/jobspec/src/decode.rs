@@ -51,7 +51,7 @@ pub(crate) struct BlockInstance<'t> {
 }
 
 impl<'t> BlockInstance<'t> {
-    pub fn of(block: &'t Block) -> Self {
+    pub fn from_block(block: &'t Block) -> Self {
         Self {
             kind: &block.kind,
             kind_span: block.kind_span,
@@ -97,19 +97,19 @@ impl Decoder<'_, '_> {
     }
 
     fn labels(&mut self, schema: &Schema, block: &BlockInstance<'_>, node: &mut Node) {
-        let wanted = schema.labels.len();
+        let expected = schema.labels.len();
         let names = schema.labels.iter().map(|label| if matches!(*label, "ID" | "") { "name" } else { label });
         let names = names.map(str::to_lowercase).collect::<Vec<_>>().join(", ");
-        if let Some(extra) = block.labels.get(wanted) {
+        if let Some(extra) = block.labels.get(expected) {
             let kind = block.kind;
-            let detail = match wanted {
+            let detail = match expected {
                 0 => format!("No labels are expected for {kind} blocks."),
-                _ => format!("Only {wanted} labels ({names}) are expected for {kind} blocks."),
+                _ => format!("Only {expected} labels ({names}) are expected for {kind} blocks."),
             };
             self.report(Problem::new(extra.span, format!("Extraneous label for {kind}"), detail));
-        } else if block.labels.len() < wanted {
+        } else if block.labels.len() < expected {
             let kind = block.kind;
-            let detail = format!("All {kind} blocks must have {wanted} labels ({names}).");
+            let detail = format!("All {kind} blocks must have {expected} labels ({names}).");
             self.report(Problem::new(block.brace, format!("Missing name for {kind}"), detail));
         }
         for (api, label) in schema.labels.iter().zip(&block.labels) {
@@ -129,7 +129,7 @@ impl Decoder<'_, '_> {
                         self.report(problem);
                     }
                 }
-                Item::Block(block) => self.inner(schema, &BlockInstance::of(block), scope, node, seen),
+                Item::Block(block) => self.inner(schema, &BlockInstance::from_block(block), scope, node, seen),
             }
         }
     }
@@ -153,11 +153,11 @@ impl Decoder<'_, '_> {
             }
             return self.unknown_argument(schema, attribute);
         };
-        if let Some(before) = seen.get(&(argument.hcl, None)) {
+        if let Some(previous) = seen.get(&(argument.hcl, None)) {
             if self.dialect == Dialect::Hcl1 && schema.block(argument.hcl).is_none() {
                 // HCL1 takes the last of several.
             } else {
-                let problem = self.duplicate_argument(argument.hcl, attribute.name_span, *before);
+                let problem = self.duplicate_argument(argument.hcl, attribute.name_span, *previous);
                 return self.report(problem);
             }
         }
@@ -173,10 +173,10 @@ impl Decoder<'_, '_> {
         }
     }
 
-    fn duplicate_argument(&self, name: &str, span: Span, before: Span) -> Problem {
+    fn duplicate_argument(&self, name: &str, span: Span, previous: Span) -> Problem {
         let detail = format!(
             "{name} may not be defined more than once. Another definition is defined at {}.",
-            self.file.format_span(before)
+            self.file.format_span(previous)
         );
         Problem::new(span, format!("Duplicate {name} block"), detail)
     }
@@ -186,10 +186,10 @@ impl Decoder<'_, '_> {
         let mut detail = format!("An argument named {name:?} is not expected here.");
         if schema.block(name).is_some() {
             detail.push_str(&format!(" Did you mean to define a block of type {name:?}?"));
-        } else if let Some(near) = nearest(name, schema.arguments.iter().map(|argument| argument.hcl)) {
-            detail.push_str(&format!(" Did you mean {near:?}?"));
-        } else if let Some(near) = nearest(name, schema.blocks.iter().map(|block| block.hcl)) {
-            detail.push_str(&format!(" Did you mean to define a block of type {near:?}?"));
+        } else if let Some(suggestion) = nearest(name, schema.arguments.iter().map(|argument| argument.hcl)) {
+            detail.push_str(&format!(" Did you mean {suggestion:?}?"));
+        } else if let Some(suggestion) = nearest(name, schema.blocks.iter().map(|block| block.hcl)) {
+            detail.push_str(&format!(" Did you mean to define a block of type {suggestion:?}?"));
         }
         self.report(Problem::new(attribute.name_span, "Unsupported argument", detail));
     }
@@ -200,8 +200,8 @@ impl Decoder<'_, '_> {
             detail.push_str(&format!(
                 " Did you mean to define argument {kind:?}? If so, use the equals sign to assign it a value."
             ));
-        } else if let Some(near) = nearest(kind, schema.blocks.iter().map(|block| block.hcl)) {
-            detail.push_str(&format!(" Did you mean {near:?}?"));
+        } else if let Some(suggestion) = nearest(kind, schema.blocks.iter().map(|block| block.hcl)) {
+            detail.push_str(&format!(" Did you mean {suggestion:?}?"));
         }
         self.report(Problem::new(span, "Unsupported block type", detail));
     }
@@ -231,8 +231,8 @@ impl Decoder<'_, '_> {
         if inner.count != Cardinality::Many {
             let label =
                 block.labels.first().filter(|_| inner.count != Cardinality::One).map(|label| label.text.clone());
-            if let Some(before) = seen.get(&(inner.hcl, label.clone())) {
-                let problem = self.duplicate(inner, block, *before);
+            if let Some(previous) = seen.get(&(inner.hcl, label.clone())) {
+                let problem = self.duplicate(inner, block, *previous);
                 return self.report(problem);
             }
             seen.insert((inner.hcl, label), block.head);
@@ -254,7 +254,7 @@ impl Decoder<'_, '_> {
             }
             Content::TextMap => Field::Plain(Json::Object(self.text_map(block.body, scope))),
             Content::ListMap => Field::Plain(Json::Object(self.list_map(block.body, scope))),
-            Content::Free => Field::Plain(Json::Object(self.free(block.body, scope))),
+            Content::Free => Field::Plain(Json::Object(self.decode_schemaless(block.body, scope))),
         };
         if !matches!(inner.content, Content::Schema(_))
             && let Some(extra) = block.labels.first()
@@ -265,17 +265,17 @@ impl Decoder<'_, '_> {
         node.append(inner.api, field);
     }
 
-    fn duplicate(&self, inner: &BlockSchema, block: &BlockInstance<'_>, before: Span) -> Problem {
-        let place = self.file.format_span(before);
+    fn duplicate(&self, inner: &BlockSchema, block: &BlockInstance<'_>, previous: Span) -> Problem {
+        let location = self.file.format_span(previous);
         let name = inner.hcl;
         if let (Cardinality::OnePerLabel | Cardinality::Keyed, Some(label)) = (inner.count, block.labels.first()) {
-            let detail = format!("Only one {name} {} block is allowed. Another was defined at {place}.", label.text);
+            let detail = format!("Only one {name} {} block is allowed. Another was defined at {location}.", label.text);
             return Problem::new(block.head, format!("Duplicate {name} {:?} block", label.text), detail);
         }
         if !matches!(inner.content, Content::Schema(_)) {
-            return self.duplicate_argument(name, block.head, before);
+            return self.duplicate_argument(name, block.head, previous);
         }
-        let detail = format!("Only one {name} block is allowed. Another was defined at {place}.");
+        let detail = format!("Only one {name} block is allowed. Another was defined at {location}.");
         Problem::new(block.head, format!("Duplicate {name} block"), detail)
     }
 

@@ -44,11 +44,11 @@ impl<'s> Scope<'s> {
 
     fn get(&self, name: &str) -> Option<&Value> {
         let mut scope = Some(self);
-        while let Some(here) = scope {
-            if let Some((_, value)) = here.names.iter().find(|(known, _)| &**known == name) {
+        while let Some(current) = scope {
+            if let Some((_, value)) = current.names.iter().find(|(known, _)| &**known == name) {
                 return Some(value);
             }
-            scope = here.parent;
+            scope = current.parent;
         }
         None
     }
@@ -82,16 +82,16 @@ pub(crate) struct Host<'a> {
     pub files: Option<&'a dyn Files>,
     pub now: Time,
     pub seed: u64,
-    spent: Cell<u64>,
+    used_bytes: Cell<u64>,
     counter: Cell<u64>,
 }
 
 impl Host<'_> {
     /// Charges work to the budget, and fails if that is exhausted.
     pub fn spend(&self, bytes: u64) -> Result<(), String> {
-        let spent = self.spent.get().saturating_add(bytes);
-        self.spent.set(spent);
-        if spent <= MAX_ALLOCATED_BYTES {
+        let used_bytes = self.used_bytes.get().saturating_add(bytes);
+        self.used_bytes.set(used_bytes);
+        if used_bytes <= MAX_ALLOCATED_BYTES {
             Ok(())
         } else {
             Err(format!("this file computes more than {} MiB of values", MAX_ALLOCATED_BYTES >> 20))
@@ -123,7 +123,7 @@ pub(crate) const REPORTED: &str = "";
 impl<'a> Evaluator<'a> {
     pub fn new(files: Option<&'a dyn Files>, now: Time, seed: u64) -> Self {
         Self {
-            host: Host { files, now, seed, spent: Cell::new(0), counter: Cell::new(0) },
+            host: Host { files, now, seed, used_bytes: Cell::new(0), counter: Cell::new(0) },
             unknown: Cell::new(Unknown::Text),
             variables: RefCell::new(None),
             locals: RefCell::new(None),

@@ -135,8 +135,8 @@ impl Arguments<'_> {
         items.collect()
     }
 
-    pub fn type_error(&self, index: usize, need: &str) -> FunctionError {
-        FunctionError::Argument(index, format!("{need} is required, but have {}", self.value(index).type_name()))
+    pub fn type_error(&self, index: usize, expected: &str) -> FunctionError {
+        FunctionError::Argument(index, format!("{expected} is required, but have {}", self.value(index).type_name()))
     }
 
     /// Charges work that the size of the result does not reflect.
@@ -146,7 +146,7 @@ impl Arguments<'_> {
 }
 
 /// The cost of an error that `can` or `try` suppresses, because its message was still built.
-const MISTAKE: u64 = 1 << 14;
+const SUPPRESSED_ERROR_COST: u64 = 1 << 14;
 
 /// Evaluates a function call.
 pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
@@ -155,8 +155,8 @@ pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &S
     }
     let Some(function) = TABLE.get(call.name.as_str()) else {
         let mut detail = format!("There is no function named {:?}.", call.name);
-        if let Some(near) = nearest(&call.name, names()) {
-            detail.push_str(&format!(" Did you mean {near:?}?"));
+        if let Some(suggestion) = nearest(&call.name, names()) {
+            detail.push_str(&format!(" Did you mean {suggestion:?}?"));
         }
         return Err(Problem::new(call.head, "Call to unknown function", detail));
     };
@@ -165,15 +165,15 @@ pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &S
     if call.expand
         && let Some(last) = values.pop()
     {
-        let at = call.arguments.last().map_or(span, |argument| argument.span);
+        let argument_span = call.arguments.last().map_or(span, |argument| argument.span);
         let Some(list) = last.as_list() else {
             return Err(Problem::new(
-                at,
+                argument_span,
                 "Invalid expanding argument value",
                 "The argument before ... must be a list or a set.",
             ));
         };
-        evaluator.charge(at, 24 * list.items.len() as u64)?;
+        evaluator.charge(argument_span, 24 * list.items.len() as u64)?;
         values.extend(list.items.iter().cloned());
     }
     check_count(function, call, values.len(), span)?;
@@ -181,8 +181,13 @@ pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &S
     (function.run)(&Arguments { host: &evaluator.host, values: &values }).map_err(|failure| match failure {
         FunctionError::Argument(index, message) => {
             let name = parameter(function, index);
-            let at = call.arguments.get(index).or(call.arguments.last()).map_or(span, |argument| argument.span);
-            Problem::new(at, "Invalid function argument", format!("Invalid value for {name:?} parameter: {message}."))
+            let argument_span =
+                call.arguments.get(index).or(call.arguments.last()).map_or(span, |argument| argument.span);
+            Problem::new(
+                argument_span,
+                "Invalid function argument",
+                format!("Invalid value for {name:?} parameter: {message}."),
+            )
         }
         FunctionError::Call(message) => Problem::new(
             call.head,
@@ -201,26 +206,26 @@ fn check_count(function: &Function, call: &Call, given: usize, span: Span) -> Pa
     let needed = function.parameters.iter().filter(|name| !name.ends_with(['?', '.'])).count();
     let variadic = function.parameters.last().is_some_and(|name| name.ends_with("..."));
     if given < needed {
-        let least = if needed == function.parameters.len() { "" } else { "at least " };
+        let qualifier = if needed == function.parameters.len() { "" } else { "at least " };
         let missing = parameter(function, given);
         let detail =
-            format!("Function {:?} expects {least}{needed} argument(s). Missing value for {missing:?}.", call.name);
+            format!("Function {:?} expects {qualifier}{needed} argument(s). Missing value for {missing:?}.", call.name);
         return Err(Problem::new(span, "Not enough function arguments", detail));
     }
     if given > function.parameters.len() && !variadic {
         let detail = format!("Function {:?} expects only {} argument(s).", call.name, function.parameters.len());
-        let at = call.arguments.get(function.parameters.len()).map_or(span, |argument| argument.span);
-        return Err(Problem::new(at, "Too many function arguments", detail));
+        let argument_span = call.arguments.get(function.parameters.len()).map_or(span, |argument| argument.span);
+        return Err(Problem::new(argument_span, "Too many function arguments", detail));
     }
     Ok(())
 }
 
 fn lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
-    let silently = |argument| {
+    let try_evaluate = |argument| {
         let count = evaluator.local_problems.borrow().len();
         let result = evaluator.evaluate(argument, scope);
         evaluator.undo_local_problems(count);
-        result.or_else(|problem| evaluator.charge(span, MISTAKE).and(Err(problem)))
+        result.or_else(|problem| evaluator.charge(span, SUPPRESSED_ERROR_COST).and(Err(problem)))
     };
     let fail = |detail: &str| {
         Err(Problem::new(span, "Error in function call", format!("Call to function {:?} failed: {detail}.", call.name)))
@@ -230,14 +235,14 @@ fn lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -
         ("try", arguments) => {
             let mut details = Vec::new();
             for argument in arguments {
-                match silently(argument) {
+                match try_evaluate(argument) {
                     Ok(value) => return Ok(value),
                     Err(problem) => details.push(problem.detail.clone()),
                 }
             }
             fail(&format!("no expression succeeded: {}", details.join(" ")))
         }
-        ("can", [argument]) => Ok(Value::Bool(silently(argument).is_ok())),
+        ("can", [argument]) => Ok(Value::Bool(try_evaluate(argument).is_ok())),
         ("convert", [argument, kind]) => {
             let value = evaluator.evaluate(argument, scope)?;
             let kind = Type::parse(kind, evaluator)?;

@@ -101,7 +101,7 @@ impl Reader<'_> {
             b'-' | b'0'..=b'9' => self.number()?,
             _ => {
                 let rest = &self.text[self.at..];
-                let (word, kind) = if rest.starts_with(b"true") {
+                let (length, kind) = if rest.starts_with(b"true") {
                     (4, NodeKind::Bool(true))
                 } else if rest.starts_with(b"false") {
                     (5, NodeKind::Bool(false))
@@ -113,7 +113,7 @@ impl Reader<'_> {
                          true, false or null.",
                     ));
                 };
-                self.at += word;
+                self.at += length;
                 kind
             }
         };
@@ -234,14 +234,14 @@ impl Reader<'_> {
             b'u' => {
                 let first = self.hex()?;
                 if (0xd800..0xdc00).contains(&first) && self.text[self.at..].starts_with(b"\\u") {
-                    let back = self.at;
+                    let checkpoint = self.at;
                     self.at += 2;
                     let second = self.hex()?;
                     if (0xdc00..0xe000).contains(&second) {
                         let code = 0x10000 + ((first - 0xd800) << 10) + (second - 0xdc00);
                         return Ok(char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER));
                     }
-                    self.at = back;
+                    self.at = checkpoint;
                 }
                 char::from_u32(first).unwrap_or(char::REPLACEMENT_CHARACTER)
             }

@@ -72,18 +72,18 @@ fn blocks(
     kind: &str,
     kind_span: Span,
     content: Content,
-    wanted: usize,
+    label_count: usize,
     node: &Node,
     labels: &mut Vec<Label>,
     items: &mut Vec<Item>,
 ) -> ParseResult<()> {
     match &node.kind {
         NodeKind::Array(nodes) => {
-            nodes.iter().try_for_each(|node| blocks(kind, kind_span, content, wanted, node, labels, items))
+            nodes.iter().try_for_each(|node| blocks(kind, kind_span, content, label_count, node, labels, items))
         }
-        NodeKind::Object(members) if labels.len() < wanted => members.iter().try_for_each(|member| {
+        NodeKind::Object(members) if labels.len() < label_count => members.iter().try_for_each(|member| {
             labels.push(Label { text: member.name.clone(), span: member.name_span });
-            let result = blocks(kind, kind_span, content, wanted, &member.node, labels, items);
+            let result = blocks(kind, kind_span, content, label_count, &member.node, labels, items);
             labels.pop();
             result
         }),
@@ -110,15 +110,15 @@ fn dynamic(schema: &Schema, node: &Node, items: &mut Vec<Item>) -> ParseResult<(
         NodeKind::Array(nodes) => nodes.iter().try_for_each(|node| dynamic(schema, node, items)),
         NodeKind::Object(members) => members.iter().try_for_each(|member| {
             let content = schema.block(&member.name).map_or(Content::Free, |inner: &BlockSchema| inner.content);
-            dynamic_of(member, content, &member.node, items)
+            dynamic_blocks(member, content, &member.node, items)
         }),
         _ => Ok(()),
     }
 }
 
-fn dynamic_of(kind: &Member, content: Content, node: &Node, items: &mut Vec<Item>) -> ParseResult<()> {
+fn dynamic_blocks(kind: &Member, content: Content, node: &Node, items: &mut Vec<Item>) -> ParseResult<()> {
     let members = match &node.kind {
-        NodeKind::Array(nodes) => return nodes.iter().try_for_each(|node| dynamic_of(kind, content, node, items)),
+        NodeKind::Array(nodes) => return nodes.iter().try_for_each(|node| dynamic_blocks(kind, content, node, items)),
         NodeKind::Object(members) => members,
         _ => return Ok(()),
     };

@@ -128,7 +128,7 @@ pub struct Parsed {
     pub variables: BTreeMap<String, Json>,
     /// The line and column of each block, keyed by its API path such as `TaskGroups[0].Tasks[1].Templates[0]`. The job
     /// itself has the empty path.
-    pub places: BTreeMap<String, (usize, usize)>,
+    pub block_positions: BTreeMap<String, (usize, usize)>,
     /// The detected syntax.
     pub dialect: Dialect,
 }
@@ -163,13 +163,14 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
         Err(problem) => problem,
     };
     // Report the HCL2 error unless the file is valid HCL1, because most files are meant to be HCL2.
-    let foreign = !native::ONLY_HCL2.contains(&&*problem.summary);
+    let may_be_hcl1 = !native::ONLY_HCL2.contains(&&*problem.summary);
     let mut errors = fail(problem);
-    let old = hcl1::parse_body(text).ok().filter(|body| foreign && hcl1::has_no_hcl2_features(body));
-    let mut parsed = match old.map(|body| evaluate(&body, &file, decode::Dialect::Hcl1, options)) {
+    let hcl1_body = hcl1::parse_body(text).ok().filter(|body| may_be_hcl1 && hcl1::has_no_hcl2_features(body));
+    let mut parsed = match hcl1_body.map(|body| evaluate(&body, &file, decode::Dialect::Hcl1, options)) {
         Some(Ok(parsed)) => parsed,
-        Some(Err(of_hcl1)) => {
-            if let (Some(error), Some(other)) = (errors.0.first_mut(), of_hcl1.0.first().filter(|other| other.line > 0))
+        Some(Err(hcl1_errors)) => {
+            if let (Some(error), Some(other)) =
+                (errors.0.first_mut(), hcl1_errors.0.first().filter(|other| other.line > 0))
             {
                 let earlier = error.suggestion.take().map(|hint| format!("{hint}\n  ")).unwrap_or_default();
                 error.suggestion = Some(format!("{earlier}if this file is HCL1, its error is: {}", other.headline()));
@@ -179,12 +180,12 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
         None => return Err(errors),
     };
     if let Some(error) = errors.0.first() {
-        let place = format!("{}:{},{}", error.file, error.line, error.column);
+        let location = format!("{}:{},{}", error.file, error.line, error.column);
         let hint = error.suggestion.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();
         parsed.warnings.insert(
             0,
             format!(
-                "{place}: this file was read as HCL1, because as HCL2 it has an error here: {}{hint}",
+                "{location}: this file was read as HCL1, because as HCL2 it has an error here: {}{hint}",
                 error.summary
             ),
         );
@@ -197,8 +198,8 @@ fn evaluate(body: &Body, file: &File<'_>, dialect: decode::Dialect, options: &Op
     let (values, mut warnings) = variables::collect(body, file, options, &evaluator).map_err(Errors)?;
     let mut decoder = Decoder { evaluator: &evaluator, file, dialect, problems: Vec::new(), warnings: Vec::new() };
     let job = decode_job(body, &mut decoder);
-    let Decoder { mut problems, warnings: more, dialect, .. } = decoder;
-    warnings.extend(more);
+    let Decoder { mut problems, warnings: decoder_warnings, dialect, .. } = decoder;
+    warnings.extend(decoder_warnings);
     problems.append(&mut evaluator.local_problems.borrow_mut());
     if problems.is_empty() {
         // Unused locals are evaluated too, but only if the job has no errors that theirs could hide.
@@ -219,8 +220,8 @@ fn evaluate(body: &Body, file: &File<'_>, dialect: decode::Dialect, options: &Op
     };
     rules::after_job(&mut job, dialect, &evaluator).map_err(|problem| fail(vec![problem]))?;
     let span = job.span;
-    let mut places = BTreeMap::new();
-    let json = job.into_json(file, "", &mut places);
+    let mut block_positions = BTreeMap::new();
+    let json = job.into_json(file, "", &mut block_positions);
     let job: Job = serde_json::from_value(json).map_err(|error| {
         Errors::from(Diagnostic::at(
             file,
@@ -229,7 +230,7 @@ fn evaluate(body: &Body, file: &File<'_>, dialect: decode::Dialect, options: &Op
     })?;
     let variables = values.iter().map(|(name, value)| (name.clone(), value.to_json())).collect();
     let dialect = if dialect == decode::Dialect::Hcl1 { Dialect::Hcl1 } else { Dialect::Auto };
-    Ok(Parsed { job, warnings, variables, places, dialect })
+    Ok(Parsed { job, warnings, variables, block_positions, dialect })
 }
 
 /// Finds the one job of a file and decodes it.
@@ -268,7 +269,7 @@ fn decode_job(body: &Body, decoder: &mut Decoder<'_, '_>) -> Result<Node, Errors
     let Some(schema::Content::Schema(schema)) = schema::FILE.block("job").map(|inner| inner.content) else {
         return Ok(Node::new(block.head()));
     };
-    let mut job = decoder.block(schema, &BlockInstance::of(block), &Scope::root(&[]));
+    let mut job = decoder.block(schema, &BlockInstance::from_block(block), &Scope::root(&[]));
     if let Some(label) = block.labels.first() {
         job.set("Label", Json::from(label.text.clone()));
     }

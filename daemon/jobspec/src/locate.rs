@@ -38,12 +38,12 @@ pub fn locate(source: Source<'_>, faults: &[Fault<'_>]) -> Errors {
 }
 
 fn span(body: &Body, fault: &Fault<'_>) -> Option<Span> {
-    let job = Part { span: Span::default(), body: Some(body) }.inner("job", None)?;
+    let job = Part { span: Span::default(), body: Some(body) }.child("job", None)?;
     // A task directly in the job forms its own group.
-    let group = job.inner("group", Some(fault.group)).unwrap_or(job);
-    let mut part = group.inner("task", Some(fault.task))?;
+    let group = job.child("group", Some(fault.group)).unwrap_or(job);
+    let mut part = group.child("task", Some(fault.task))?;
     for name in &fault.path {
-        let Some(inner) = part.inner(name, None) else { break };
+        let Some(inner) = part.child(name, None) else { break };
         part = inner;
     }
     Some(part.span)
@@ -59,22 +59,23 @@ struct Part<'t> {
 }
 
 impl<'t> Part<'t> {
-    fn of(block: &'t Block) -> Self {
+    fn from_block(block: &'t Block) -> Self {
         Self { span: block.head(), body: Some(&block.body) }
     }
 
     /// Returns the child with this name and, if given, label, provided that it is unique. A dynamic block matches any
     /// label.
-    fn inner(self, name: &str, label: Option<&str>) -> Option<Self> {
-        let has = |block: &Block, label: &str| block.labels.first().is_some_and(|first| first.text == label);
+    fn child(self, name: &str, label: Option<&str>) -> Option<Self> {
+        let has_label = |block: &Block, label: &str| block.labels.first().is_some_and(|first| first.text == label);
         let mut found = self.body?.items.iter().filter_map(|item| match item {
             Item::Attribute(attribute) => {
                 (attribute.name == name).then_some(Self { span: attribute.name_span, body: None })
             }
-            Item::Block(block) if block.kind == "dynamic" && has(block, name) => Self::of(block).inner("content", None),
-            Item::Block(block) => {
-                (block.kind == name && label.is_none_or(|label| has(block, label))).then(|| Self::of(block))
+            Item::Block(block) if block.kind == "dynamic" && has_label(block, name) => {
+                Self::from_block(block).child("content", None)
             }
+            Item::Block(block) => (block.kind == name && label.is_none_or(|label| has_label(block, label)))
+                .then(|| Self::from_block(block)),
         });
         let first = found.next();
         first.filter(|_| found.next().is_none())

@@ -81,7 +81,7 @@ impl Node {
     }
 
     /// Sets a value unless the field already has one.
-    pub fn fill(&mut self, name: &'static str, json: Json) {
+    pub fn set_default(&mut self, name: &'static str, json: Json) {
         if !self.has(name) {
             self.set(name, json);
         }
@@ -125,25 +125,32 @@ impl Node {
     }
 
     /// Converts to JSON, and records the position of each block under its path, such as `TaskGroups[0].Tasks[1]`.
-    pub fn into_json(self, file: &File<'_>, path: &str, places: &mut BTreeMap<String, (usize, usize)>) -> Json {
-        places.insert(path.to_owned(), file.position(self.span.start));
-        let below = |name: &str| if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
+    pub fn into_json(
+        self,
+        file: &File<'_>,
+        path: &str,
+        block_positions: &mut BTreeMap<String, (usize, usize)>,
+    ) -> Json {
+        block_positions.insert(path.to_owned(), file.position(self.span.start));
+        let child_path = |name: &str| if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
         let mut map = Map::new();
         for (name, field) in self.fields {
             let json = match field {
                 Field::Plain(json) => json,
-                Field::One(node) => node.into_json(file, &below(name), places),
+                Field::One(node) => node.into_json(file, &child_path(name), block_positions),
                 Field::Many(nodes) => {
                     let nodes = nodes.into_iter().enumerate();
                     Json::Array(
                         nodes
-                            .map(|(index, node)| node.into_json(file, &format!("{}[{index}]", below(name)), places))
+                            .map(|(index, node)| {
+                                node.into_json(file, &format!("{}[{index}]", child_path(name)), block_positions)
+                            })
                             .collect(),
                     )
                 }
                 Field::Keyed(nodes) => {
                     let nodes = nodes.into_iter().map(|(key, node)| {
-                        let json = node.into_json(file, &format!("{}[{key}]", below(name)), places);
+                        let json = node.into_json(file, &format!("{}[{key}]", child_path(name)), block_positions);
                         (key, json)
                     });
                     Json::Object(nodes.collect())
@@ -156,11 +163,11 @@ impl Node {
 }
 
 fn size(json: &Json) -> u64 {
-    let inside: u64 = match json {
+    let contents: u64 = match json {
         Json::String(text) => text.len() as u64,
         Json::Array(items) => items.iter().map(size).sum(),
         Json::Object(members) => members.iter().map(|(name, item)| 64 + name.len() as u64 + size(item)).sum(),
         _ => 0,
     };
-    48 + inside
+    48 + contents
 }

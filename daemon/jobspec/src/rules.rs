@@ -12,24 +12,24 @@ use crate::schema::BlockSchema;
 /// Applies the rules of one block, right after it was decoded.
 pub(crate) fn after_block(inner: &BlockSchema, block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
     match inner.api {
-        "Constraints" | "Affinities" => operand(node),
+        "Constraints" | "Affinities" => expand_operator_shorthand(node),
         "Networks" => reserve_ports(node),
         "Vault" => {
-            node.fill("Env", Json::Bool(true));
-            node.fill("DisableFile", Json::Bool(false));
-            node.fill("ChangeMode", Json::from("restart"));
+            node.set_default("Env", Json::Bool(true));
+            node.set_default("DisableFile", Json::Bool(false));
+            node.set_default("ChangeMode", Json::from("restart"));
         }
         "Templates" => {
-            node.fill("ChangeMode", Json::from("restart"));
-            node.fill("Perms", Json::from("0644"));
-            node.fill("Splay", Json::from(5_000_000_000_i64));
-            node.fill("ErrMissingKey", Json::Bool(false));
+            node.set_default("ChangeMode", Json::from("restart"));
+            node.set_default("Perms", Json::from("0644"));
+            node.set_default("Splay", Json::from(5_000_000_000_i64));
+            node.set_default("ErrMissingKey", Json::Bool(false));
         }
         "ChangeScript" => {
-            node.fill("Args", json!([]));
-            node.fill("Timeout", Json::from(5_000_000_000_i64));
-            node.fill("FailOnError", Json::Bool(false));
-            node.fill("RunOnFirstRender", Json::Bool(false));
+            node.set_default("Args", json!([]));
+            node.set_default("Timeout", Json::from(5_000_000_000_i64));
+            node.set_default("FailOnError", Json::Bool(false));
+            node.set_default("RunOnFirstRender", Json::Bool(false));
         }
         "Periodic" if node.has("Spec") || node.has("Specs") => node.set("SpecType", Json::from("cron")),
         "Scaling" => return group_scaling(block, node),
@@ -40,7 +40,7 @@ pub(crate) fn after_block(inner: &BlockSchema, block: &BlockInstance<'_>, node: 
 }
 
 /// Expands a shorthand such as `version = ">= 3"` into an operator and targets.
-fn operand(node: &mut Node) {
+fn expand_operator_shorthand(node: &mut Node) {
     for shortcut in ["version", "semver", "regexp", "set_contains", "set_contains_all", "set_contains_any"] {
         if let Some(Field::Plain(value)) = node.take(shortcut) {
             node.set("RTarget", value);
@@ -115,7 +115,7 @@ fn task_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
 
 /// Applies the job-level rules. In HCL1 files, groups get the default Consul cluster, as Nomad's HCL1 parser gave them.
 pub(crate) fn after_job(job: &mut Node, dialect: Dialect, evaluator: &Evaluator<'_>) -> ParseResult<()> {
-    job.fill("ID", Json::from(""));
+    job.set_default("ID", Json::from(""));
     if !job.has("Name")
         && let Some(label) = job.text("Label").map(str::to_owned)
     {
@@ -151,8 +151,8 @@ fn inherit(
     job_secrets: &[Node],
     evaluator: &Evaluator<'_>,
 ) -> ParseResult<Node> {
-    let own = group.take_one("Vault");
-    let vault = own.as_ref().or(job_vault);
+    let group_vault = group.take_one("Vault");
+    let vault = group_vault.as_ref().or(job_vault);
     let secrets = group.take_many("Secrets");
     for task in group.many_mut("Tasks") {
         if let (Some(vault), false) = (vault, task.has("Vault")) {
@@ -177,11 +177,11 @@ fn default_identity(task: &mut Node) {
     if !task.has("Identities") {
         return;
     }
-    let (own, others): (Vec<Node>, Vec<Node>) = task
+    let (defaults, others): (Vec<Node>, Vec<Node>) = task
         .take_many("Identities")
         .into_iter()
         .partition(|identity| matches!(identity.text("Name"), None | Some("" | "default")));
-    if let Some(identity) = own.into_iter().next_back() {
+    if let Some(identity) = defaults.into_iter().next_back() {
         task.put("Identity", Field::One(identity));
     }
     task.put("Identities", Field::Many(others));

@@ -34,23 +34,23 @@ pub struct Field {
 #[derive(Debug)]
 pub struct Mismatch {
     path: String,
-    need: String,
+    requirement: String,
 }
 
 impl Mismatch {
-    fn new(need: impl Into<String>) -> Self {
-        Self { path: String::new(), need: need.into() }
+    fn new(requirement: impl Into<String>) -> Self {
+        Self { path: String::new(), requirement: requirement.into() }
     }
-    fn within(mut self, step: &str) -> Self {
+    fn prepend_step(mut self, step: &str) -> Self {
         self.path = format!("{step}{}", self.path);
         self
     }
     /// A clause such as `[0].port: a number is required`.
     pub fn clause(&self) -> String {
         if self.path.is_empty() {
-            self.need.clone()
+            self.requirement.clone()
         } else {
-            format!("{}: {}", self.path.trim_start_matches('.'), self.need)
+            format!("{}: {}", self.path.trim_start_matches('.'), self.requirement)
         }
     }
 }
@@ -130,7 +130,7 @@ impl Type {
     }
 
     /// Infers the type of an untyped variable from its default. Lists and maps may have any length and elements.
-    pub fn of(default: &Value) -> Self {
+    pub fn infer_from_default(default: &Value) -> Self {
         match default {
             Value::Text(_) => Self::Text,
             Value::Number(_) => Self::Number,
@@ -173,8 +173,9 @@ impl Type {
             Self::List(kind) | Self::Set(kind) => {
                 let list = value.as_list().ok_or_else(required)?;
                 let items = list.items.iter().enumerate();
-                let items = items
-                    .map(|(index, item)| kind.convert(item).map_err(|mismatch| mismatch.within(&format!("[{index}]"))));
+                let items = items.map(|(index, item)| {
+                    kind.convert(item).map_err(|mismatch| mismatch.prepend_step(&format!("[{index}]")))
+                });
                 let mut items = items.collect::<Result<Vec<_>, _>>()?;
                 if matches!(**kind, Self::Any) {
                     unify(&mut items);
@@ -184,7 +185,7 @@ impl Type {
             Self::Map(kind) => {
                 let map = value.as_map().ok_or_else(required)?;
                 let items = map.items.iter().map(|(key, item)| {
-                    let item = kind.convert(item).map_err(|mismatch| mismatch.within(&format!("[{key:?}]")))?;
+                    let item = kind.convert(item).map_err(|mismatch| mismatch.prepend_step(&format!("[{key:?}]")))?;
                     Ok((Arc::clone(key), item))
                 });
                 let (keys, mut items): (Vec<_>, Vec<_>) = items.collect::<Result<Vec<_>, _>>()?.into_iter().unzip();
@@ -204,7 +205,7 @@ impl Type {
                 }
                 let items = list.items.iter().zip(kinds).enumerate();
                 let items = items.map(|(index, (item, kind))| {
-                    kind.convert(item).map_err(|mismatch| mismatch.within(&format!("[{index}]")))
+                    kind.convert(item).map_err(|mismatch| mismatch.prepend_step(&format!("[{index}]")))
                 });
                 Ok(Value::tuple(items.collect::<Result<_, _>>()?))
             }
@@ -214,7 +215,7 @@ impl Type {
                     let item = match (map.items.get(name), &field.default) {
                         (Some(Value::Null) | None, Some(default)) => default.clone(),
                         (Some(item), _) => {
-                            field.kind.convert(item).map_err(|mismatch| mismatch.within(&format!(".{name}")))?
+                            field.kind.convert(item).map_err(|mismatch| mismatch.prepend_step(&format!(".{name}")))?
                         }
                         (None, None) => return Err(Mismatch::new(format!("attribute {name:?} is required"))),
                     };

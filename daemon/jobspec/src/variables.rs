@@ -98,8 +98,8 @@ impl<'a> Variables<'_, 'a> {
                     "description" => {}
                     name => {
                         let mut detail = format!("An argument named {name:?} is not expected here.");
-                        if let Some(near) = nearest(name, ["default", "type", "description"]) {
-                            detail.push_str(&format!(" Did you mean {near:?}?"));
+                        if let Some(suggestion) = nearest(name, ["default", "type", "description"]) {
+                            detail.push_str(&format!(" Did you mean {suggestion:?}?"));
                         }
                         self.report(Problem::new(attribute.name_span, "Unsupported argument", detail));
                     }
@@ -166,13 +166,13 @@ impl<'a> Variables<'_, 'a> {
     }
 
     fn insert(&mut self, name: &str, mut declared: Declared<'a>) {
-        if let Some(before) = self.declared.get(name) {
+        if let Some(previous) = self.declared.get(name) {
             let detail =
-                format!("A variable named {name:?} is already declared at {}.", self.file.format_span(before.span));
+                format!("A variable named {name:?} is already declared at {}.", self.file.format_span(previous.span));
             return self.report(Problem::new(declared.span, "Duplicate variable", detail));
         }
         // A value that overrides a numeric default is a number too, so that `var.n == 3` holds with `-var n=3`.
-        declared.kind = declared.kind.or_else(|| declared.value.as_ref().map(Type::of));
+        declared.kind = declared.kind.or_else(|| declared.value.as_ref().map(Type::infer_from_default));
         self.declared.insert(name.to_owned(), declared);
     }
 
@@ -201,19 +201,19 @@ impl<'a> Variables<'_, 'a> {
     }
 
     fn apply_inputs(&mut self, options: &Options<'_>) {
-        let given = &options.variables;
-        for (name, text) in &given.env {
+        let inputs = &options.variables;
+        for (name, text) in &inputs.env {
             if let Some(name) = name.strip_prefix(PREFIX).filter(|name| self.declared.contains_key(*name)) {
                 self.text(name, text, &format!("the environment variable {PREFIX}{name}"));
             }
         }
-        for (name, text) in &given.files {
+        for (name, text) in &inputs.files {
             self.variable_file(name, text, options.strict);
         }
-        if !given.inline.trim().is_empty() {
-            self.variable_file("input.vars.hcl", &given.inline, options.strict);
+        if !inputs.inline.trim().is_empty() {
+            self.variable_file("input.vars.hcl", &inputs.inline, options.strict);
         }
-        for (name, text) in &given.flags {
+        for (name, text) in &inputs.flags {
             if self.declared.contains_key(name) {
                 self.text(name, text, &format!("-var {name}"));
             } else {
@@ -231,7 +231,7 @@ impl<'a> Variables<'_, 'a> {
         }
         let mut diagnostic = Diagnostic::without_position(self.file.name, summary, detail);
         diagnostic.suggestion = nearest(name, self.declared.keys().map(String::as_str).take(crate::MAX_CANDIDATES))
-            .map(|near| format!("did you mean {near:?}?"));
+            .map(|suggestion| format!("did you mean {suggestion:?}?"));
         self.problems.push(diagnostic);
     }
 
@@ -259,7 +259,7 @@ impl<'a> Variables<'_, 'a> {
         }
     }
 
-    fn set(&mut self, name: &str, value: Value, origin: &str, place: Option<(&File<'_>, Span)>) {
+    fn set(&mut self, name: &str, value: Value, origin: &str, location: Option<(&File<'_>, Span)>) {
         let Some(declared) = self.declared.get_mut(name) else { return };
         let converted = match &declared.kind {
             None => Ok(value),
@@ -274,7 +274,7 @@ impl<'a> Variables<'_, 'a> {
                 );
                 let span = declared.span;
                 declared.value = Some(Value::Null);
-                let (file, span) = place.unwrap_or((self.file, span));
+                let (file, span) = location.unwrap_or((self.file, span));
                 self.problems.push(Diagnostic::at(file, Problem::new(span, "Invalid value for variable", detail)));
             }
         }
@@ -341,13 +341,13 @@ impl<'a> Variables<'_, 'a> {
             let detail = format!("The argument {wanted:?} is required, but no definition was found.");
             found.ok_or_else(|| Problem::new(rule.kind_span, "Missing required argument", detail))
         };
-        let known = |attribute: &&Attribute| !matches!(attribute.name.as_str(), "condition" | "error_message");
+        let is_unsupported = |attribute: &&Attribute| !matches!(attribute.name.as_str(), "condition" | "error_message");
         let attributes = rule
             .body
             .items
             .iter()
             .filter_map(|item| if let Item::Attribute(attribute) = item { Some(attribute) } else { None });
-        if let Some(other) = attributes.into_iter().find(known) {
+        if let Some(other) = attributes.into_iter().find(is_unsupported) {
             let detail = format!(
                 "An argument named {:?} is not expected here: a validation block has condition and error_message.",
                 other.name
@@ -355,11 +355,11 @@ impl<'a> Variables<'_, 'a> {
             return Err(Problem::new(other.name_span, "Unsupported argument", detail));
         }
         let (condition, message) = (find("condition")?, find("error_message")?);
-        let only = Value::object([(Arc::from(name), value)].into_iter().collect());
-        let names = [(Arc::from("var"), only)];
+        let variables_object = Value::object([(Arc::from(name), value)].into_iter().collect());
+        let names = [(Arc::from("var"), variables_object)];
         let scope = Scope::root(&names);
-        let holds = self.evaluator.evaluate(&condition.value, &scope)?;
-        match holds.to_bool() {
+        let outcome = self.evaluator.evaluate(&condition.value, &scope)?;
+        match outcome.to_bool() {
             Some(true) => Ok(()),
             Some(false) => {
                 let text = self.evaluator.evaluate(&message.value, &scope)?;
@@ -374,7 +374,7 @@ impl<'a> Variables<'_, 'a> {
             None => {
                 let detail = format!(
                     "The result of a validation condition must be a bool, but this is a {}.",
-                    holds.type_name()
+                    outcome.type_name()
                 );
                 Err(Problem::new(condition.value.span, "Invalid variable validation result", detail))
             }

@@ -75,8 +75,8 @@ fn significant(value: &Value) -> Value {
     }
 }
 
-fn differences(path: &str, ours: &Value, golden: &Value, out: &mut Vec<String>) {
-    match (ours, golden) {
+fn differences(path: &str, actual: &Value, golden: &Value, out: &mut Vec<String>) {
+    match (actual, golden) {
         (Value::Object(a), Value::Object(b)) => {
             let keys: BTreeMap<&String, ()> = a.keys().chain(b.keys()).map(|key| (key, ())).collect();
             for key in keys.keys() {
@@ -112,8 +112,8 @@ fn every_valid_file_equals_its_golden_json() {
         let files = Directory(dir.join(path).parent().unwrap().to_owned());
         let files: Option<&dyn Files> = if entry["filesystem_functions"] == true { Some(&files) } else { None };
         let golden: Value = serde_json::from_str(&read(&dir, entry["golden"].as_str().unwrap())).unwrap();
-        let old = entry["dialect"] == "hcl1";
-        for dialect in if old { vec![Dialect::Auto, Dialect::Hcl1] } else { vec![Dialect::Auto] } {
+        let is_hcl1 = entry["dialect"] == "hcl1";
+        for dialect in if is_hcl1 { vec![Dialect::Auto, Dialect::Hcl1] } else { vec![Dialect::Auto] } {
             let options = Options { dialect, files, ..Options::default() };
             let mut parsed = match parse(Source { name: path, text: &text }, &options) {
                 Ok(parsed) => parsed,
@@ -123,12 +123,12 @@ fn every_valid_file_equals_its_golden_json() {
                 }
             };
             parsed.job.fill_defaults();
-            let ours = serde_json::to_value(&parsed.job).unwrap();
+            let actual = serde_json::to_value(&parsed.job).unwrap();
             let mut found = Vec::new();
             if entry["golden_note"].is_string() {
-                differences("", &significant(&ours), &significant(&golden), &mut found);
+                differences("", &significant(&actual), &significant(&golden), &mut found);
             } else {
-                differences("", &ours, &golden, &mut found);
+                differences("", &actual, &golden, &mut found);
             }
             if !found.is_empty() {
                 failures.push(format!("{path} ({dialect:?}):\n    {}", found.join("\n    ")));
@@ -150,7 +150,8 @@ fn every_invalid_file_is_refused_where_nomad_refuses_it() {
         count += 1;
         let path = entry["path"].as_str().unwrap();
         let nomad = entry["nomad_error"].as_str().unwrap();
-        let place = nomad.strip_prefix(path).unwrap().trim_start_matches(':').split(['-', ':']).next().unwrap();
+        let nomad_position =
+            nomad.strip_prefix(path).unwrap().trim_start_matches(':').split(['-', ':']).next().unwrap();
         let text = read(&dir, path);
         let files = Directory(dir.clone());
         let files: Option<&dyn Files> = if entry["filesystem_functions"] == true { Some(&files) } else { None };
@@ -159,7 +160,7 @@ fn every_invalid_file_is_refused_where_nomad_refuses_it() {
             Err(errors) => {
                 let first = &errors.0[0];
                 println!("{errors}\n");
-                if place != format!("{},{}", first.line, first.column) {
+                if nomad_position != format!("{},{}", first.line, first.column) {
                     failures.push(format!("{nomad}\n  but here: {errors}"));
                 }
             }

@@ -74,9 +74,9 @@ fn tag_and_name(query: &str) -> CallResult<(Option<&str>, &str)> {
 }
 
 fn check_region(call: &Call<'_>, region: &str) -> CallResult<()> {
-    let own = &call.pass.request.region;
-    if !region.is_empty() && region != own {
-        fail!("cannot read from region {region:?}: templates read only their own region, {own}");
+    let local_region = &call.pass.request.region;
+    if !region.is_empty() && region != local_region {
+        fail!("cannot read from region {region:?}: templates read only their own region, {local_region}");
     }
     Ok(())
 }

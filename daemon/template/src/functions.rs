@@ -97,7 +97,7 @@ pub(crate) fn method(receiver: &Value, name: &str, call: &Call<'_>) -> Option<Ca
 
 /// Sets a key of a map, unless the map would then contain itself.
 pub(crate) fn store(map: &Rc<Map>, key: &str, value: &Value) -> CallResult<()> {
-    if value.reaches(map) {
+    if value.contains_map(map) {
         fail!("a map cannot contain itself");
     }
     map.insert(key, value.clone());

@@ -44,10 +44,10 @@ pub fn check(text: &str, engine: Engine, left_delim: &str, right_delim: &str) ->
 
 /// Runs one pass of a template. Without `sockaddr`, the function of that name fails.
 pub fn render(request: Request, inputs: Inputs, sockaddr: Option<Sockaddr>) -> Rendered {
-    on_large_stack(|| render_here(request, inputs, sockaddr)).unwrap_or_else(Rendered::failed)
+    on_large_stack(|| render_on_current_thread(request, inputs, sockaddr)).unwrap_or_else(Rendered::failed)
 }
 
-fn render_here(request: Request, inputs: Inputs, sockaddr: Option<Sockaddr>) -> Rendered {
+fn render_on_current_thread(request: Request, inputs: Inputs, sockaddr: Option<Sockaddr>) -> Rendered {
     let pass = Arc::new(Pass::new(request, inputs, sockaddr));
     let Request { text, engine, left_delim, right_delim, .. } = &pass.request;
     let output = check_size(text, left_delim, right_delim).and_then(|(left, right)| {

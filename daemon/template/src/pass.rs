@@ -112,10 +112,10 @@ impl Pass {
 
     fn without_secrets(&self, error: TemplateError) -> TemplateError {
         let variables = self.inputs.data.values().filter_map(|value| value.variable.as_ref());
-        let of_vault: Vec<String> = self.inputs.secrets.values().flat_map(|json| secret_values(json)).collect();
+        let vault_values: Vec<String> = self.inputs.secrets.values().flat_map(|json| secret_values(json)).collect();
         let tokens =
             self.request.env.iter().filter(|(name, _)| *name == "VAULT_TOKEN" || name.starts_with("NOMAD_TOKEN"));
-        let values = variables.flat_map(|variable| variable.items.values()).chain(&of_vault);
+        let values = variables.flat_map(|variable| variable.items.values()).chain(&vault_values);
         let entries = self.inputs.data.values().flat_map(|value| &value.entries);
         let secrets: Vec<&str> = values
             .chain(tokens.map(|(_, token)| token))

@@ -200,11 +200,11 @@ impl Value {
     }
 
     /// Whether `map` can be reached from this value. Storing the value in that map would then make a cycle.
-    pub fn reaches(&self, map: &Rc<Map>) -> bool {
+    pub fn contains_map(&self, map: &Rc<Map>) -> bool {
         match self {
-            Self::Map(own) => Rc::ptr_eq(own, map) || own.entries().values().any(|value| value.reaches(map)),
-            Self::List(items) => items.iter().any(|item| item.reaches(map)),
-            Self::Record(record) => record.fields.iter().any(|(_, value)| value.reaches(map)),
+            Self::Map(inner) => Rc::ptr_eq(inner, map) || inner.entries().values().any(|value| value.contains_map(map)),
+            Self::List(items) => items.iter().any(|item| item.contains_map(map)),
+            Self::Record(record) => record.fields.iter().any(|(_, value)| value.contains_map(map)),
             _ => false,
         }
     }

@@ -80,14 +80,14 @@ fn serve(sockaddr: Sockaddr) -> io::Result<()> {
         let used = clock_gettime(ClockId::ProcessCPUTime).tv_sec.unsigned_abs();
         set_soft_limit(Resource::Cpu, used + 1 + MAX_CPU_SECONDS)?;
         let (request, inputs) = rmp_serde::from_slice(&frame).map_err(io::Error::other)?;
-        let rendered = std::panic::catch_unwind(|| crate::render_here(request, inputs, Some(sockaddr)));
+        let rendered = std::panic::catch_unwind(|| crate::render_on_current_thread(request, inputs, Some(sockaddr)));
         let failed = |kind, message| Rendered::failed(TemplateError::new(kind, message));
-        let mut answer =
+        let mut response =
             encode(&rendered.unwrap_or_else(|_| failed(ErrorKind::Execution, "the template engine failed")))?;
-        if answer.len() > MAX_ANSWER_BYTES {
-            answer = encode(&failed(ErrorKind::Limit, "the names of the data that the template reads are too long"))?;
+        if response.len() > MAX_ANSWER_BYTES {
+            response = encode(&failed(ErrorKind::Limit, "the names of the data that the template reads are too long"))?;
         }
-        output.write_all(&answer)?;
+        output.write_all(&response)?;
         output.flush()?;
     }
     Ok(())

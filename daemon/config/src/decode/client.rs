@@ -48,7 +48,7 @@ impl Decoder {
             .collect();
         let amount = |decoder: &mut Self, block: Block<'_>, key: &str| decoder.integer(block, key, 0, 0..=i64::MAX);
         // In development mode, a nearly full laptop disk should not trigger garbage collection.
-        let full = if development { 99.0 } else { 0.0 };
+        let min_gc_threshold = if development { 99.0 } else { 0.0 };
         Client {
             enabled,
             servers: block.texts("servers"),
@@ -92,8 +92,12 @@ impl Decoder {
             gc: ClientGc {
                 interval: block.duration("gc_interval", seconds(if development { 600 } else { 60 })),
                 parallel_destroys: self.integer(block, "gc_parallel_destroys", 2, 1..=1024) as usize,
-                disk_usage_threshold: block.number("gc_disk_usage_threshold").unwrap_or(f64::max(full, 80.0)),
-                inode_usage_threshold: block.number("gc_inode_usage_threshold").unwrap_or(f64::max(full, 70.0)),
+                disk_usage_threshold: block
+                    .number("gc_disk_usage_threshold")
+                    .unwrap_or(f64::max(min_gc_threshold, 80.0)),
+                inode_usage_threshold: block
+                    .number("gc_inode_usage_threshold")
+                    .unwrap_or(f64::max(min_gc_threshold, 70.0)),
                 max_allocs: self.integer(block, "gc_max_allocs", 50, 0..=10_000_000) as usize,
             },
             drain_on_shutdown: block.entry("drain_on_shutdown").is_some().then(|| {
@@ -127,13 +131,13 @@ impl Decoder {
     fn reserved_ports(&mut self, block: Block<'_>) -> String {
         let text = block.text_or("reserved_ports", "");
         let port = |text: &str| text.trim().parse::<u16>().ok();
-        let is_known = |part: &&str| match part.split_once('-') {
+        let is_valid = |part: &&str| match part.split_once('-') {
             Some((low, high)) => matches!((port(low), port(high)), (Some(low), Some(high)) if low <= high),
             None => port(part).is_some(),
         };
-        if let Some(wrong) = text.split(',').find(|part| !text.is_empty() && !is_known(part)) {
+        if let Some(invalid) = text.split(',').find(|part| !text.is_empty() && !is_valid(part)) {
             let message = format!(
-                "\"reserved_ports\": {wrong:?} is neither a port nor a range; separate entries with commas, as in \
+                "\"reserved_ports\": {invalid:?} is neither a port nor a range; separate entries with commas, as in \
                  \"22,80,8000-8100\""
             );
             self.error(block.position("reserved_ports"), message);
@@ -170,8 +174,11 @@ impl Decoder {
         };
         let bridge_name = text("bridge_network_name", "nomad");
         // Linux limits interface names to 15 bytes.
-        let is_name = |letter: u8| letter.is_ascii_graphic() && !b"/:".contains(&letter);
-        if bridge_name.len() > 15 || !bridge_name.bytes().all(is_name) || matches!(bridge_name.as_str(), "." | "..") {
+        let is_name_byte = |letter: u8| letter.is_ascii_graphic() && !b"/:".contains(&letter);
+        if bridge_name.len() > 15
+            || !bridge_name.bytes().all(is_name_byte)
+            || matches!(bridge_name.as_str(), "." | "..")
+        {
             let message = format!(
                 "\"bridge_network_name\" = {bridge_name:?} is not a valid interface name; use up to 15 ASCII \
                  characters without spaces, / or :"

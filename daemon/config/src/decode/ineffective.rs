@@ -49,8 +49,8 @@ impl Decoder {
         if !config.server.enabled && !config.client.enabled {
             return;
         }
-        let fixed = [("server", config.server.enabled), ("client", config.client.enabled), ("acl", config.acl.enabled)];
-        let disabled = fixed.into_iter().filter(|(_, enabled)| !enabled).map(|(name, _)| (name, top.block(name)));
+        let roles = [("server", config.server.enabled), ("client", config.client.enabled), ("acl", config.acl.enabled)];
+        let disabled = roles.into_iter().filter(|(_, enabled)| !enabled).map(|(name, _)| (name, top.block(name)));
         for (name, block) in disabled.chain(top.named("vault").map(|(_, block)| ("vault", block))) {
             if block.entry("enabled").is_none() && block.keys().next().is_some() {
                 let message = format!("the {name:?} block has no effect on this agent without enabled = true");
@@ -129,7 +129,7 @@ impl Decoder {
     fn check_client_options(&mut self, options: Block<'_>) {
         for name in options.keys().filter(|name| !CLIENT_OPTIONS.contains(name)) {
             let advice = match nomadd_text::nearest(name, CLIENT_OPTIONS) {
-                Some(near) => format!("; did you mean {near:?}?"),
+                Some(suggestion) => format!("; did you mean {suggestion:?}?"),
                 None if name.starts_with("docker.") => "; configure the driver in plugin \"docker\"".to_owned(),
                 None => String::new(),
             };

@@ -86,8 +86,8 @@ impl Decoder {
 
     /// `None` without an address: nomadd then serves the catalog itself.
     pub(super) fn consul(&mut self, block: Block<'_>, interfaces: &Interfaces) -> Option<Consul> {
-        let written = block.text("address").filter(|address| !address.is_empty())?;
-        let address = address::expand(written, interfaces).unwrap_or_else(|message| {
+        let configured = block.text("address").filter(|address| !address.is_empty())?;
+        let address = address::expand(configured, interfaces).unwrap_or_else(|message| {
             self.error(block.position("address"), format!("consul \"address\": {message}"));
             String::new()
         });

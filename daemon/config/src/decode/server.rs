@@ -15,8 +15,8 @@ impl Decoder {
         let enabled = block.flag("enabled", false) || development;
         let join = self.join(block);
         // With join addresses and no `bootstrap_expect`, a server waits to join an existing cluster.
-        let alone = i64::from(join.start.is_empty() && join.retry.is_empty());
-        let bootstrap_expect = self.integer(block, "bootstrap_expect", alone, 0..=15).unsigned_abs();
+        let default_expect = i64::from(join.start.is_empty() && join.retry.is_empty());
+        let bootstrap_expect = self.integer(block, "bootstrap_expect", default_expect, 0..=15).unsigned_abs();
         let max_priority = self.integer(block, "job_max_priority", 100, 100..=32_766);
         let source_size = block.text("job_max_source_size").unwrap_or("1M");
         let job_max_source_size = parse_size(source_size).unwrap_or_else(|| {
@@ -87,21 +87,22 @@ impl Decoder {
 
     /// Reads `server_join` and the deprecated keys of the same names in the enclosing block.
     pub(super) fn join(&mut self, block: Block<'_>) -> Join {
-        let inner = block.block("server_join");
+        let server_join = block.block("server_join");
         let mut join = Join {
             start: block.texts("start_join"),
             retry: block.texts("retry_join"),
             retry_max: self.integer(block, "retry_max", 0, 0..=1_000_000).unsigned_abs(),
             retry_interval: block.duration("retry_interval", seconds(30)),
         };
-        join.start.extend(inner.texts("start_join"));
-        join.retry.extend(inner.texts("retry_join"));
-        join.retry_max = self.integer(inner, "retry_max", join.retry_max as i64, 0..=1_000_000).unsigned_abs();
-        join.retry_interval = inner.duration("retry_interval", join.retry_interval);
-        let place_of = |key| if inner.entry(key).is_some() { inner.position(key) } else { block.position(key) };
+        join.start.extend(server_join.texts("start_join"));
+        join.retry.extend(server_join.texts("retry_join"));
+        join.retry_max = self.integer(server_join, "retry_max", join.retry_max as i64, 0..=1_000_000).unsigned_abs();
+        join.retry_interval = server_join.duration("retry_interval", join.retry_interval);
+        let position_of =
+            |key| if server_join.entry(key).is_some() { server_join.position(key) } else { block.position(key) };
         if !join.start.is_empty() && !join.retry.is_empty() {
             self.error(
-                place_of("start_join"),
+                position_of("start_join"),
                 "\"start_join\" and \"retry_join\" are mutually exclusive: put all addresses in \"retry_join\"".into(),
             );
         }
@@ -109,7 +110,7 @@ impl Decoder {
             // Only the provider is quoted, because the other arguments may be credentials.
             let provider = text.split_whitespace().find(|word| word.starts_with("provider=")).unwrap_or("provider=");
             self.error(
-                place_of(if join.start.is_empty() { "retry_join" } else { "start_join" }),
+                position_of(if join.start.is_empty() { "retry_join" } else { "start_join" }),
                 format!(
                     "{provider:?}: cloud auto-join is not supported; list addresses, or use a command that prints \
                      them: \"exec:COMMAND\""

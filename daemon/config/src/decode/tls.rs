@@ -25,17 +25,20 @@ impl Decoder {
         if tls.http || tls.rpc {
             for (key, file) in [("ca_file", &tls.ca_file), ("cert_file", &tls.cert_file), ("key_file", &tls.key_file)] {
                 if file.is_none() {
-                    let on = if tls.rpc { "rpc" } else { "http" };
-                    self.error(block.position(on), format!("\"tls.{on}\" is enabled, but \"tls.{key}\" is not set"));
+                    let enabled_key = if tls.rpc { "rpc" } else { "http" };
+                    self.error(
+                        block.position(enabled_key),
+                        format!("\"tls.{enabled_key}\" is enabled, but \"tls.{key}\" is not set"),
+                    );
                 }
             }
         }
-        for (key, wanted, needs, has) in [
+        for (key, is_set, required_key, required_is_set) in [
             ("verify_server_hostname", tls.verify_server_hostname, "rpc", tls.rpc),
             ("verify_https_client", tls.verify_https_client, "http", tls.http),
         ] {
-            if wanted && !has {
-                self.error(block.position(key), format!("\"tls.{key}\" requires \"tls.{needs}\"; enable both"));
+            if is_set && !required_is_set {
+                self.error(block.position(key), format!("\"tls.{key}\" requires \"tls.{required_key}\"; enable both"));
             }
         }
         tls
@@ -63,8 +66,9 @@ impl Decoder {
         let mut unknown = Vec::new();
         for name in text.split(',').map(str::trim).filter(|name| !name.is_empty()) {
             // Nomad omits the hash from the names of the two ChaCha20 suites.
-            let full = if name.ends_with("_CHACHA20_POLY1305") { format!("{name}_SHA256") } else { name.to_owned() };
-            match CIPHER_SUITES.iter().find(|known| **known == full) {
+            let full_name =
+                if name.ends_with("_CHACHA20_POLY1305") { format!("{name}_SHA256") } else { name.to_owned() };
+            match CIPHER_SUITES.iter().find(|known| **known == full_name) {
                 Some(known) => suites.push(*known),
                 None => unknown.push(name),
             }
@@ -81,13 +85,13 @@ impl Decoder {
 
     pub(super) fn limits(&mut self, block: Block<'_>) -> Limits {
         let mut handshake = |key: &str| {
-            let span = block.duration(key, seconds(5));
-            if span.0 > 0 && span <= MAX_HANDSHAKE_TIMEOUT {
-                return span;
+            let timeout = block.duration(key, seconds(5));
+            if timeout.0 > 0 && timeout <= MAX_HANDSHAKE_TIMEOUT {
+                return timeout;
             }
             self.error(
                 block.position(key),
-                format!("\"limits.{key}\" must be longer than 0s and at most {MAX_HANDSHAKE_TIMEOUT}, not {span}"),
+                format!("\"limits.{key}\" must be longer than 0s and at most {MAX_HANDSHAKE_TIMEOUT}, not {timeout}"),
             );
             seconds(5)
         };

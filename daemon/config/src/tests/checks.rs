@@ -4,12 +4,12 @@ use super::*;
 
 const BOTH_ROLES: &str = "data_dir = \"/opt/nomad\"\nserver { enabled = true }\nclient { enabled = true }\n";
 
-fn with(text: &str) -> Result<Loaded, Problems> {
+fn load_with(text: &str) -> Result<Loaded, Problems> {
     loaded(&[("a.hcl", BOTH_ROLES), ("b.hcl", text)], "")
 }
 
 fn only_warning(text: &str) -> String {
-    let warnings = with(text).unwrap().warnings;
+    let warnings = load_with(text).unwrap().warnings;
     assert_eq!(warnings.len(), 1, "{text}: {warnings:?}");
     warnings[0].to_string()
 }
@@ -22,7 +22,7 @@ fn a_sound_configuration_has_no_warnings() {
         vault { enabled = false address = "https://vault:8200" }
         advertise { http = "a.example:80" }
     "#;
-    assert_eq!(with(text).unwrap().warnings, []);
+    assert_eq!(load_with(text).unwrap().warnings, []);
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn values_with_which_the_agent_cannot_start_are_rejected_with_their_position() {
         (r#"client { chroot_env { "/bin" = "bin" } }"#, "must be an absolute path"),
         (r#"server { retry_join = ["provider=aws"] }"#, "provider=aws"),
     ] {
-        let error = with(text).unwrap_err().to_string();
+        let error = load_with(text).unwrap_err().to_string();
         assert!(error.starts_with("b.hcl:1:") && error.contains(expected), "{text}: {error}");
     }
 }
@@ -103,7 +103,7 @@ fn server_limits_and_case_insensitive_values_reach_the_configuration() {
         }
         client { preferred_address_family = "IPv6" }
     "#;
-    let Config { server, client, .. } = with(text).unwrap().config;
+    let Config { server, client, .. } = load_with(text).unwrap().config;
     assert_eq!((server.job_max_count, server.job_max_source_size), (200_000, 2 << 20));
     assert_eq!((server.search.fuzzy_enabled, server.search.limit_results), (false, 100));
     assert_eq!((server.scheduler.algorithm.as_str(), client.preferred_address_family.as_str()), ("spread", "ipv6"));

@@ -6,20 +6,20 @@ use crate::diagnostic::ParseResult;
 impl Reader<'_> {
     /// Reads a string in double quotes. Inside of `${ }`, quotes and escapes are left alone.
     pub(super) fn string(&mut self) -> ParseResult<String> {
-        let opened = self.at;
+        let opened_at = self.at;
         self.at += 1;
         let mut text = String::new();
         let mut braces = 0_usize;
         loop {
             let Some(c) = self.peek() else {
-                return self.problem(opened, "Unterminated string", "this string is never closed");
+                return self.problem(opened_at, "Unterminated string", "this string is never closed");
             };
             let at = self.at;
             self.at += c.len_utf8();
             match c {
                 '"' if braces == 0 => return Ok(text),
                 '\n' if braces == 0 => {
-                    return self.problem(opened, "Unterminated string", "this string is not closed on its line");
+                    return self.problem(opened_at, "Unterminated string", "this string is not closed on its line");
                 }
                 '\\' if braces == 0 => {
                     text.push(self.escape(at)?);
@@ -68,7 +68,7 @@ impl Reader<'_> {
 
     /// Reads `<<WORD`, lines, `WORD`. With `<<-`, the indentation that the lines share is removed.
     pub(super) fn heredoc(&mut self) -> ParseResult<String> {
-        let opened = self.at;
+        let opened_at = self.at;
         let rest = &self.rest()[2..];
         let (indented, rest) = rest.strip_prefix('-').map_or((false, rest), |rest| (true, rest));
         let (head, mut body) = rest.split_once('\n').unwrap_or((rest, ""));
@@ -76,7 +76,7 @@ impl Reader<'_> {
         let is_word = tag.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-'));
         if tag.is_empty() || (self.grammar == Grammar::Data && !is_word) {
             return self.problem(
-                opened,
+                opened_at,
                 "Invalid heredoc",
                 "<< must be followed by the heredoc's delimiter, such as EOF",
             );
@@ -86,14 +86,18 @@ impl Reader<'_> {
             let (line, next) = body.split_once('\n').unwrap_or((body, ""));
             if line.trim() == tag {
                 self.at = self.source.len() - body.len() + line.len();
-                let counted = lines.iter().filter(|line| self.grammar == Grammar::Job || !line.trim().is_empty());
-                let shared = counted.map(|line| line.len() - line.trim_start_matches([' ', '\t']).len()).min();
-                let cut = if indented { shared.unwrap_or(0) } else { 0 };
-                return Ok(lines.iter().map(|line| format!("{}\n", line.get(cut..).unwrap_or_default())).collect());
+                let indent_lines = lines.iter().filter(|line| self.grammar == Grammar::Job || !line.trim().is_empty());
+                let common_indent =
+                    indent_lines.map(|line| line.len() - line.trim_start_matches([' ', '\t']).len()).min();
+                let strip_length = if indented { common_indent.unwrap_or(0) } else { 0 };
+                return Ok(lines
+                    .iter()
+                    .map(|line| format!("{}\n", line.get(strip_length..).unwrap_or_default()))
+                    .collect());
             }
             lines.push(line.trim_end_matches('\r'));
             body = next;
         }
-        self.problem(opened, "Unterminated heredoc", format_args!("this heredoc has no closing {tag} line"))
+        self.problem(opened_at, "Unterminated heredoc", format_args!("this heredoc has no closing {tag} line"))
     }
 }

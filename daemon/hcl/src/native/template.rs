@@ -104,9 +104,9 @@ impl Lower<'_> {
         let bare =
             matches!(value.expr, hcl::edit::expr::Expression::Variable(_) | hcl::edit::expr::Expression::Traversal(_));
         if let (true, Strip::None, Kind::Reference(reference)) = (bare, value.strip, &mut expression.kind) {
-            let written = self.slice(range);
-            if written.starts_with("${") && written.ends_with('}') {
-                reference.text = Arc::from(written);
+            let source_text = self.slice(range);
+            if source_text.starts_with("${") && source_text.ends_with('}') {
+                reference.text = Arc::from(source_text);
             }
         }
         Ok(expression)
@@ -125,9 +125,10 @@ impl Lower<'_> {
                 Piece::Value(value, range) => parts.push(Part::Value(self.interpolated(value, range)?)),
                 Piece::If(directive) => {
                     let condition = self.expression(&directive.if_expr.cond_expr)?;
-                    let (yes, end) = self.parts(pieces)?;
-                    let no = if matches!(end, Some(Piece::Else(_))) { self.parts(pieces)?.0 } else { Vec::new() };
-                    parts.push(Part::If(condition, yes, no));
+                    let (then_parts, end) = self.parts(pieces)?;
+                    let else_parts =
+                        if matches!(end, Some(Piece::Else(_))) { self.parts(pieces)?.0 } else { Vec::new() };
+                    parts.push(Part::If(condition, then_parts, else_parts));
                 }
                 Piece::For(directive) => {
                     let form = &directive.for_expr;
@@ -166,27 +167,27 @@ fn strip(pieces: &mut [Piece<'_>]) {
 
 /// Removes the indent that all lines share.
 fn unindent(pieces: &mut [Piece<'_>]) {
-    let blanks = |text: &str| text[..text.len() - text.trim_start().len()].graphemes(true).count();
-    let mut least = usize::MAX;
+    let indent_width = |text: &str| text[..text.len() - text.trim_start().len()].graphemes(true).count();
+    let mut min_indent = usize::MAX;
     let mut lines = Vec::new();
     let mut at_line_start = true;
     for (at, piece) in pieces.iter().enumerate() {
         let Piece::Text(text) = piece else {
             if std::mem::take(&mut at_line_start) {
-                least = 0;
+                min_indent = 0;
             }
             continue;
         };
         if std::mem::take(&mut at_line_start) && !(text.trim().is_empty() && text.ends_with('\n')) {
-            least = least.min(blanks(text));
+            min_indent = min_indent.min(indent_width(text));
             lines.push(at);
         }
         at_line_start = text.ends_with('\n');
     }
     for at in lines {
         if let Some(Piece::Text(text)) = pieces.get_mut(at) {
-            let cut: usize = text.graphemes(true).take(least).map(str::len).sum();
-            text.drain(..cut);
+            let strip_length: usize = text.graphemes(true).take(min_indent).map(str::len).sum();
+            text.drain(..strip_length);
         }
     }
 }

@@ -25,48 +25,56 @@ pub(crate) fn denied(needed: impl Display) -> ApiError {
     ApiError::forbidden(format!("Permission denied: this needs {needed}"))
 }
 
-pub(super) fn either(capabilities: AnyOf) -> String {
+pub(super) fn describe_capabilities(capabilities: AnyOf) -> String {
     let names: Vec<&str> = capabilities.iter().map(|capability| capability.as_str()).collect();
     format!("the capability {}", names.join(" or "))
 }
 
 pub(crate) fn decide(rule: Access, subject: &Subject, caller: &Authorization) -> Result<(), ApiError> {
     let (acl, Subject { namespace, job, name }) = (&*caller.acl, subject);
-    let unless = |allowed: bool, needed: std::fmt::Arguments<'_>| if allowed { Ok(()) } else { Err(denied(needed)) };
-    let level = |allowed, block: &str, level| unless(allowed, format_args!("{block} {{ policy = \"{level}\" }}"));
-    let somewhere = |capabilities: AnyOf| {
+    let require_that =
+        |allowed: bool, needed: std::fmt::Arguments<'_>| if allowed { Ok(()) } else { Err(denied(needed)) };
+    let require_level = |allowed, block: &str, require_level| {
+        require_that(allowed, format_args!("{block} {{ policy = \"{require_level}\" }}"))
+    };
+    let require_in_any_namespace = |capabilities: AnyOf| {
         let allowed = capabilities.iter().any(|capability| acl.allows_in_some_namespace(*capability));
-        unless(allowed, format_args!("{}", either(capabilities)))
+        require_that(allowed, format_args!("{}", describe_capabilities(capabilities)))
     };
     match rule {
         _ if acl.is_management() => Ok(()),
         Access::Public | Access::PerItem => Ok(()),
         Access::Management => Err(denied("a management token")),
-        Access::List(capabilities) if *namespace == "*" => somewhere(capabilities),
-        Access::InBody(capabilities) => somewhere(capabilities),
+        Access::List(capabilities) if *namespace == "*" => require_in_any_namespace(capabilities),
+        Access::InBody(capabilities) => require_in_any_namespace(capabilities),
         Access::Namespace(capabilities) | Access::List(capabilities) | Access::Of(_, capabilities) => {
             caller.require(namespace, capabilities)
         }
         Access::Services if acl.workload().is_some() => Ok(()),
         Access::Services => decide(Access::List(&[Capability::ReadJob]), subject, caller),
-        Access::AllocationData if acl.workload().is_some_and(|own| is_same_job(own, namespace, job)) => Ok(()),
+        Access::AllocationData
+            if acl.workload().is_some_and(|workload_identity| is_same_job(workload_identity, namespace, job)) =>
+        {
+            Ok(())
+        }
         Access::AllocationData => caller.require(namespace, &[Capability::ReadFs]),
         Access::Exec => caller.require(namespace, &[Capability::AllocExec]),
-        Access::Variables => unless(acl.allows_some_variable("*"), format_args!("a variables rule")),
-        Access::Kv => unless(acl.allows_some_kv(), format_args!("a kv rule")),
+        Access::Variables => require_that(acl.allows_some_variable("*"), format_args!("a variables rule")),
+        Access::Kv => require_that(acl.allows_some_kv(), format_args!("a kv rule")),
         Access::NamedNamespace => {
-            unless(acl.allows_seeing_namespace(name), format_args!("some capability in namespace {name:?}"))
+            require_that(acl.allows_seeing_namespace(name), format_args!("some capability in namespace {name:?}"))
         }
         Access::NodeOrSelf(_) if caller.grant.node.is_some_and(|node| name.parse() == Ok(node)) => Ok(()),
-        Access::Node(needed) | Access::NodeOrSelf(needed) => level(acl.allows_node(needed), "node", needed),
-        Access::Agent(needed) => level(acl.allows_agent(needed), "agent", needed),
-        Access::Operator(needed) => level(acl.allows_operator(needed), "operator", needed),
-        Access::Plugin(needed) => level(acl.allows_plugin(needed), "plugin", needed),
-        Access::NodePool(needed) => {
-            unless(acl.allows_node_pool(name, needed), format_args!("the capability {needed} on node pool {name:?}"))
-        }
+        Access::Node(needed) | Access::NodeOrSelf(needed) => require_level(acl.allows_node(needed), "node", needed),
+        Access::Agent(needed) => require_level(acl.allows_agent(needed), "agent", needed),
+        Access::Operator(needed) => require_level(acl.allows_operator(needed), "operator", needed),
+        Access::Plugin(needed) => require_level(acl.allows_plugin(needed), "plugin", needed),
+        Access::NodePool(needed) => require_that(
+            acl.allows_node_pool(name, needed),
+            format_args!("the capability {needed} on node pool {name:?}"),
+        ),
         Access::OperatorMay(needed) => {
-            unless(acl.allows_operator_capability(needed), format_args!("the operator capability {needed}"))
+            require_that(acl.allows_operator_capability(needed), format_args!("the operator capability {needed}"))
         }
     }
 }

@@ -33,14 +33,19 @@ pub(crate) fn authorize_job(caller: &Authorization, job: &Job, capabilities: Any
                     return Err(denied("plugin { policy = \"read\" }"));
                 }
             } else {
-                host_volume(caller, group, name, volume)?;
+                authorize_host_volume(caller, group, name, volume)?;
             }
         }
     }
     Ok(())
 }
 
-fn host_volume(caller: &Authorization, group: &TaskGroup, name: &str, volume: &VolumeRequest) -> Result<(), ApiError> {
+fn authorize_host_volume(
+    caller: &Authorization,
+    group: &TaskGroup,
+    name: &str,
+    volume: &VolumeRequest,
+) -> Result<(), ApiError> {
     let mut mounts = group.tasks.iter().flatten().flat_map(|task| task.volume_mounts.iter().flatten());
     let propagates = mounts.any(|mount| {
         mount.volume.as_deref() == Some(name) && mount.propagation_mode.as_deref() == Some("bidirectional")

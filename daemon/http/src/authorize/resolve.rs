@@ -54,10 +54,10 @@ async fn subscribe(app: &App, secret: &str) -> Result<Arc<Grant>, ApiError> {
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, format!("cannot check the token: {cause}; try again"))
     };
     let key = DataKey::Token { secret: Redacted(secret.to_owned()) };
-    let mut watch = app.client()?.catalog().watch_on_demand(key).map_err(|full| unavailable(&full))?;
+    let mut watch = app.client()?.catalog().watch_on_demand(key).map_err(|error| unavailable(&error))?;
     let value = timeout(RESOLVE_TIMEOUT, watch.value()).await.map_err(|_| unavailable(&"no server responded"))?;
     let is_unknown = value.grant.as_ref().is_some_and(|grant| grant.refusal == Some(TokenRefusal::NotFound));
-    let arrived = is_unknown && timeout(REPLICATION_GRACE, watch.changed()).await.is_ok();
-    let value = if arrived { watch.value().await } else { value };
+    let replicated = is_unknown && timeout(REPLICATION_GRACE, watch.changed()).await.is_ok();
+    let value = if replicated { watch.value().await } else { value };
     value.grant.clone().ok_or_else(|| unavailable(&"the servers run a release without ACLs"))
 }

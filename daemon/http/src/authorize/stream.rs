@@ -31,8 +31,8 @@ impl Guard {
 
     /// Checks the permission again.
     pub(crate) async fn recheck(&self) -> Result<(), ApiError> {
-        let now = authenticate(&self.app, &self.caller.secret).await?;
-        if Arc::ptr_eq(&now.grant, &self.caller.grant) || now.grant == self.caller.grant {
+        let current = authenticate(&self.app, &self.caller.secret).await?;
+        if Arc::ptr_eq(&current.grant, &self.caller.grant) || current.grant == self.caller.grant {
             return Ok(());
         }
         match self.rule {
@@ -40,7 +40,7 @@ impl Guard {
             Access::PerItem | Access::List(_) | Access::Services | Access::Variables | Access::Kv => {
                 Err(ApiError::forbidden("Permission denied: the token's policies have changed; repeat the request"))
             }
-            rule => decide(rule, &self.subject, &now),
+            rule => decide(rule, &self.subject, &current),
         }
     }
 
@@ -60,17 +60,17 @@ impl Guard {
             return response;
         }
         response.map(|body| {
-            let open = Some((body.into_data_stream(), Box::pin(self.revoked())));
-            let pieces = stream::unfold(open, |open| async {
-                let (mut body, mut revoked) = open?;
-                let piece = tokio::select! {
+            let stream_state = Some((body.into_data_stream(), Box::pin(self.revoked())));
+            let chunks = stream::unfold(stream_state, |stream_state| async {
+                let (mut body, mut revoked) = stream_state?;
+                let chunk = tokio::select! {
                     biased;
                     failure = &mut revoked => return Some((Err(axum::Error::new(failure.to_string())), None)),
-                    piece = body.next() => piece?,
+                    chunk = body.next() => chunk?,
                 };
-                Some((piece, Some((body, revoked))))
+                Some((chunk, Some((body, revoked))))
             });
-            Body::from_stream(pieces.fuse())
+            Body::from_stream(chunks.fuse())
         })
     }
 }

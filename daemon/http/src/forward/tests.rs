@@ -48,7 +48,7 @@ struct SingleServer {
     opened: std::sync::atomic::AtomicUsize,
     refusals: usize,
     /// Whether the server exits on the next request.
-    ends: std::sync::atomic::AtomicBool,
+    exits_next: std::sync::atomic::AtomicBool,
 }
 
 #[async_trait]
@@ -72,22 +72,22 @@ impl Forwarder for SingleServer {
         Err(ForwardError::NoNode(id.to_string()))
     }
     async fn open(&self, _: &Peer) -> Result<Tunnel, ForwardError> {
-        let before = self.opened.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        if before < self.refusals {
+        let earlier_attempts = self.opened.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        if earlier_attempts < self.refusals {
             return Err(ForwardError::Unreachable("a:1".to_owned()));
         }
-        let (near, mut far) = tokio::io::duplex(64 << 10);
-        let ends = self.ends.swap(false, std::sync::atomic::Ordering::Relaxed);
+        let (client_end, mut server_end) = tokio::io::duplex(64 << 10);
+        let exits_next = self.exits_next.swap(false, std::sync::atomic::Ordering::Relaxed);
         tokio::spawn(async move {
-            if ends {
-                far.read_u8().await.unwrap();
+            if exits_next {
+                server_end.read_u8().await.unwrap();
                 return;
             }
             let service = hyper::service::service_fn(serve);
-            let served = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(far), service);
-            let _over = served.with_upgrades().await;
+            let served = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(server_end), service);
+            let _closed = served.with_upgrades().await;
         });
-        Ok(Box::new(near))
+        Ok(Box::new(client_end))
     }
     async fn catch_up(&self) -> Result<(), ForwardError> {
         Ok(())
@@ -95,7 +95,10 @@ impl Forwarder for SingleServer {
 }
 
 async fn serve(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-    assert!(!request.headers().contains_key(header::ORIGIN), "it would be asked for a page that was let in already");
+    assert!(
+        !request.headers().contains_key(header::ORIGIN),
+        "Origin was checked by the first agent and must not be forwarded"
+    );
     if request.headers().contains_key(header::UPGRADE) {
         let upgraded = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
@@ -122,7 +125,7 @@ async fn serve(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, 
 }
 
 fn agent(refusals: usize) -> (App, Arc<SingleServer>) {
-    let forwarder = Arc::new(SingleServer { opened: 0.into(), refusals, ends: false.into() });
+    let forwarder = Arc::new(SingleServer { opened: 0.into(), refusals, exits_next: false.into() });
     let runtime = Runtime::real(1);
     let info = AgentInfo {
         region: "global".to_owned(),
@@ -160,14 +163,14 @@ fn agent(refusals: usize) -> (App, Arc<SingleServer>) {
 
 /// Sends a raw request to the API and returns everything received until the connection closes.
 async fn exchange(app: &App, head: &str, body: &[u8]) -> String {
-    let (mut near, far) = tokio::io::duplex(1 << 20);
-    let serving = tokio::spawn(crate::serve_stream(app.clone(), far));
-    near.write_all(head.as_bytes()).await.unwrap();
-    near.write_all(body).await.unwrap();
-    let mut answer = Vec::new();
-    near.read_to_end(&mut answer).await.unwrap();
+    let (mut client_end, server_end) = tokio::io::duplex(1 << 20);
+    let serving = tokio::spawn(crate::serve_stream(app.clone(), server_end));
+    client_end.write_all(head.as_bytes()).await.unwrap();
+    client_end.write_all(body).await.unwrap();
+    let mut response = Vec::new();
+    client_end.read_to_end(&mut response).await.unwrap();
     serving.await.unwrap();
-    String::from_utf8_lossy(&answer).into_owned()
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 #[tokio::test]
@@ -177,32 +180,32 @@ async fn request_and_response_are_forwarded_unchanged() {
         "PUT /v1/jobs?region=global HTTP/1.1\r\nHost: x\r\nX-Nomad-Token: secret\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
         3 << 20
     );
-    let answer = exchange(&app, &head, &vec![b'x'; 3 << 20]).await;
-    assert!(answer.starts_with("HTTP/1.1 202"), "{answer}");
-    assert!(answer.contains("PUT /v1/jobs?region=global hops=1 token=Some(\"secret\") bytes=3145728"), "{answer}");
-    assert!(answer.contains("7"), "{answer}");
+    let response = exchange(&app, &head, &vec![b'x'; 3 << 20]).await;
+    assert!(response.starts_with("HTTP/1.1 202"), "{response}");
+    assert!(response.contains("PUT /v1/jobs?region=global hops=1 token=Some(\"secret\") bytes=3145728"), "{response}");
+    assert!(response.contains("7"), "{response}");
     let opened = || forwarder.opened.load(std::sync::atomic::Ordering::Relaxed);
-    assert_eq!(opened(), 3, "two tries failed before anything was sent");
-    let again = exchange(&app, "GET /v1/nodes HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"").await;
-    assert!(again.contains("GET /v1/nodes hops=1"), "{again}");
-    assert_eq!(opened(), 3, "the connection is used again");
+    assert_eq!(opened(), 3, "two attempts failed before anything was sent");
+    let second = exchange(&app, "GET /v1/nodes HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"").await;
+    assert!(second.contains("GET /v1/nodes hops=1"), "{second}");
+    assert_eq!(opened(), 3, "the connection is reused");
 }
 
 #[tokio::test]
 async fn a_read_is_retried_when_the_server_exits_and_a_write_is_not() {
     for (method, status) in [("GET", 202), ("PUT", 500)] {
         let (app, forwarder) = agent(0);
-        forwarder.ends.store(true, std::sync::atomic::Ordering::Relaxed);
+        forwarder.exits_next.store(true, std::sync::atomic::Ordering::Relaxed);
         let head = format!("{method} /v1/jobs HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
-        let answer = exchange(&app, &head, b"").await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{method}: {answer}");
+        let response = exchange(&app, &head, b"").await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{method}: {response}");
     }
 }
 
 #[tokio::test]
 async fn cross_origin_requests_may_only_read() {
     let (app, _) = agent(0);
-    for (asks, page, status) in [
+    for (request_line, origin, status) in [
         ("POST /v1/jobs HTTP/1.1", "http://elsewhere.example", 403),
         ("POST /v1/jobs HTTP/1.1", "null", 403),
         ("GET /v1/client/allocation/x/exec HTTP/1.1\r\nUpgrade: websocket", "http://elsewhere.example", 403),
@@ -210,9 +213,9 @@ async fn cross_origin_requests_may_only_read() {
         ("POST /v1/jobs HTTP/1.1", "http://Agent:4646", 202),
         ("POST /v1/jobs HTTP/1.1", "http://ui.example", 202),
     ] {
-        let head = format!("{asks}\r\nHost: agent:4646\r\nOrigin: {page}\r\nConnection: close\r\n\r\n");
-        let answer = exchange(&app, &head, b"").await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{asks} {page}: {answer}");
+        let head = format!("{request_line}\r\nHost: agent:4646\r\nOrigin: {origin}\r\nConnection: close\r\n\r\n");
+        let response = exchange(&app, &head, b"").await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{request_line} {origin}: {response}");
     }
 }
 
@@ -226,8 +229,8 @@ impl Forwarder for SilentLeader {
         AgentRole::Follower
     }
     fn leader(&self) -> Result<Peer, ForwardError> {
-        let another = self.0.load(std::sync::atomic::Ordering::Relaxed);
-        Ok(Peer::Server(if another { "new:1" } else { "old:1" }.to_owned()))
+        let has_new_leader = self.0.load(std::sync::atomic::Ordering::Relaxed);
+        Ok(Peer::Server(if has_new_leader { "new:1" } else { "old:1" }.to_owned()))
     }
     fn any_server(&self) -> Result<Peer, ForwardError> {
         Ok(Peer::Here)
@@ -245,9 +248,9 @@ impl Forwarder for SilentLeader {
         if self.0.swap(true, std::sync::atomic::Ordering::Relaxed) {
             return std::future::pending().await;
         }
-        let (near, far) = tokio::io::duplex(64 << 10);
-        std::mem::forget(far);
-        Ok(Box::new(near))
+        let (client_end, server_end) = tokio::io::duplex(64 << 10);
+        std::mem::forget(server_end);
+        Ok(Box::new(client_end))
     }
     async fn catch_up(&self) -> Result<(), ForwardError> {
         Err(ForwardError::NoLeader)
@@ -259,27 +262,27 @@ async fn a_write_does_not_wait_for_a_leader_that_vanished() {
     let (mut app, _) = agent(0);
     app.forwarder = Some(Arc::new(SilentLeader(false.into())));
     let head = "PUT /v1/jobs HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\nConnection: close\r\n\r\n";
-    let answer = exchange(&app, head, b"{}").await;
-    assert!(answer.starts_with("HTTP/1.1 500"), "{answer}");
-    assert!(answer.contains("not known whether the request took effect"), "{answer}");
+    let response = exchange(&app, head, b"{}").await;
+    assert!(response.starts_with("HTTP/1.1 500"), "{response}");
+    assert!(response.contains("not known whether the request took effect"), "{response}");
 }
 
 #[test]
 fn an_unavailable_server_is_retried_and_not_reported_as_no_leader() {
-    let out = ForwardError::Unavailable { name: "s1".to_owned(), reason: "its log cannot be used".to_owned() };
-    let text = out.to_string();
-    assert!(out.is_retryable() && text.contains("s1") && text.contains("its log cannot be used"), "{text}");
-    assert!(!text.contains("No cluster leader"), "the command line would lead its reader to the other servers");
+    let error = ForwardError::Unavailable { name: "s1".to_owned(), reason: "its log cannot be used".to_owned() };
+    let text = error.to_string();
+    assert!(error.is_retryable() && text.contains("s1") && text.contains("its log cannot be used"), "{text}");
+    assert!(!text.contains("No cluster leader"), "the CLI would wrongly advise checking the other servers");
 }
 
 #[tokio::test]
 async fn forwarded_requests_and_agent_routes_are_served_locally() {
     let (app, _) = agent(0);
-    let own = exchange(&app, "GET /v1/agent/self HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"").await;
-    assert!(own.starts_with("HTTP/1.1 200"), "{own}");
+    let local = exchange(&app, "GET /v1/agent/self HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"").await;
+    assert!(local.starts_with("HTTP/1.1 200"), "{local}");
     let head = "GET /v1/nodes HTTP/1.1\r\nHost: x\r\nX-Nomad-Forwarded: 2\r\nConnection: close\r\n\r\n";
-    let back = exchange(&app, head, b"").await;
-    assert!(back.contains("this agent is not a server"), "{back}");
+    let forwarded_back = exchange(&app, head, b"").await;
+    assert!(forwarded_back.contains("this agent is not a server"), "{forwarded_back}");
 }
 
 #[tokio::test]
@@ -292,8 +295,11 @@ async fn unimplemented_routes_say_so() {
         ("GET /v1/nothing", "404", ""),
     ] {
         let head = format!("{request} HTTP/1.1\r\nHost: x\r\nX-Nomad-Forwarded: 2\r\nConnection: close\r\n\r\n");
-        let answer = exchange(&app, &head, b"").await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains(text), "{request}: {answer}");
+        let response = exchange(&app, &head, b"").await;
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {status}")) && response.contains(text),
+            "{request}: {response}"
+        );
     }
 }
 
@@ -309,14 +315,14 @@ async fn a_job_goes_to_its_own_region_when_the_request_names_none() {
             );
             (exchange(&app, &head, body.as_bytes()).await, body.len())
         };
-        let (there, length) = put("", "eu").await;
+        let (forwarded, length) = put("", "eu").await;
         let expected = format!("PUT {path}?namespace=a hops=1 token=None bytes={length}");
-        assert!(there.starts_with("HTTP/1.1 202") && there.contains(&expected), "{there}");
-        let (nowhere, _) = put("", "mars").await;
-        assert!(nowhere.contains("No path to region"), "{nowhere}");
+        assert!(forwarded.starts_with("HTTP/1.1 202") && forwarded.contains(&expected), "{forwarded}");
+        let (unknown_region, _) = put("", "mars").await;
+        assert!(unknown_region.contains("No path to region"), "{unknown_region}");
         for (query, region) in [("", "global"), ("", ""), ("&region=global", "global")] {
-            let (here, _) = put(query, region).await;
-            assert!(here.contains("this agent is not a server"), "{here}");
+            let (local_response, _) = put(query, region).await;
+            assert!(local_response.contains("this agent is not a server"), "{local_response}");
         }
     }
 }
@@ -330,28 +336,28 @@ async fn a_change_of_metadata_goes_to_the_node_that_its_body_names() {
         "POST /v1/client/metadata HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
         body.len()
     );
-    let there = exchange(&app, &head, body.as_bytes()).await;
+    let forwarded = exchange(&app, &head, body.as_bytes()).await;
     let expected = format!("POST /v1/client/metadata?node_id={id} hops=1 token=None bytes={}", body.len());
-    assert!(there.starts_with("HTTP/1.1 202") && there.contains(&expected), "{there}");
+    assert!(forwarded.starts_with("HTTP/1.1 202") && forwarded.contains(&expected), "{forwarded}");
 }
 
 #[tokio::test]
 async fn an_upgraded_connection_is_proxied() {
     let (app, _) = agent(0);
-    let (mut near, far) = tokio::io::duplex(1 << 16);
-    tokio::spawn(crate::serve_stream(app, far));
+    let (mut client_end, server_end) = tokio::io::duplex(1 << 16);
+    tokio::spawn(crate::serve_stream(app, server_end));
     let id = "11111111-1111-1111-1111-111111111111";
     let head = format!(
         "GET /v1/client/allocation/{id}/exec HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n"
     );
-    near.write_all(head.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n\r\n") {
-        answer.push(near.read_u8().await.unwrap());
+    client_end.write_all(head.as_bytes()).await.unwrap();
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n\r\n") {
+        response.push(client_end.read_u8().await.unwrap());
     }
-    assert!(answer.starts_with(b"HTTP/1.1 101"), "{}", String::from_utf8_lossy(&answer));
-    near.write_all(b"ping").await.unwrap();
+    assert!(response.starts_with(b"HTTP/1.1 101"), "{}", String::from_utf8_lossy(&response));
+    client_end.write_all(b"ping").await.unwrap();
     let mut echo = [0; 4];
-    near.read_exact(&mut echo).await.unwrap();
+    client_end.read_exact(&mut echo).await.unwrap();
     assert_eq!(&echo, b"ping");
 }

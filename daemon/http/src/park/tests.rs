@@ -14,38 +14,38 @@ use super::*;
 struct Peer {
     socket: DuplexStream,
     gate: Arc<Semaphore>,
-    begun: Arc<AtomicUsize>,
+    starts: Arc<AtomicUsize>,
     served: JoinHandle<()>,
 }
 
 impl Peer {
-    fn new(room: usize) -> Self {
-        let (socket, theirs) = tokio::io::duplex(room);
-        let (gate, begun) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
-        let (of, count) = (Arc::clone(&gate), Arc::clone(&begun));
-        let answer = move |request: Request<Incoming>, park_handle: Option<ParkHandle>| {
-            let (gate, count) = (Arc::clone(&of), Arc::clone(&count));
+    fn new(buffer_size: usize) -> Self {
+        let (socket, server_end) = tokio::io::duplex(buffer_size);
+        let (gate, starts) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
+        let (shared_gate, count) = (Arc::clone(&gate), Arc::clone(&starts));
+        let handler = move |request: Request<Incoming>, park_handle: Option<ParkHandle>| {
+            let (gate, count) = (Arc::clone(&shared_gate), Arc::clone(&count));
             async move {
-                let times = count.fetch_add(1, Ordering::Relaxed) + 1;
-                let again = park_handle.as_ref().is_some_and(|park_handle| park_handle.until.is_some());
+                let attempt = count.fetch_add(1, Ordering::Relaxed) + 1;
+                let is_replay = park_handle.as_ref().is_some_and(|park_handle| park_handle.until.is_some());
                 let wait = async move { gate.acquire().await.unwrap().forget() };
-                if let Some(park_handle) = park_handle.filter(|_| !again) {
+                if let Some(park_handle) = park_handle.filter(|_| !is_replay) {
                     park_handle.wait_or_park(Instant::now(), Box::pin(wait)).await;
                 }
                 let agent = request.headers().get("User-Agent").map_or("", |value| value.to_str().unwrap());
-                Ok(Response::new(Body::from(format!("{times} {} {agent}{}", request.uri(), "x".repeat(1000)))))
+                Ok(Response::new(Body::from(format!("{attempt} {} {agent}{}", request.uri(), "x".repeat(1000)))))
             }
         };
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(Duration::from_secs(30));
-        let served = tokio::spawn(serve(theirs, http, answer));
-        Self { socket, gate, begun, served }
+        let served = tokio::spawn(serve(server_end, http, handler));
+        Self { socket, gate, starts, served }
     }
-    async fn ask(&mut self, text: &str) {
+    async fn send(&mut self, text: &str) {
         self.socket.write_all(text.as_bytes()).await.unwrap();
     }
     /// The body of the next response, without its padding.
-    async fn answer(&mut self) -> String {
+    async fn read_response(&mut self) -> String {
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             head.push(self.socket.read_u8().await.unwrap());
@@ -57,7 +57,7 @@ impl Peer {
         String::from_utf8(body).unwrap().trim_end_matches('x').to_owned()
     }
     /// Lets the server run until it is idle.
-    async fn settle(&self) {
+    async fn run_until_idle(&self) {
         for _ in 0..100 {
             tokio::task::yield_now().await;
         }
@@ -70,36 +70,36 @@ const QUERY: &str = "GET /v1/job/a?index=7&wait=9s HTTP/1.1\r\nHost: h\r\nUser-A
 async fn a_parked_query_is_replayed_and_the_connection_stays_usable() {
     let mut peer = Peer::new(64 << 10);
     for round in 1..4 {
-        peer.ask(QUERY).await;
-        peer.settle().await;
-        assert_eq!(peer.begun.load(Ordering::Relaxed), 2 * round - 1, "it waits");
+        peer.send(QUERY).await;
+        peer.run_until_idle().await;
+        assert_eq!(peer.starts.load(Ordering::Relaxed), 2 * round - 1, "the query must still be parked");
         peer.gate.add_permits(1);
-        assert_eq!(peer.answer().await, format!("{} /v1/job/a?index=7&wait=9s me", 2 * round));
+        assert_eq!(peer.read_response().await, format!("{} /v1/job/a?index=7&wait=9s me", 2 * round));
     }
 }
 
 #[tokio::test]
 async fn pipelined_requests_are_answered_in_order() {
     let mut peer = Peer::new(64 << 10);
-    peer.ask(&format!("GET /first HTTP/1.1\r\nHost: h\r\n\r\n{QUERY}GET /third HTTP/1.1\r\nHost: h\r\n\r\nGET /fou"))
+    peer.send(&format!("GET /first HTTP/1.1\r\nHost: h\r\n\r\n{QUERY}GET /third HTTP/1.1\r\nHost: h\r\n\r\nGET /fou"))
         .await;
-    assert_eq!(peer.answer().await, "1 /first ");
-    peer.settle().await;
-    peer.ask("rth HTTP/1.1\r\nHost: h\r\n\r\n").await;
-    peer.settle().await;
+    assert_eq!(peer.read_response().await, "1 /first ");
+    peer.run_until_idle().await;
+    peer.send("rth HTTP/1.1\r\nHost: h\r\n\r\n").await;
+    peer.run_until_idle().await;
     peer.gate.add_permits(1);
-    assert!(peer.answer().await.ends_with("/v1/job/a?index=7&wait=9s me"));
-    assert!(peer.answer().await.ends_with("/third "));
-    assert!(peer.answer().await.ends_with("/fourth "));
+    assert!(peer.read_response().await.ends_with("/v1/job/a?index=7&wait=9s me"));
+    assert!(peer.read_response().await.ends_with("/third "));
+    assert!(peer.read_response().await.ends_with("/fourth "));
 }
 
 #[tokio::test]
 async fn an_unflushed_response_survives_parking_of_the_next_request() {
     let peer = Peer::new(256);
     let (mut reader, mut writer) = tokio::io::split(peer.socket);
-    let asked = format!("GET /first HTTP/1.1\r\nHost: h\r\n\r\n{QUERY}");
+    let requests = format!("GET /first HTTP/1.1\r\nHost: h\r\n\r\n{QUERY}");
     tokio::spawn(async move {
-        writer.write_all(asked.as_bytes()).await.unwrap();
+        writer.write_all(requests.as_bytes()).await.unwrap();
         std::future::pending::<()>().await;
     });
     for _ in 0..100 {
@@ -118,11 +118,11 @@ async fn an_unflushed_response_survives_parking_of_the_next_request() {
 #[tokio::test]
 async fn a_disconnect_cancels_the_parked_request() {
     let mut peer = Peer::new(64 << 10);
-    peer.ask(QUERY).await;
-    peer.settle().await;
+    peer.send(QUERY).await;
+    peer.run_until_idle().await;
     drop(peer.socket);
     peer.served.await.unwrap();
-    assert_eq!(Arc::strong_count(&peer.gate), 1, "nothing waits any more");
+    assert_eq!(Arc::strong_count(&peer.gate), 1, "the parked future must be dropped");
 }
 
 #[tokio::test]
@@ -134,8 +134,8 @@ async fn requests_with_a_body_or_without_an_index_are_not_parked() {
         "PUT /v1/jobs?index=7 HTTP/1.1\r\nHost: h\r\nContent-Length: 0\r\n\r\n",
         "GET /v1/jobs?index=7 HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\nab",
     ] {
-        peer.ask(head).await;
-        peer.answer().await;
+        peer.send(head).await;
+        peer.read_response().await;
     }
-    assert_eq!(peer.begun.load(Ordering::Relaxed), 4);
+    assert_eq!(peer.starts.load(Ordering::Relaxed), 4);
 }

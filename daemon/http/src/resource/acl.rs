@@ -60,16 +60,16 @@ impl<'a> Write<'a> {
     }
 
     /// Responds with the written object.
-    async fn answer<T: Serialize>(self, written: Result<(u64, T), EndpointError>) -> ApiResult {
-        match written {
+    async fn answer<T: Serialize>(self, result: Result<(u64, T), EndpointError>) -> ApiResult {
+        match result {
             Ok((index, body)) => response::written(&self.req, index, &body),
             Err(error) => self.fail(error).await,
         }
     }
 
     /// Responds with only the index.
-    async fn done(self, written: Result<u64, EndpointError>) -> ApiResult {
-        match written {
+    async fn done(self, result: Result<u64, EndpointError>) -> ApiResult {
+        match result {
             Ok(index) => Ok(done(index)),
             Err(error) => self.fail(error).await,
         }
@@ -104,7 +104,7 @@ fn require_segment(segment: Option<&str>, message: &str) -> Result<(), ApiError>
 }
 
 /// An object's JSON without the given fields.
-fn without(object: &impl Serialize, fields: &[&str]) -> Value {
+fn to_json_without(object: &impl Serialize, fields: &[&str]) -> Value {
     let mut value = serde_json::to_value(object).unwrap_or_default();
     if let Some(object) = value.as_object_mut() {
         object.retain(|name, _| !fields.contains(&name.as_str()));
@@ -113,19 +113,19 @@ fn without(object: &impl Serialize, fields: &[&str]) -> Value {
 }
 
 /// The ID of a role or a binding rule in a path.
-fn object_id(id: &str, what: &str) -> Result<ObjectId, ApiError> {
+fn object_id(id: &str, kind: &str) -> Result<ObjectId, ApiError> {
     id.parse()
         .ok()
         .filter(|id: &ObjectId| id.is_some())
-        .ok_or_else(|| ApiError::not_found(format!("ACL {what} not found")))
+        .ok_or_else(|| ApiError::not_found(format!("ACL {kind} not found")))
 }
 
 /// Fills in a missing ID from the path, and rejects an ID that differs from it.
-fn match_id(written: &mut ObjectId, path: Option<&str>, what: &str) -> Result<(), ApiError> {
-    let Some(id) = path.map(|id| object_id(id, what)).transpose()? else { return Ok(()) };
-    if written.is_some() && *written != id {
-        return Err(ApiError::bad_request(format!("ACL {what} ID does not match request path")));
+fn match_id(body_id: &mut ObjectId, path: Option<&str>, kind: &str) -> Result<(), ApiError> {
+    let Some(id) = path.map(|id| object_id(id, kind)).transpose()? else { return Ok(()) };
+    if body_id.is_some() && *body_id != id {
+        return Err(ApiError::bad_request(format!("ACL {kind} ID does not match request path")));
     }
-    *written = id;
+    *body_id = id;
     Ok(())
 }

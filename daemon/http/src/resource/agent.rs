@@ -37,14 +37,14 @@ pub async fn health(app: &App, req: ApiRequest) -> ApiResult {
         return Err(ApiError::bad_request(format!("unknown type {kind:?}; server or client is expected")));
     }
     let mut parts = serde_json::Map::new();
-    let mut well = true;
+    let mut healthy = true;
     if kind == "client" || (kind.is_empty() && app.client.is_some()) {
         let state = match &app.client {
             None => Err("client not enabled"),
             Some(client) if client.heartbeat_ttl().0 > 0 => Ok(()),
             Some(_) => Err("no known servers"),
         };
-        well &= state.is_ok();
+        healthy &= state.is_ok();
         parts.insert("client".into(), health_of(state));
     }
     if kind == "server" || (kind.is_empty() && app.server.is_some()) {
@@ -53,11 +53,11 @@ pub async fn health(app: &App, req: ApiRequest) -> ApiResult {
             Some(server) if status::has_leader(server) => Ok(()),
             Some(_) => Err("No cluster leader"),
         };
-        well &= state.is_ok();
+        healthy &= state.is_ok();
         parts.insert("server".into(), health_of(state));
     }
     let mut response = response::json(&req, &parts)?;
-    if !well {
+    if !healthy {
         *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
     }
     Ok(response)
@@ -67,7 +67,7 @@ fn health_of(state: Result<(), &str>) -> serde_json::Value {
     json!({ "ok": state.is_ok(), "message": state.err().unwrap_or("ok") })
 }
 
-/// `GET /v1/agent/hosts`, an addition: all hosts as this agent knows them. It needs no leader.
+/// `GET /v1/agent/hosts` (not in Nomad): all hosts as this agent knows them. It needs no leader.
 pub async fn hosts(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
     response::json(&req, &app.control.hosts().await)
@@ -165,9 +165,9 @@ pub async fn schedulers(app: &App, req: ApiRequest) -> ApiResult {
     let config = app.server()?.worker_config();
     let started = app.control.started_at();
     let workers: Vec<_> = (0..config.count)
-        .map(|at| {
+        .map(|index| {
             json!({
-                "id": format!("worker-{at}"), "enabled_schedulers": config.enabled,
+                "id": format!("worker-{index}"), "enabled_schedulers": config.enabled,
                 "started": started, "status": "Started", "workload_status": "WaitingToDequeue",
             })
         })
@@ -199,7 +199,7 @@ pub async fn scheduler_workers(app: &App, mut req: ApiRequest) -> ApiResult {
 }
 
 /// `GET /v1/agent/pprof/…`.
-pub async fn debug_only(app: &App, req: ApiRequest) -> ApiResult {
+pub async fn pprof(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
     if !app.info.debug {
         return Err(ApiError::forbidden("Permission denied"));
@@ -244,5 +244,5 @@ pub async fn monitor(app: &App, req: ApiRequest) -> ApiResult {
         }
     });
     let kind = if plain { "text/plain" } else { "application/json" };
-    Ok(response::typed(kind, Body::from_stream(body.fuse())))
+    Ok(response::with_content_type(kind, Body::from_stream(body.fuse())))
 }

@@ -32,23 +32,26 @@ pub fn parts(req: &ApiRequest) -> Result<AllocationParts, ApiError> {
 /// `GET /v1/allocations`: a short list is built in memory, and a long one is streamed.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
-    let selector =
-        Selector { paging: Paging::of(&req)?, prefix: ids::prefix(req.text("prefix"), "alloc")?, scope: req.scope() };
+    let selector = Selector {
+        paging: Paging::from_request(&req)?,
+        prefix: ids::prefix(req.text("prefix"), "alloc")?,
+        scope: req.scope(),
+    };
     let parts = parts(&req)?;
     if app.server()?.state().allocation_count() > STREAMING_THRESHOLD {
-        let form = Format::of(req.flag("pretty")?);
+        let format = Format::from_pretty(req.flag("pretty")?);
         let (mut meta, state) = blocking::changed(app, &req, &[Table::Allocations]).await?;
         let (cache, index) = (Arc::clone(&app.cache), meta.index);
         let key = blocking::key("allocations", req.access.cache_key, &req.parameters);
         // Scanning a million allocations is slow, so it runs off the reactor and once for all identical requests.
-        let chosen = app.cache.scan_pool.run(move || {
-            let chosen = selector.select_cached(&cache.allocations, &key, index, &state);
-            (state, chosen)
+        let selection = app.cache.scan_pool.run(move || {
+            let selection = selector.select_cached(&cache.allocations, &key, index, &state);
+            (state, selection)
         });
-        let (state, chosen) = chosen.await.map_err(ApiError::internal)?;
-        let Selection { ids, next } = chosen?;
+        let (state, selection) = selection.await.map_err(ApiError::internal)?;
+        let Selection { ids, next } = selection?;
         meta.next_token = next;
-        return response::read_bytes(&meta, stubs(&app.runtime.tasks, state, ids, form, parts));
+        return response::read_bytes(&meta, stubs(&app.runtime.tasks, state, ids, format, parts));
     }
     blocking::list(app, &req, "allocations", &[Table::Allocations], |state| {
         let (ids, next) = selector.select(state)?;
@@ -59,9 +62,9 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
 }
 
 /// Streams the stubs of the given allocations.
-fn stubs(tasks: &Tasks, state: Arc<State>, ids: Arc<Vec<Key>>, form: Format, parts: AllocationParts) -> Body {
-    list_stream::body(tasks, state, ids, form, move |state, (_, id)| {
-        Some(form.entry(&view::allocation_stub(state, state.allocation(*id)?, parts)))
+fn stubs(tasks: &Tasks, state: Arc<State>, ids: Arc<Vec<Key>>, format: Format, parts: AllocationParts) -> Body {
+    list_stream::body(tasks, state, ids, format, move |state, (_, id)| {
+        Some(format.entry(&view::allocation_stub(state, state.allocation(*id)?, parts)))
     })
 }
 
@@ -152,7 +155,7 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         })
     })
     .await?;
-    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("alloc not found").of(&meta))?)
+    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("alloc not found").with_meta(&meta))?)
 }
 
 /// `PUT /v1/allocation/ID/stop`.
@@ -161,8 +164,8 @@ pub async fn stop(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let id: AllocationId = ids::parse(id, "alloc")?;
     let options =
         StopOptions { no_shutdown_delay: req.flag("no_shutdown_delay")?, reschedule: req.flag("reschedule")? };
-    let (index, done) = allocations::stop(app.server()?, &app.caller(&req)?, id, options).await?;
-    response::written_with(&req, index, &done)
+    let (index, result) = allocations::stop(app.server()?, &app.caller(&req)?, id, options).await?;
+    response::written_with_index(&req, index, &result)
 }
 
 /// `GET /v1/allocation/ID/checks`: the results are on the allocation's node.
@@ -208,8 +211,8 @@ mod tests {
         };
         let mut placed = 0;
         while placed < count {
-            let more = (count - placed).min(3_000);
-            let placements = (placed..placed + more).map(placement).collect();
+            let additional = (count - placed).min(3_000);
+            let placements = (placed..placed + additional).map(placement).collect();
             let batch = PlacementBatch { task_group: "g".into(), placements, ..PlacementBatch::default() };
             let plan = Plan {
                 namespace: "default".into(),
@@ -220,7 +223,7 @@ mod tests {
                 ..Plan::default()
             };
             apply(Command::PlanResults(PlanResults { plans: vec![plan], evaluations: vec![] }));
-            placed += more;
+            placed += additional;
         }
         assert_eq!(state.allocation_count(), count as usize);
         state
@@ -239,7 +242,7 @@ mod tests {
         let select = |index| selector().select_cached(&cached, "allocations", index, &state).unwrap().ids;
         let first = select(7);
         assert!(first.len() == 3 && Arc::ptr_eq(&first, &select(7)));
-        assert!(!Arc::ptr_eq(&first, &select(8)), "something has changed since");
+        assert!(!Arc::ptr_eq(&first, &select(8)), "a new index needs a new selection");
     }
 
     #[tokio::test]
@@ -248,14 +251,14 @@ mod tests {
         let ids = selector().select_cached(&IndexedCache::default(), "allocations", 1, &state).unwrap().ids;
         let body = stubs(&Tasks::new(), state, Arc::clone(&ids), Format::Compact, PARTS);
         let list: Vec<serde_json::Value> = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap();
-        let shown: Vec<&str> = list.iter().map(|stub| stub["ID"].as_str().unwrap()).collect();
+        let listed_ids: Vec<&str> = list.iter().map(|stub| stub["ID"].as_str().unwrap()).collect();
         let expected: Vec<String> = ids.iter().map(|(_, id)| id.to_string()).collect();
-        assert!(shown.len() == 3_000 && shown == expected);
+        assert!(listed_ids.len() == 3_000 && listed_ids == expected);
     }
 
     /// `cargo test --release -p nomadd-http --lib -- --ignored --nocapture a_million`
     #[tokio::test]
-    #[ignore = "a measurement of a minute"]
+    #[ignore = "a measurement that takes a minute"]
     async fn a_million_allocations_are_listed_in_less_than_50_mb_beside_the_state() {
         let memory = |key: &str| {
             let status = std::fs::read_to_string("/proc/self/status").unwrap();
@@ -266,15 +269,18 @@ mod tests {
         std::fs::write("/proc/self/clear_refs", "5").unwrap();
         let (before, started) = (memory("VmRSS:"), std::time::Instant::now());
         let ids = selector().select_cached(&cached, "allocations", 1, &state).unwrap().ids;
-        let again = selector().select_cached(&cached, "allocations", 1, &state).unwrap().ids;
-        assert!(Arc::ptr_eq(&ids, &again), "it is kept");
+        let second = selector().select_cached(&cached, "allocations", 1, &state).unwrap().ids;
+        assert!(Arc::ptr_eq(&ids, &second), "the selection must be cached");
         let mut body = stubs(&Tasks::new(), state, ids, Format::Compact, PARTS);
         let mut bytes = 0;
-        while let Some(piece) = body.frame().await {
-            bytes += piece.unwrap().into_data().unwrap().len();
+        while let Some(frame) = body.frame().await {
+            bytes += frame.unwrap().into_data().unwrap().len();
         }
-        let more = memory("VmHWM:") - before;
-        eprintln!("{bytes} bytes in {:?}; {more:.1} MB more than the {before:.0} MB with the state", started.elapsed());
-        assert!(bytes > 300_000_000 && more < 50.0);
+        let additional = memory("VmHWM:") - before;
+        eprintln!(
+            "{bytes} bytes in {:?}; {additional:.1} MB more than the {before:.0} MB with the state",
+            started.elapsed()
+        );
+        assert!(bytes > 300_000_000 && additional < 50.0);
     }
 }

@@ -31,12 +31,12 @@ fn allocation(app: &App, req: &ApiRequest, id: &str) -> Result<AllocationId, Api
 }
 
 /// Rejects a request for a node other than this one.
-pub(super) fn this_node(app: &App, req: &ApiRequest) -> Result<(), ApiError> {
+pub(super) fn require_local_node(app: &App, req: &ApiRequest) -> Result<(), ApiError> {
     app.check_region(req.text("region"))?;
-    is_this_node(app, req.text("node_id"))
+    require_local_node_id(app, req.text("node_id"))
 }
 
-fn is_this_node(app: &App, id: &str) -> Result<(), ApiError> {
+fn require_local_node_id(app: &App, id: &str) -> Result<(), ApiError> {
     match (id, &app.client) {
         ("", Some(_)) => Ok(()),
         ("", None) => Err(ApiError::bad_request("No local Node and node_id not provided")),
@@ -48,7 +48,7 @@ fn is_this_node(app: &App, id: &str) -> Result<(), ApiError> {
 /// `GET /v1/client/stats`.
 pub async fn host_stats(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
-    this_node(app, &req)?;
+    require_local_node(app, &req)?;
     response::json(&req, &app.client()?.stats().await)
 }
 
@@ -57,7 +57,7 @@ pub async fn collect_garbage(app: &App, req: ApiRequest) -> ApiResult {
     if !req.is_get() && !req.is_put() {
         return Err(ApiError::method());
     }
-    this_node(app, &req)?;
+    require_local_node(app, &req)?;
     app.client()?.collect_garbage().await;
     Ok(response::empty())
 }
@@ -75,7 +75,7 @@ struct MetadataChange {
 /// `/v1/client/metadata`: reads the node's static and dynamic metadata, or changes the dynamic part.
 pub async fn metadata(app: &App, mut req: ApiRequest) -> ApiResult {
     if req.is_get() {
-        this_node(app, &req)?;
+        require_local_node(app, &req)?;
         return metadata_response(&req, app.client()?.metadata());
     }
     req.must_put()?;
@@ -85,8 +85,8 @@ pub async fn metadata(app: &App, mut req: ApiRequest) -> ApiResult {
     if let Some(other) = remote_node(app, &req, &node) {
         return Box::pin(forward::to_node(app, other, req, body)).await;
     }
-    this_node(app, &req)?;
-    is_this_node(app, &node)?;
+    require_local_node(app, &req)?;
+    require_local_node_id(app, &node)?;
     let changed = app.client()?.change_metadata(meta.unwrap_or_default()).await;
     metadata_response(
         &req,
@@ -98,8 +98,8 @@ pub async fn metadata(app: &App, mut req: ApiRequest) -> ApiResult {
 /// handler must forward such a request.
 fn remote_node(app: &App, req: &ApiRequest, node: &str) -> Option<NodeId> {
     let id: NodeId = Some(node).filter(|node| !node.is_empty())?.parse().ok()?;
-    let here = app.client.as_ref().is_some_and(|client| client.node_id() == id);
-    (!here && app.forwarder.is_some() && req.text("node_id").is_empty()).then_some(id)
+    let is_local = app.client.as_ref().is_some_and(|client| client.node_id() == id);
+    (!is_local && app.forwarder.is_some() && req.text("node_id").is_empty()).then_some(id)
 }
 
 fn status_of(error: &MetadataError) -> StatusCode {

@@ -17,7 +17,7 @@ use crate::{ids, view};
 /// `GET /v1/deployments`.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
-    let paging = Paging::of(&req)?;
+    let paging = Paging::from_request(&req)?;
     let prefix = ids::prefix(req.text("prefix"), "deployment")?;
     let by_id = !prefix.is_empty();
     let scope = req.scope();
@@ -54,7 +54,7 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         })
     })
     .await?;
-    response::read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("deployment not found").of(&meta))?)
+    response::read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("deployment not found").with_meta(&meta))?)
 }
 
 /// `GET /v1/deployment/allocations/ID`.
@@ -79,7 +79,7 @@ pub async fn change(app: &App, mut req: ApiRequest, action: &str, id: &str) -> A
     req.must_put()?;
     let id: DeploymentId = ids::parse(id, "deployment")?;
     let (server, caller) = (app.server()?, app.caller(&req)?);
-    let (index, done) = match action {
+    let (index, result) = match action {
         "fail" => deployments::fail(server, &caller, id).await?,
         "pause" => {
             let request: DeploymentPauseRequest = request_for(&mut req, id).await?;
@@ -107,7 +107,7 @@ pub async fn change(app: &App, mut req: ApiRequest, action: &str, id: &str) -> A
         }
         _ => return Err(ApiError::no_path()),
     };
-    response::written_with(&req, index, &done)
+    response::written_with_index(&req, index, &result)
 }
 
 /// Reads the request body, and rejects one whose `DeploymentID` is not the deployment in the path.
@@ -115,7 +115,7 @@ async fn request_for<T: serde::de::DeserializeOwned>(req: &mut ApiRequest, id: D
     let body = req.bytes().await?;
     let fields: serde_json::Value = crate::request::decode(&body)?;
     match fields["DeploymentID"].as_str().unwrap_or_default() {
-        named if named.is_empty() || named.parse().ok() == Some(id) => crate::request::decode(&body),
+        body_id if body_id.is_empty() || body_id.parse().ok() == Some(id) => crate::request::decode(&body),
         _ => Err(ApiError::bad_request("Deployment ID does not match")),
     }
 }

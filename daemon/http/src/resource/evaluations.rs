@@ -17,8 +17,8 @@ pub async fn collection(app: &App, mut req: ApiRequest) -> ApiResult {
     if req.method == axum::http::Method::DELETE {
         let request: EvalDeleteRequest = req.json().await?;
         let ids = selected(&app.server()?.state(), &req.namespace(), &request)?;
-        let (index, done) = evaluations::delete(app.server()?, &app.caller(&req)?, &ids).await?;
-        return response::written(&req, index, &done);
+        let (index, result) = evaluations::delete(app.server()?, &app.caller(&req)?, &ids).await?;
+        return response::written(&req, index, &result);
     }
     list(app, req).await
 }
@@ -33,7 +33,7 @@ fn selected(state: &State, namespace: &str, request: &EvalDeleteRequest) -> Resu
     }
     let filter = crate::filter::Filter::parse(&request.filter).map_err(ApiError::bad_request)?;
     let mut ids = Vec::new();
-    for evaluation in state.evaluations().filter(|found| is_in(namespace, found)) {
+    for evaluation in state.evaluations().filter(|found| is_in_namespace(namespace, found)) {
         let mut object = serde_json::to_value(&**evaluation).map_err(ApiError::internal)?;
         for field in Evaluation::FIELDS {
             if object.get(field).is_none() {
@@ -48,13 +48,13 @@ fn selected(state: &State, namespace: &str, request: &EvalDeleteRequest) -> Resu
 }
 
 /// `*` is every namespace.
-fn is_in(namespace: &str, evaluation: &Evaluation) -> bool {
+fn is_in_namespace(namespace: &str, evaluation: &Evaluation) -> bool {
     namespace == "*" || evaluation.namespace == *namespace
 }
 
 async fn list(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
-    let paging = Paging::of(&req)?;
+    let paging = Paging::from_request(&req)?;
     let prefix = ids::prefix(req.text("prefix"), "eval")?;
     let by_id = !prefix.is_empty();
     blocking::list(app, &req, "evaluations", &[Table::Evaluations], |state| {
@@ -90,7 +90,7 @@ fn matching<'a>(state: &'a State, req: &ApiRequest, prefix: &str) -> Vec<&'a std
 /// `GET /v1/evaluations/count`.
 pub async fn count(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
-    let paging = Paging::of(&req)?;
+    let paging = Paging::from_request(&req)?;
     let prefix = ids::prefix(req.text("prefix"), "eval")?;
     let (meta, count) = blocking::query(app, &req, &[WatchKey::Table(Table::Evaluations)], |state| {
         let mut count = 0;
@@ -118,20 +118,20 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         Ok((evaluation.modify_index, Some(value)))
     })
     .await?;
-    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("eval not found").of(&meta))?)
+    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("eval not found").with_meta(&meta))?)
 }
 
 /// The evaluations linked to this one, directly or transitively. The search is bounded by the job's evaluations.
 fn related_to<'a>(state: &'a State, evaluation: &Evaluation) -> Vec<&'a Evaluation> {
     let mut seen = std::collections::BTreeSet::from([evaluation.id]);
-    let mut open = vec![evaluation.next_eval, evaluation.previous_eval, evaluation.blocked_eval];
+    let mut pending = vec![evaluation.next_eval, evaluation.previous_eval, evaluation.blocked_eval];
     let mut found = Vec::new();
-    while let Some(id) = open.pop() {
+    while let Some(id) = pending.pop() {
         if id.is_none() || !seen.insert(id) {
             continue;
         }
         if let Some(other) = state.evaluation(id) {
-            open.extend([other.next_eval, other.previous_eval, other.blocked_eval]);
+            pending.extend([other.next_eval, other.previous_eval, other.blocked_eval]);
             found.push(&**other);
         }
     }

@@ -28,7 +28,7 @@ const MAX_TOPICS: usize = 128;
 enum Step {
     /// Send an initial heartbeat, which flushes the response head.
     Begin,
-    Go,
+    Streaming,
     End,
 }
 
@@ -36,7 +36,7 @@ enum Step {
 pub async fn stream(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
     app.check_region(req.text("region"))?;
-    let from = match req.text("index") {
+    let start_index = match req.text("index") {
         "" => 0,
         text => text
             .parse()
@@ -44,12 +44,12 @@ pub async fn stream(app: &App, req: ApiRequest) -> ApiResult {
     };
     let topics: Vec<&str> =
         req.parameters.iter().filter(|(name, _)| name == "topic").map(|(_, value)| value.as_str()).collect();
-    if let Some(wrong) = topics
+    if let Some(invalid) = topics
         .iter()
         .find(|topic| topic.is_empty() || topic.starts_with(':') || topic.ends_with(':') || topic.contains("::"))
     {
         return Err(ApiError::bad_request(format!(
-            "Invalid topic query: Invalid key value pair for topic: {wrong:?} is neither TOPIC nor TOPIC:KEY, \
+            "Invalid topic query: Invalid key value pair for topic: {invalid:?} is neither TOPIC nor TOPIC:KEY, \
              such as Job or Job:web"
         )));
     }
@@ -58,19 +58,20 @@ pub async fn stream(app: &App, req: ApiRequest) -> ApiResult {
     }
     require_topics(&req, &topics)?;
     let filter = Filter::new(topics, &req.namespace());
-    let subscription = app.server()?.events().subscribe(filter, from);
+    let subscription = app.server()?.events().subscribe(filter, start_index);
     let acl = Arc::clone(&req.access.acl);
     let lines = stream::unfold((subscription, acl, Step::Begin), |(mut subscription, acl, step)| async move {
         match step {
-            Step::Begin => Some((heartbeat(), (subscription, acl, Step::Go))),
-            Step::Go => {
+            Step::Begin => Some((heartbeat(), (subscription, acl, Step::Streaming))),
+            Step::Streaming => {
                 let (line, step) = next(&mut subscription, &acl).await;
                 Some((line, (subscription, acl, step)))
             }
             Step::End => None,
         }
     });
-    let mut response = response::typed("application/json", Body::from_stream(lines.map(Ok::<_, Infallible>).fuse()));
+    let mut response =
+        response::with_content_type("application/json", Body::from_stream(lines.map(Ok::<_, Infallible>).fuse()));
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     Ok(response)
 }
@@ -78,9 +79,9 @@ pub async fn stream(app: &App, req: ApiRequest) -> ApiResult {
 /// Rejects a topic whose events the caller may never see. Without a topic, or with `*`, access to any events is enough.
 fn require_topics(req: &ApiRequest, topics: &[&str]) -> Result<(), ApiError> {
     let (acl, namespace) = (&req.access.acl, req.namespace());
-    let named: Vec<Topic> = topics.iter().filter_map(|topic| topic.split(':').next()?.parse().ok()).collect();
+    let requested: Vec<Topic> = topics.iter().filter_map(|topic| topic.split(':').next()?.parse().ok()).collect();
     let is_allowed = |topic: &&Topic| allows_topic(acl, **topic, &namespace);
-    match named.iter().find(|topic| !is_allowed(topic)) {
+    match requested.iter().find(|topic| !is_allowed(topic)) {
         Some(topic) => Err(denied(format_args!("permission to read the objects of topic {topic}"))),
         None if Topic::ALL.iter().any(|topic| is_allowed(&topic)) => Ok(()),
         None => Err(denied(format_args!("the capability read-job in namespace {namespace:?}"))),
@@ -124,11 +125,11 @@ async fn next(subscription: &mut Subscription, acl: &Acl) -> (Bytes, Step) {
     match tokio::time::timeout(HEARTBEAT, subscription.next_where(&|event| is_visible(acl, event))).await {
         Ok(Ok(mut line)) => {
             line.push('\n');
-            (Bytes::from(line), Step::Go)
+            (Bytes::from(line), Step::Streaming)
         }
         // The last line reports why the stream ended.
-        Ok(Err(ended)) => (Bytes::from(format!("{}\n", json!({ "Error": ended.to_string() }))), Step::End),
-        Err(_) => (heartbeat(), Step::Go),
+        Ok(Err(reason)) => (Bytes::from(format!("{}\n", json!({ "Error": reason.to_string() }))), Step::End),
+        Err(_) => (heartbeat(), Step::Streaming),
     }
 }
 
@@ -146,6 +147,6 @@ mod tests {
     async fn an_idle_stream_sends_heartbeats() {
         let mut subscription = Events::default().subscribe(Filter::new([], "*"), 0);
         let (line, step) = next(&mut subscription, &Acl::management()).await;
-        assert!(line == "{}\n" && matches!(step, Step::Go), "{line:?}");
+        assert!(line == "{}\n" && matches!(step, Step::Streaming), "{line:?}");
     }
 }

@@ -177,10 +177,10 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
     let (sender, mut output) = mpsc::channel(OUTPUT_BUFFER_CHUNKS);
     let (closed, input_is_closed) = oneshot::channel();
     // Input and output run concurrently, so that a command that writes while it reads cannot deadlock.
-    let mut taken = std::pin::pin!(forward_input(from_client, stdin, &control, closed));
+    let mut input_task = std::pin::pin!(forward_input(from_client, stdin, &control, closed));
     // A shell's background processes keep its terminal open, so stop reading after a grace period. Without a terminal,
     // read to the end: the output may be an archive.
-    let over = async {
+    let stop_reading = async {
         control.wait().await;
         if !has_terminal {
             std::future::pending::<()>().await;
@@ -190,7 +190,7 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
     let read = async {
         // The exit status is sent after both output streams have ended.
         tokio::join!(
-            read(stdout, sender.clone(), OutputStream::Stdout, over),
+            read(stdout, sender.clone(), OutputStream::Stdout, stop_reading),
             read(stderr, sender.clone(), OutputStream::Stderr, std::future::pending())
         );
         drop(sender);
@@ -212,21 +212,21 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
         Ok::<_, axum::Error>(code)
     };
     // If the client disconnects or sends an invalid frame, dropping the control handle kills the command.
-    let ended = tokio::select! {
+    let outcome = tokio::select! {
         code = finished => code.map_err(|_| String::new()),
-        reason = &mut taken => Err(reason),
+        reason = &mut input_task => Err(reason),
     };
-    match ended {
+    match outcome {
         Ok(code) => {
             let last =
                 Frame { exited: true, result: Some(ExitResult { exit_code: i64::from(code) }), ..Frame::default() };
-            let _gone = send(&mut to_client, &last).await;
-            let _gone = to_client.send(Message::Close(None)).await;
+            let _best_effort = send(&mut to_client, &last).await;
+            let _best_effort = to_client.send(Message::Close(None)).await;
             // Drain remaining input: closing with unread data resets the socket and can discard the last frame.
-            let _left = tokio::time::timeout(LINGER, taken).await;
+            let _drained = tokio::time::timeout(LINGER, input_task).await;
         }
         Err(reason) if !reason.is_empty() => {
-            let _gone = to_client.send(close_frame(close_code::ERROR, &reason)).await;
+            let _best_effort = to_client.send(close_frame(close_code::ERROR, &reason)).await;
         }
         Err(_) => {}
     }
@@ -238,29 +238,34 @@ enum OutputStream {
     Stderr,
 }
 
-/// Reads one output stream to its end, or until `over` completes and no data is ready. The bounded channel applies
-/// backpressure from a slow client.
-async fn read(mut from: Output, to: mpsc::Sender<Frame>, which: OutputStream, over: impl Future<Output = ()>) {
-    let framed = |chunk: Chunk| match which {
+/// Reads one output stream to its end, or until `stop_reading` completes and no data is ready. The bounded channel
+/// applies backpressure from a slow client.
+async fn read(
+    mut from: Output,
+    to: mpsc::Sender<Frame>,
+    output_stream: OutputStream,
+    stop_reading: impl Future<Output = ()>,
+) {
+    let to_frame = |chunk: Chunk| match output_stream {
         OutputStream::Stdout => Frame { stdout: Some(chunk), ..Frame::default() },
         OutputStream::Stderr => Frame { stderr: Some(chunk), ..Frame::default() },
     };
-    let mut over = std::pin::pin!(over);
+    let mut stop_reading = std::pin::pin!(stop_reading);
     let mut buffer = vec![0; CHUNK];
     loop {
         let read = tokio::select! {
             // Prefer data that is ready.
             biased;
             read = from.read(&mut buffer) => read,
-            () = &mut over => break,
+            () = &mut stop_reading => break,
         };
         let Ok(count @ 1..) = read else { break };
         let data = Bytes(buffer[..count].to_vec());
-        if to.send(framed(Chunk { data, close: false })).await.is_err() {
+        if to.send(to_frame(Chunk { data, close: false })).await.is_err() {
             return;
         }
     }
-    let _gone = to.send(framed(Chunk { data: Bytes::default(), close: true })).await;
+    let _best_effort = to.send(to_frame(Chunk { data: Bytes::default(), close: true })).await;
 }
 
 /// Decodes a frame from the client. WebSocket control messages give `None`.
@@ -288,22 +293,22 @@ async fn forward_input(
             Err(reason) => return reason,
         };
         if let Some(Size { height, width }) = frame.tty_size {
-            let cut = |length: u64| u16::try_from(length).unwrap_or(u16::MAX);
+            let to_u16 = |length: u64| u16::try_from(length).unwrap_or(u16::MAX);
             // The command may have exited meanwhile.
-            let _ended = control.resize(TerminalSize { rows: cut(height), columns: cut(width) });
+            let _ignored = control.resize(TerminalSize { rows: to_u16(height), columns: to_u16(width) });
         }
         let Some(chunk) = frame.stdin else { continue };
-        if let Some(open) = &mut stdin {
-            let written = if chunk.data.0.is_empty() { Ok(()) } else { open.write_all(&chunk.data.0).await };
+        if let Some(writer) = &mut stdin {
+            let written = if chunk.data.0.is_empty() { Ok(()) } else { writer.write_all(&chunk.data.0).await };
             if chunk.close || written.is_err() {
-                let _ended = open.shutdown().await;
+                let _ignored = writer.shutdown().await;
                 stdin = None;
             }
         }
         if chunk.close
             && let Some(closed) = closed.take()
         {
-            let _over = closed.send(());
+            let _best_effort = closed.send(());
         }
     }
     String::new()

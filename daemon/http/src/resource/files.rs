@@ -25,7 +25,7 @@ impl From<FsError> for ApiError {
 }
 
 /// The files of the allocation in the path. A malformed ID is a 404, like an unknown one.
-pub fn of(app: &App, req: &ApiRequest, id: &str) -> Result<AllocationFiles, ApiError> {
+pub fn for_allocation(app: &App, req: &ApiRequest, id: &str) -> Result<AllocationFiles, ApiError> {
     req.must_get()?;
     app.check_region(req.text("region"))?;
     let unknown = || ApiError::unknown_allocation(id);
@@ -48,26 +48,26 @@ pub fn path(req: &ApiRequest) -> Result<&str, ApiError> {
 
 /// `GET /v1/client/fs/ls/ID`.
 pub async fn list(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    let files = of(app, &req, id)?;
+    let files = for_allocation(app, &req, id)?;
     let path = if req.text("path").is_empty() { "/" } else { path(&req)? };
     response::json(&req, &files.list(path).await?)
 }
 
 /// `GET /v1/client/fs/stat/ID`.
 pub async fn stat(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    let files = of(app, &req, id)?;
+    let files = for_allocation(app, &req, id)?;
     response::json(&req, &files.stat(path(&req)?).await?)
 }
 
 /// `GET /v1/client/fs/cat/ID`.
 pub async fn cat(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    let files = of(app, &req, id)?;
+    let files = for_allocation(app, &req, id)?;
     file_response(files.read(path(&req)?, 0, None).await?)
 }
 
 /// `GET /v1/client/fs/readat/ID`.
 pub async fn read_at(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    let files = of(app, &req, id)?;
+    let files = for_allocation(app, &req, id)?;
     let number = |name: &str| {
         let text = req.text(name);
         text.parse::<i64>()
@@ -91,14 +91,15 @@ pub async fn snapshot(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         Err(_) => return Err(unknown()),
     };
     let body = stream::unfold(chunks, |mut chunks| async move { Some((chunks.recv().await?, chunks)) });
-    Ok(response::typed("application/x-tar", Body::from_stream(body.fuse())))
+    Ok(response::with_content_type("application/x-tar", Body::from_stream(body.fuse())))
 }
 
 /// Redirects to the snapshot of the allocation that holds the files.
 fn redirect_to(other: AllocationId) -> ApiResult {
-    let place = HeaderValue::try_from(format!("/v1/client/allocation/{other}/snapshot")).map_err(ApiError::internal)?;
+    let location =
+        HeaderValue::try_from(format!("/v1/client/allocation/{other}/snapshot")).map_err(ApiError::internal)?;
     let mut response = response::status(StatusCode::TEMPORARY_REDIRECT);
-    response.headers_mut().insert(header::LOCATION, place);
+    response.headers_mut().insert(header::LOCATION, location);
     Ok(response)
 }
 
@@ -113,7 +114,8 @@ fn file_response(reader: FileReader) -> ApiResult {
         }
     })
     .fuse();
-    let mut response: Response<Body> = response::typed("text/plain; charset=utf-8", Body::from_stream(body));
+    let mut response: Response<Body> =
+        response::with_content_type("text/plain; charset=utf-8", Body::from_stream(body));
     let headers = response.headers_mut();
     headers.insert(
         header::CONTENT_SECURITY_POLICY,

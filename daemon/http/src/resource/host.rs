@@ -45,20 +45,20 @@ fn rows(running: &BTreeMap<TaskKind, usize>) -> Vec<Value> {
 fn threads() -> Vec<Value> {
     let all = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     let row = |entry: std::fs::DirEntry| {
-        let of = |file: &str| text(entry.path().join(file));
-        thread(&entry.file_name().to_string_lossy(), &of("comm"), &of("stat"), &of("wchan"))
+        let read_file = |file: &str| text(entry.path().join(file));
+        thread(&entry.file_name().to_string_lossy(), &read_file("comm"), &read_file("stat"), &read_file("wchan"))
     };
     all.filter_map(row).collect()
 }
 
 /// Describes a thread from its files in /proc. The kernel reports CPU time in hundredths of a second.
-fn thread(id: &str, name: &str, stat: &str, waits: &str) -> Option<Value> {
+fn thread(id: &str, name: &str, stat: &str, wait_channel: &str) -> Option<Value> {
     // The name in `stat` can contain any character, including parentheses.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    let ticks = |at: usize| fields.get(at).and_then(|word| word.parse::<u64>().ok()).unwrap_or(0);
+    let ticks = |index: usize| fields.get(index).and_then(|word| word.parse::<u64>().ok()).unwrap_or(0);
     Some(json!({
         "ID": id, "Name": name.trim_end(), "State": fields.first(),
-        "WaitsIn": if waits == "0" { "" } else { waits },
+        "WaitsIn": if wait_channel == "0" { "" } else { wait_channel },
         "CPUMilliseconds": 10 * (ticks(11) + ticks(12)),
     }))
 }
@@ -115,12 +115,12 @@ fn network() -> Vec<BTreeMap<&'static str, String>> {
             (_, Some(v6)) => v6.ip().to_string(),
             _ => return None,
         };
-        let of =
+        let read_attribute =
             |file: &str| text(Path::new("/sys/class/net").join(&entry.interface_name).join(file)).trim().to_owned();
         Some(BTreeMap::from([
-            ("state", of("operstate")),
-            ("mtu", of("mtu")),
-            ("hardware", of("address")),
+            ("state", read_attribute("operstate")),
+            ("mtu", read_attribute("mtu")),
+            ("hardware", read_attribute("address")),
             ("address", ip),
             ("name", entry.interface_name.clone()),
         ]))
@@ -131,19 +131,19 @@ fn network() -> Vec<BTreeMap<&'static str, String>> {
 /// The size and usage of the local file systems by mount point, in MiB.
 fn disks() -> BTreeMap<String, Value> {
     let mounts = text("/proc/mounts");
-    let points = mounts.lines().filter_map(|line| {
+    let mount_points = mounts.lines().filter_map(|line| {
         let mut words = line.split(' ').skip(1);
-        let (point, kind) = (words.next()?, words.next()?);
+        let (mount_point, kind) = (words.next()?, words.next()?);
         // Skip the small secrets file system of each task: there are many, and they are not informative.
-        (LOCAL_FILE_SYSTEMS.contains(&kind) && !point.ends_with("/secrets")).then_some(point)
+        (LOCAL_FILE_SYSTEMS.contains(&kind) && !mount_point.ends_with("/secrets")).then_some(mount_point)
     });
-    let of = |point: &str| {
-        let stat = nix::sys::statvfs::statvfs(point).ok()?;
+    let disk_usage = |mount_point: &str| {
+        let stat = nix::sys::statvfs::statvfs(mount_point).ok()?;
         let mib = |blocks: u64| blocks.saturating_mul(stat.fragment_size()) >> 20;
         let (size, free) = (mib(stat.blocks()), mib(stat.blocks_free()));
-        (size > 0).then(|| (point.to_owned(), json!({ "DiskMB": size, "UsedMB": size.saturating_sub(free) })))
+        (size > 0).then(|| (mount_point.to_owned(), json!({ "DiskMB": size, "UsedMB": size.saturating_sub(free) })))
     };
-    points.filter_map(of).collect()
+    mount_points.filter_map(disk_usage).collect()
 }
 
 #[cfg(test)]
@@ -163,7 +163,7 @@ mod tests {
         let expected =
             json!({ "ID": "7", "Name": "a) b", "State": "S", "WaitsIn": "futex_do_wait", "CPUMilliseconds": 300 });
         assert_eq!(thread("7", "a) b\n", stat, "futex_do_wait"), Some(expected));
-        assert!(threads().iter().any(|thread| thread["State"] == "R"), "the one that reads them runs");
+        assert!(threads().iter().any(|thread| thread["State"] == "R"), "the calling thread must be running");
     }
 
     #[test]

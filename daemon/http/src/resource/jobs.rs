@@ -39,7 +39,7 @@ pub async fn collection(app: &App, req: ApiRequest) -> ApiResult {
 
 /// `GET /v1/jobs`.
 async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    let paging = Paging::of(&req)?;
+    let paging = Paging::from_request(&req)?;
     let (scope, prefix, with_meta) = (req.scope(), req.text("prefix").to_owned(), req.flag("meta")?);
     blocking::list(app, &req, "jobs", &[Table::Jobs, Table::Summaries], |state| {
         let visible =
@@ -73,11 +73,11 @@ async fn register(app: &App, mut req: ApiRequest, id: Option<&str>) -> ApiResult
     if job.id.is_none() {
         return Err(ApiError::bad_request("Job ID hasn't been provided"));
     }
-    into_namespace(&req, &request.namespace, job);
+    set_namespace(&req, &request.namespace, job);
     authorize_job(&req.access, job, &[Capability::RegisterJob])?;
     app.check_region(job.region.as_deref().filter(|region| *region != "global").unwrap_or_default())?;
-    let (index, done) = jobs::register(app.server()?, &caller, request).await?;
-    response::written_with_meta(&req, index, &done)
+    let (index, result) = jobs::register(app.server()?, &caller, request).await?;
+    response::written_with_meta(&req, index, &result)
 }
 
 /// The job's region, if it is another region and the request does not name one.
@@ -87,8 +87,9 @@ fn remote_region(app: &App, req: &ApiRequest, job: &nomadd_model::spec::Job) -> 
 }
 
 /// Sets the job's namespace. The query parameter takes precedence, then the request body's field, then the job's own.
-fn into_namespace(req: &ApiRequest, beside: &str, job: &mut nomadd_model::spec::Job) {
-    let namespace = req.namespace_for(if beside.is_empty() { job.namespace.as_deref() } else { Some(beside) });
+fn set_namespace(req: &ApiRequest, body_namespace: &str, job: &mut nomadd_model::spec::Job) {
+    let namespace =
+        req.namespace_for(if body_namespace.is_empty() { job.namespace.as_deref() } else { Some(body_namespace) });
     job.namespace = Some(namespace.to_string());
 }
 
@@ -112,7 +113,7 @@ pub async fn parse(app: &App, mut req: ApiRequest) -> ApiResult {
         let source = Source { name: "input.hcl", text: &request.job_hcl };
         let mut job = nomadd_jobspec::parse(source, &options).map_err(|errors| errors.headlines())?.job;
         if request.canonicalize {
-            job.check_names().map_err(|long| long.to_string())?;
+            job.check_names().map_err(|too_long| too_long.to_string())?;
             job.fill_defaults();
         }
         Ok::<_, String>(job)
@@ -120,7 +121,7 @@ pub async fn parse(app: &App, mut req: ApiRequest) -> ApiResult {
     let job = parsed
         .await
         .map_err(ApiError::internal)?
-        .map_err(|wrong| ApiError::bad_request(format!("Failed to parse job: {wrong}")))?;
+        .map_err(|error| ApiError::bad_request(format!("Failed to parse job: {error}")))?;
     response::json(&req, &job)
 }
 
@@ -130,8 +131,8 @@ pub async fn validate(app: &App, mut req: ApiRequest) -> ApiResult {
     let caller = app.caller(&req)?;
     let mut request: JobValidateRequest = req.json().await?;
     let job = request.job.as_mut().ok_or_else(|| ApiError::bad_request("Job must be specified"))?;
-    into_namespace(&req, &request.namespace, job);
+    set_namespace(&req, &request.namespace, job);
     req.access.require(job.namespace.as_deref().unwrap_or_default(), &[Capability::ReadJob])?;
-    let done = jobs::validate(app.server()?, &caller, request)?;
-    response::json(&req, &done)
+    let result = jobs::validate(app.server()?, &caller, request)?;
+    response::json(&req, &result)
 }

@@ -14,7 +14,7 @@ use regex::{Regex, RegexBuilder};
 use serde_json::json;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::client::this_node;
+use super::client::require_local_node;
 use crate::app::App;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
@@ -42,13 +42,13 @@ struct Reader {
 /// (`stdout`, `stderr`), time (`since`, `until`, in nanoseconds) and pattern (`grep`). `follow` waits for more.
 pub async fn lines(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
-    this_node(app, &req)?;
-    let some = |name: &str| Some(req.text(name)).filter(|text| !text.is_empty()).map(str::to_owned);
+    require_local_node(app, &req)?;
+    let non_empty = |name: &str| Some(req.text(name)).filter(|text| !text.is_empty()).map(str::to_owned);
     let query = Query {
         namespace: req.namespace().to_string(),
-        job: some("job").ok_or_else(|| ApiError::bad_request("must provide the job's id: job=ID"))?,
-        group: some("group"),
-        task: some("task"),
+        job: non_empty("job").ok_or_else(|| ApiError::bad_request("must provide the job's id: job=ID"))?,
+        group: non_empty("group"),
+        task: non_empty("task"),
         stream: match req.text("type") {
             "" => None,
             "stdout" => Some(Stream::Stdout),
@@ -59,18 +59,18 @@ pub async fn lines(app: &App, req: ApiRequest) -> ApiResult {
         until: req.number("until")?.map(Time),
         end: if req.flag("follow")? { End::Waits } else { End::Ends },
     };
-    let pattern = some("grep").map(|text| pattern(&text)).transpose()?;
+    let pattern = non_empty("grep").map(|text| pattern(&text)).transpose()?;
     let slot = SLOTS.try_acquire().map_err(|_| {
         let text = format!("{MAX_READERS} requests are already reading this node's journal; try again in a moment");
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, text)
     })?;
     let reader = Reader { lines: app.client()?.journal(query)?, pattern, _slot: slot };
-    let pieces = stream::unfold(Some(reader), |reader| async {
+    let chunks = stream::unfold(Some(reader), |reader| async {
         let mut reader = reader?;
         let (chunk, more) = reader.chunk().await;
         Some((Ok::<_, Infallible>(chunk), more.then_some(reader)))
     });
-    Ok(response::typed("application/json", Body::from_stream(pieces.fuse())))
+    Ok(response::with_content_type("application/json", Body::from_stream(chunks.fuse())))
 }
 
 fn pattern(text: &str) -> Result<Regex, ApiError> {
@@ -95,7 +95,7 @@ impl Reader {
                 false => tokio::time::timeout(Duration::ZERO, self.lines.next()).await,
             };
             match next {
-                Ok(Ok(Some(line))) if self.wants(&line) => {
+                Ok(Ok(Some(line))) if self.should_report(&line) => {
                     // Serializing strings and a number cannot fail.
                     drop(serde_json::to_writer(&mut chunk, &line));
                     chunk.push(b'\n');
@@ -117,7 +117,7 @@ impl Reader {
         }
     }
 
-    fn wants(&self, line: &JournalLine) -> bool {
+    fn should_report(&self, line: &JournalLine) -> bool {
         // Report missing lines too, because some of them might have matched.
         line.missing > 0 || self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(&line.text))
     }

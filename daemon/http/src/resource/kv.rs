@@ -49,7 +49,7 @@ async fn read(app: &App, req: ApiRequest, key: &str) -> ApiResult {
             response::json(&req, &keys)?
         }
         [entry] if !recurse && req.flag("raw")? => {
-            let mut response = response::typed("text/plain", entry.value.0.0.clone());
+            let mut response = response::with_content_type("text/plain", entry.value.0.0.clone());
             response.headers_mut().insert("X-Content-Type-Options", HeaderValue::from_static("nosniff"));
             response
         }

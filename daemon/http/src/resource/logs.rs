@@ -36,23 +36,23 @@ impl Framed for nomadd_client::fs::LogStream {
 
 /// `GET /v1/client/fs/stream/ID`.
 pub async fn stream(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    let files = files::of(app, &req, id)?;
+    let files = files::for_allocation(app, &req, id)?;
     let path = files::path(&req)?;
     // `follow` defaults to true here.
     let follow = if req.parameter("follow").is_some() && !req.flag("follow")? { Follow::No } else { Follow::Yes };
-    let opened = files.stream(path, origin(&req)?, offset(&req)?, follow).await;
+    let source = files.stream(path, origin(&req)?, offset(&req)?, follow).await;
     // Nomad answers a missing file with 400 here, and with 404 on the other routes.
-    let opened = opened.map_err(|error| match error.kind() {
+    let source = source.map_err(|error| match error.kind() {
         FsErrorKind::NotFound => ApiError::bad_request(nomadd_text::error_chain(&error)),
         _ => error.into(),
     })?;
     let plain = req.flag("plain")?;
-    Ok(response::typed("text/plain; charset=utf-8", frames(opened, plain)))
+    Ok(response::with_content_type("text/plain; charset=utf-8", frames(source, plain)))
 }
 
 /// `GET /v1/client/fs/logs/ID`.
 pub async fn logs(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    let files = files::of(app, &req, id)?;
+    let files = files::for_allocation(app, &req, id)?;
     let task = match req.text("task") {
         "" => return Err(ApiError::bad_request("must provide task name")),
         task => task,
@@ -64,8 +64,8 @@ pub async fn logs(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     };
     let follow = if req.flag("follow")? { Follow::Yes } else { Follow::No };
     let plain = req.flag("plain")?;
-    let opened = files.logs(task, kind, origin(&req)?, offset(&req)?, follow).await?;
-    Ok(response::typed(if plain { "text/plain" } else { "application/json" }, frames(opened, plain)))
+    let source = files.logs(task, kind, origin(&req)?, offset(&req)?, follow).await?;
+    Ok(response::with_content_type(if plain { "text/plain" } else { "application/json" }, frames(source, plain)))
 }
 
 fn origin(req: &ApiRequest) -> Result<Origin, ApiError> {
@@ -82,23 +82,23 @@ fn offset(req: &ApiRequest) -> Result<i64, ApiError> {
 
 /// Streams JSON frames, or only their data if `plain`. Reading is driven by the client, so nothing is buffered for a
 /// slow one.
-fn frames(opened: impl Framed, plain: bool) -> Body {
-    let frames = stream::unfold(Some(opened), move |opened| async move {
-        let mut opened = opened?;
+fn frames(source: impl Framed, plain: bool) -> Body {
+    let frames = stream::unfold(Some(source), move |source| async move {
+        let mut source = source?;
         loop {
-            return match tokio::time::timeout(HEARTBEAT, opened.next()).await {
+            return match tokio::time::timeout(HEARTBEAT, source.next()).await {
                 Ok(Ok(Some(frame))) if plain => match frame.data.0.is_empty() {
                     true => continue,
-                    false => Some((Ok(Bytes::from(frame.data.0)), Some(opened))),
+                    false => Some((Ok(Bytes::from(frame.data.0)), Some(source))),
                 },
                 Ok(Ok(Some(frame))) => match serde_json::to_vec(&frame) {
-                    Ok(bytes) => Some((Ok(Bytes::from(bytes)), Some(opened))),
+                    Ok(bytes) => Some((Ok(Bytes::from(bytes)), Some(source))),
                     Err(error) => Some((Err(std::io::Error::other(error)), None)),
                 },
                 Ok(Ok(None)) => None,
                 Ok(Err(error)) => Some((Err(std::io::Error::other(error)), None)),
                 Err(_) if plain => continue,
-                Err(_) => Some((Ok(Bytes::from_static(b"{}")), Some(opened))),
+                Err(_) => Some((Ok(Bytes::from_static(b"{}")), Some(source))),
             };
         }
     });

@@ -33,7 +33,7 @@ pub async fn metrics(app: &App, req: ApiRequest) -> ApiResult {
             )));
         }
     };
-    let mut read = match &app.client {
+    let mut samples = match &app.client {
         Some(client) => node::read(app, client).await,
         None => Vec::new(),
     };
@@ -42,21 +42,23 @@ pub async fn metrics(app: &App, req: ApiRequest) -> ApiResult {
     let leader = app.server.clone().filter(Server::leads);
     // Metrics are public, so no permissions are checked.
     if let Some(server) = &leader
-        && let Ok(all) = operator::health(server, &Caller::anonymous())
+        && let Ok(health) = operator::health(server, &Caller::anonymous())
     {
-        read.extend(servers::read(&all));
+        samples.extend(servers::read(&health));
     }
     let control = Arc::clone(&app.control);
-    let all = move || {
+    let collect_samples = move || {
         if let Some(server) = leader {
-            read.extend(jobs::read(&server.state()));
+            samples.extend(jobs::read(&server.state()));
         }
-        read
+        samples
     };
     if as_text {
-        let text = app.runtime.pool.run(move || control.prometheus(&all())).await.map_err(ApiError::internal)?;
-        return Ok(response::typed("text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text));
+        let text =
+            app.runtime.pool.run(move || control.prometheus(&collect_samples())).await.map_err(ApiError::internal)?;
+        return Ok(response::with_content_type("text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text));
     }
-    let summary = app.runtime.pool.run(move || control.metrics(&all())).await.map_err(ApiError::internal)?;
+    let summary =
+        app.runtime.pool.run(move || control.metrics(&collect_samples())).await.map_err(ApiError::internal)?;
     response::json(&req, &summary)
 }

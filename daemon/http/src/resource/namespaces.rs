@@ -51,7 +51,7 @@ pub async fn one(app: &App, req: ApiRequest, name: Option<&str>) -> ApiResult {
         })
     })
     .await?;
-    response::read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("Namespace not found").of(&meta))?)
+    response::read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("Namespace not found").with_meta(&meta))?)
 }
 
 async fn write(app: &App, mut req: ApiRequest, name: Option<&str>) -> ApiResult {

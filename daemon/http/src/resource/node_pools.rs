@@ -22,7 +22,7 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
         return write(app, req, None).await;
     }
     req.must_get()?;
-    let paging = Paging::of(&req)?;
+    let paging = Paging::from_request(&req)?;
     let prefix = req.text("prefix").to_owned();
     let (mut meta, (page, next)) = blocking::query(app, &req, &[WatchKey::Table(Table::NodePools)], |state| {
         let page = paging.page(
@@ -59,17 +59,17 @@ pub async fn one(app: &App, req: ApiRequest, name: &str) -> ApiResult {
         })
     })
     .await?;
-    response::read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("node pool not found").of(&meta))?)
+    response::read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("node pool not found").with_meta(&meta))?)
 }
 
 async fn write(app: &App, mut req: ApiRequest, name: Option<&str>) -> ApiResult {
     let caller = app.caller(&req)?;
-    let mut written: serde_json::Value = req.json().await?;
+    let mut body: serde_json::Value = req.json().await?;
     // Nomad's Go client sends an unset duration as an empty string.
-    if let Some(fields) = written.as_object_mut() {
+    if let Some(fields) = body.as_object_mut() {
         fields.retain(|name, value| !(name.eq_ignore_ascii_case("NodeIdentityTTL") && *value == ""));
     }
-    let mut pool: NodePool = serde_json::from_value(written).map_err(ApiError::bad_request)?;
+    let mut pool: NodePool = serde_json::from_value(body).map_err(ApiError::bad_request)?;
     match name.filter(|name| !name.is_empty()) {
         Some(name) if pool.name.is_empty() => name.clone_into(&mut pool.name),
         Some(name) if pool.name != name => {
@@ -96,7 +96,7 @@ pub async fn nodes(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     req.must_get()?;
     decide(Access::Node(Level::Read), &Subject::default(), &req.access)?;
     must_exist(app, name)?;
-    let paging = Paging::of(&req)?;
+    let paging = Paging::from_request(&req)?;
     let (resources, os) = (req.flag("resources")?, req.flag("os")?);
     let (mut meta, (page, next)) = blocking::query(app, &req, &[WatchKey::Table(Table::Nodes)], |state| {
         let page = paging.page(
@@ -118,7 +118,7 @@ pub async fn nodes(app: &App, req: ApiRequest, name: &str) -> ApiResult {
 pub async fn jobs(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     req.must_get()?;
     must_exist(app, name)?;
-    let paging = Paging::of(&req)?;
+    let paging = Paging::from_request(&req)?;
     let scope = Scope::new(req.namespace(), Access::List(&[Capability::ReadJob]), &req.access);
     let (mut meta, (page, next)) = blocking::query(app, &req, &[WatchKey::Table(Table::Jobs)], |state| {
         let page = paging.page(

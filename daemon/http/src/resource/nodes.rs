@@ -17,7 +17,7 @@ use crate::{ids, view};
 /// `GET /v1/nodes`.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
-    let paging = Paging::of(&req)?;
+    let paging = Paging::from_request(&req)?;
     let prefix = ids::prefix(req.text("prefix"), "node")?;
     let (resources, os) = (req.flag("resources")?, req.flag("os")?);
     blocking::list(app, &req, "nodes", &[Table::Nodes], |state| {
@@ -45,7 +45,7 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         })
     })
     .await?;
-    let node = node.ok_or_else(|| ApiError::not_found("node not found").of(&meta))?;
+    let node = node.ok_or_else(|| ApiError::not_found("node not found").with_meta(&meta))?;
     let mut value = serde_json::to_value(&*node).map_err(ApiError::internal)?;
     // Secret fields are present but empty.
     value["SecretID"] = "".into();
@@ -61,14 +61,14 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         let (meta, _) = blocking::changed(app, &req, &[Table::Allocations]).await?;
         return response::read(&req, &meta, &Vec::<()>::new());
     };
-    let (namespace, is_own) = (req.text("namespace").to_owned(), req.access.grant.node == Some(id));
+    let (namespace, is_calling_node) = (req.text("namespace").to_owned(), req.access.grant.node == Some(id));
     let (meta, allocations) = blocking::query(app, &req, &[WatchKey::NodeAllocations(id)], |state| {
         let mut index = 0;
         let mut page = Vec::new();
         for allocation in state.allocations_by_node(id) {
             index = index.max(allocation.modify_index);
-            let is_asked = namespace.is_empty() || namespace == "*" || allocation.namespace == namespace.as_str();
-            if is_asked && (is_own || req.access.allows(&allocation.namespace, &[Capability::ReadJob])) {
+            let in_namespace = namespace.is_empty() || namespace == "*" || allocation.namespace == namespace.as_str();
+            if in_namespace && (is_calling_node || req.access.allows(&allocation.namespace, &[Capability::ReadJob])) {
                 page.push(view::allocation(state, allocation)?);
             }
         }
@@ -81,9 +81,9 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 pub async fn evaluate(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.must_put()?;
     let id: NodeId = ids::parse(id, "node")?;
-    let (index, done) = nodes::evaluate(app.server()?, &app.caller(&req)?, id).await?;
+    let (index, result) = nodes::evaluate(app.server()?, &app.caller(&req)?, id).await?;
     let mut body = nodes::cluster_info(app.server()?);
-    if let Value::Object(fields) = serde_json::to_value(done).map_err(ApiError::internal)? {
+    if let Value::Object(fields) = serde_json::to_value(result).map_err(ApiError::internal)? {
         body.extend(fields);
     }
     response::written_with_meta(&req, index, &body)
@@ -94,8 +94,8 @@ pub async fn eligibility(app: &App, mut req: ApiRequest, id: &str) -> ApiResult 
     req.must_put()?;
     let id: NodeId = ids::parse(id, "node")?;
     let request: NodeUpdateEligibilityRequest = req.json().await?;
-    let (index, done) = nodes::set_eligibility(app.server()?, &app.caller(&req)?, id, &request.eligibility).await?;
-    response::written_with(&req, index, &done)
+    let (index, result) = nodes::set_eligibility(app.server()?, &app.caller(&req)?, id, &request.eligibility).await?;
+    response::written_with_index(&req, index, &result)
 }
 
 /// `PUT /v1/node/ID/drain`.
@@ -103,14 +103,14 @@ pub async fn drain(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
     req.must_put()?;
     let id: NodeId = ids::parse(id, "node")?;
     let request: NodeUpdateDrainRequest = req.json().await?;
-    let (index, done) = nodes::drain(app.server()?, &app.caller(&req)?, id, request).await?;
-    response::written_with(&req, index, &done)
+    let (index, result) = nodes::drain(app.server()?, &app.caller(&req)?, id, request).await?;
+    response::written_with_index(&req, index, &result)
 }
 
 /// `PUT /v1/node/ID/purge`.
 pub async fn purge(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.must_put()?;
     let id: NodeId = ids::parse(id, "node")?;
-    let (index, done) = nodes::purge(app.server()?, &app.caller(&req)?, id).await?;
-    response::written_with(&req, index, &done)
+    let (index, result) = nodes::purge(app.server()?, &app.caller(&req)?, id).await?;
+    response::written_with_index(&req, index, &result)
 }

@@ -29,16 +29,17 @@ pub async fn scheduler_configuration(app: &App, mut req: ApiRequest) -> ApiResul
     let state = server.state();
     let config = state.scheduler_configuration();
     let index = config.modify_index;
-    let meta = Meta::of(server, &req, index);
+    let meta = Meta::new(server, &req, index);
     let body = json!({
         "SchedulerConfig": config, "Index": index, "KnownLeader": meta.known_leader,
-        "LastContact": meta.contact_in_json(), "NextToken": "",
+        "LastContact": meta.last_contact_nanos(), "NextToken": "",
     });
     response::read(&req, &meta, &body)
 }
 
-/// Whether this agent acts as the next release.
-pub fn rehearses(app: &App) -> bool {
+/// Whether this agent simulates the next release, that is, it supports the next command set (the numbered set of Raft
+/// commands that a release can apply).
+pub fn simulates_next_release(app: &App) -> bool {
     app.server().is_ok_and(|server| server.raft().commands() >= CommandSet::NEXT)
 }
 
@@ -69,15 +70,15 @@ pub async fn remove_peer(app: &App, req: ApiRequest) -> ApiResult {
     if req.method != Method::DELETE {
         return Err(ApiError::method());
     }
-    let named = named(&req, "to remove")?;
-    operator::remove_peer(app.server()?, &app.caller(&req)?, named).await?;
+    let peer = peer_from_query(&req, "to remove")?;
+    operator::remove_peer(app.server()?, &app.caller(&req)?, peer).await?;
     Ok(response::empty())
 }
 
-fn named<'a>(req: &'a ApiRequest, what: &str) -> Result<PeerRef<'a>, ApiError> {
+fn peer_from_query<'a>(req: &'a ApiRequest, purpose: &str) -> Result<PeerRef<'a>, ApiError> {
     match (req.text("id"), req.text("address")) {
         ("", "") => Err(ApiError::bad_request(format!(
-            "Must specify either ?id with the server's ID or ?address with IP:port of peer {what}"
+            "Must specify either ?id with the server's ID or ?address with IP:port of peer {purpose}"
         ))),
         (id, "") => Ok(PeerRef::Id(id)),
         ("", address) => Ok(PeerRef::Address(address)),
@@ -89,11 +90,11 @@ fn named<'a>(req: &'a ApiRequest, what: &str) -> Result<PeerRef<'a>, ApiError> {
 pub async fn transfer_leadership(app: &App, req: ApiRequest) -> ApiResult {
     req.must_put()?;
     let (server, caller) = (app.server()?, app.caller(&req)?);
-    let named = named(&req, "to transfer leadership to")?;
+    let peer = peer_from_query(&req, "to transfer leadership to")?;
     if operator::raft_configuration(server, &caller)?.servers.len() == 1 {
         return Err(ApiError::internal("leadership cannot be transferred: this is the only server"));
     }
-    operator::transfer_leadership(server, &caller, named).await?;
+    operator::transfer_leadership(server, &caller, peer).await?;
     Ok(response::empty())
 }
 
@@ -114,7 +115,7 @@ pub async fn snapshot(app: &App, mut req: ApiRequest) -> ApiResult {
     req.must_get()?;
     let (file, writer) = archive::writer(app).await?;
     operator::save_snapshot(server, &caller, writer.clone()).await?;
-    let mut response = response::typed("application/octet-stream", archive::stream(file)?);
+    let mut response = response::with_content_type("application/octet-stream", archive::stream(file)?);
     if let Ok(value) = HeaderValue::from_str(&writer.digest()) {
         response.headers_mut().insert("Digest", value);
     }
@@ -128,7 +129,7 @@ pub async fn keyring(app: &App, req: ApiRequest) -> ApiResult {
     app.check_region(req.text("region"))?;
     let keys: Vec<_> = keyring::list(server).into_iter().map(|report| report.meta).collect();
     let index = keys.iter().map(|key| key.modify_index).max().unwrap_or(1);
-    response::read(&req, &Meta::of(server, &req, index), &keys)
+    response::read(&req, &Meta::new(server, &req, index), &keys)
 }
 
 /// `/v1/operator/autopilot/configuration`; `cas=INDEX` sets it only when it has not changed.
@@ -137,7 +138,7 @@ pub async fn autopilot_configuration(app: &App, mut req: ApiRequest) -> ApiResul
     if req.is_put() {
         let cas: Option<u64> = req.number("cas")?;
         let body: serde_json::Value = req.json().await?;
-        let config = autopilot_of(&body, server.autopilot().into())?;
+        let config = merge_autopilot_config(&body, server.autopilot().into())?;
         let (index, updated) = operator::set_autopilot(server, &caller, config, cas).await?;
         // Nomad returns true for an unconditional write, and for a conditional one whether it was applied.
         return response::written(&req, index, &updated);
@@ -158,25 +159,25 @@ pub async fn autopilot_configuration(app: &App, mut req: ApiRequest) -> ApiResul
 }
 
 /// Merges a request into the current configuration. Enabling a Nomad Enterprise setting is rejected.
-fn autopilot_of(
+fn merge_autopilot_config(
     body: &serde_json::Value,
     mut config: AutopilotConfiguration,
 ) -> Result<AutopilotConfiguration, ApiError> {
-    let wrong = |key: &str, value: &serde_json::Value| ApiError::bad_request(format!("{key} cannot be {value}"));
-    let span = |key: &str, value: &serde_json::Value| match value {
+    let invalid = |key: &str, value: &serde_json::Value| ApiError::bad_request(format!("{key} cannot be {value}"));
+    let parse_duration = |key: &str, value: &serde_json::Value| match value {
         serde_json::Value::String(text) => {
             nomadd_model::Duration::parse(text).map_err(|error| ApiError::bad_request(format!("{key}: {error}")))
         }
-        other => other.as_i64().map(nomadd_model::Duration).ok_or_else(|| wrong(key, other)),
+        other => other.as_i64().map(nomadd_model::Duration).ok_or_else(|| invalid(key, other)),
     };
     let fields = body.as_object().ok_or_else(|| ApiError::bad_request("an object is expected"))?;
     for (key, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
         match key.as_str() {
-            "CleanupDeadServers" => config.cleanup_dead_servers = value.as_bool().ok_or_else(|| wrong(key, value))?,
-            "LastContactThreshold" => config.last_contact_threshold = span(key, value)?,
-            "ServerStabilizationTime" => config.server_stabilization_time = span(key, value)?,
-            "MaxTrailingLogs" => config.max_trailing_logs = value.as_u64().ok_or_else(|| wrong(key, value))?,
-            "MinQuorum" => config.min_quorum = value.as_u64().ok_or_else(|| wrong(key, value))?,
+            "CleanupDeadServers" => config.cleanup_dead_servers = value.as_bool().ok_or_else(|| invalid(key, value))?,
+            "LastContactThreshold" => config.last_contact_threshold = parse_duration(key, value)?,
+            "ServerStabilizationTime" => config.server_stabilization_time = parse_duration(key, value)?,
+            "MaxTrailingLogs" => config.max_trailing_logs = value.as_u64().ok_or_else(|| invalid(key, value))?,
+            "MinQuorum" => config.min_quorum = value.as_u64().ok_or_else(|| invalid(key, value))?,
             "EnableRedundancyZones" | "DisableUpgradeMigration" | "EnableCustomUpgrades" if *value == true => {
                 return Err(ApiError::not_implemented(format!("{key} requires Nomad Enterprise")));
             }
@@ -203,7 +204,7 @@ pub async fn autopilot_health(app: &App, req: ApiRequest) -> ApiResult {
         .iter()
         .map(|row| {
             let since = if row.stable_since.0 == 0 { started } else { row.stable_since };
-            let contact = nomadd_model::Duration(row.last_contact.map_or(0, |span| span.as_nanos() as i64));
+            let contact = nomadd_model::Duration(row.last_contact.map_or(0, |elapsed| elapsed.as_nanos() as i64));
             json!({
                 "ID": row.id, "Name": row.server.name, "Address": row.server.address, "SerfStatus": row.status,
                 "Version": app.info.nomad_version, "Leader": row.leader, "LastContact": contact.to_string(),
@@ -216,13 +217,13 @@ pub async fn autopilot_health(app: &App, req: ApiRequest) -> ApiResult {
         rows.iter().filter(|row| wanted(row)).map(|row| row.id.as_str()).collect()
     };
     let (healthy, tolerance) = cluster_health(&rows);
-    let well = status::has_leader(server) && healthy;
+    let is_healthy = status::has_leader(server) && healthy;
     let body = json!({
-        "Healthy": well, "FailureTolerance": tolerance, "Servers": servers,
+        "Healthy": is_healthy, "FailureTolerance": tolerance, "Servers": servers,
         "Leader": ids(|row| row.leader).first(), "Voters": ids(|row| row.voter),
     });
     let mut response = response::json(&req, &body)?;
-    if !well {
+    if !is_healthy {
         *response.status_mut() = axum::http::StatusCode::TOO_MANY_REQUESTS;
     }
     Ok(response)

@@ -29,13 +29,13 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     let prefix = ids::prefix(req.text("prefix"), "scaling policy")?;
     let (meta, page) = blocking::query(app, &req, &[WatchKey::Table(Table::Jobs)], |state| {
         let page: Vec<_> = policies(state)
-            .filter(|(of, _)| scope.includes(&of.namespace) && (job.is_empty() || job == *of.id))
+            .filter(|(owner, _)| scope.includes(&owner.namespace) && (job.is_empty() || job == *owner.id))
             .filter(|(_, policy)| kind.is_empty() || policy.kind == kind)
             .filter(|(_, policy)| ids::has_prefix(&policy.id.0, &prefix))
-            .map(|(of, policy)| {
+            .map(|(owner, policy)| {
                 json!({
                     "ID": policy.id, "Enabled": policy.enabled, "Type": policy.kind, "Target": policy.target,
-                    "CreateIndex": of.create_index, "ModifyIndex": of.job_modify_index,
+                    "CreateIndex": owner.create_index, "ModifyIndex": owner.job_modify_index,
                 })
             })
             .collect();
@@ -65,5 +65,5 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         Ok((index, found))
     })
     .await?;
-    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("policy not found").of(&meta))?)
+    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("policy not found").with_meta(&meta))?)
 }

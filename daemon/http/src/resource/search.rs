@@ -16,8 +16,8 @@ pub async fn prefix(app: &App, mut req: ApiRequest) -> ApiResult {
     app.check_region(req.text("region"))?;
     let request: SearchRequest = req.json().await?;
     let (state, namespace, acl) = (app.server()?.state(), req.namespace_for(Some(&request.namespace)), &req.access.acl);
-    require_something(acl, &namespace)?;
-    finish(
+    require_any_read_access(acl, &namespace)?;
+    respond(
         app,
         &req,
         state.index(),
@@ -31,8 +31,8 @@ pub async fn fuzzy(app: &App, mut req: ApiRequest) -> ApiResult {
     app.check_region(req.text("region"))?;
     let request: FuzzySearchRequest = req.json().await?;
     let (state, namespace, acl) = (app.server()?.state(), req.namespace_for(Some(&request.namespace)), &req.access.acl);
-    require_something(acl, &namespace)?;
-    finish(
+    require_any_read_access(acl, &namespace)?;
+    respond(
         app,
         &req,
         state.index(),
@@ -43,7 +43,7 @@ pub async fn fuzzy(app: &App, mut req: ApiRequest) -> ApiResult {
 }
 
 /// Rejects a caller who may not read any searchable object.
-fn require_something(acl: &Acl, namespace: &str) -> Result<(), ApiError> {
+fn require_any_read_access(acl: &Acl, namespace: &str) -> Result<(), ApiError> {
     let anywhere = || Capability::ALL.iter().any(|capability| acl.allows_in_some_namespace(*capability));
     let in_namespace = if namespace == "*" {
         anywhere() || acl.allows_some_variable("*")
@@ -75,7 +75,7 @@ fn is_visible(acl: &Acl, Object { context, namespace, id }: &Object<'_>) -> bool
     }
 }
 
-fn finish(app: &App, req: &ApiRequest, index: u64, found: impl serde::Serialize) -> ApiResult {
-    let meta = Meta::of(app.server()?, req, index);
+fn respond(app: &App, req: &ApiRequest, index: u64, found: impl serde::Serialize) -> ApiResult {
+    let meta = Meta::new(app.server()?, req, index);
     response::read_with_meta(req, &meta, &found)
 }

@@ -36,7 +36,7 @@ enum Entry {
 }
 
 impl Selection {
-    fn of(req: &ApiRequest) -> Result<Self, ApiError> {
+    fn from_request(req: &ApiRequest) -> Result<Self, ApiError> {
         match req.text("provider") {
             "" => Ok(Self::Compatible),
             "nomad" => Ok(Self::Detailed(&[Provider::Nomad])),
@@ -82,7 +82,7 @@ impl Selection {
 /// `GET /v1/services`: the names of the services with their tags, by namespace.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
-    let (selection, scope) = (Selection::of(&req)?, req.scope());
+    let (selection, scope) = (Selection::from_request(&req)?, req.scope());
     blocking::list(app, &req, "services", &[Table::Services], |state| {
         let mut namespaces: BTreeMap<Text, BTreeMap<Text, BTreeSet<Text>>> = BTreeMap::new();
         for instance in state.services() {
@@ -114,10 +114,11 @@ pub async fn read(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     if name.is_empty() {
         return Err(ApiError::bad_request("missing service name"));
     }
-    let (selection, paging, choice) = (Selection::of(&req)?, Paging::of(&req)?, choice(req.text("choose"))?);
+    let (selection, paging, choice) =
+        (Selection::from_request(&req)?, Paging::from_request(&req)?, parse_choose(req.text("choose"))?);
     let namespace = req.namespace();
     let (mut meta, state) = blocking::changed(app, &req, selection.tables()).await?;
-    let (mut instances, scope) = (named(&state, selection, &namespace, name), req.scope());
+    let (mut instances, scope) = (instances_by_name(&state, selection, &namespace, name), req.scope());
     instances.retain(|instance| scope.includes(&instance.namespace));
     let (mut page, next) = paging.page(
         instances.iter(),
@@ -137,7 +138,7 @@ pub async fn read(app: &App, req: ApiRequest, name: &str) -> ApiResult {
 }
 
 /// The instances of a service in one namespace or in all, by namespace and ID.
-fn named(state: &State, selection: Selection, namespace: &str, name: &str) -> Vec<ServiceInstance> {
+fn instances_by_name(state: &State, selection: Selection, namespace: &str, name: &str) -> Vec<ServiceInstance> {
     let mut keys = vec![ServiceKey::consul(name)];
     match namespace {
         "*" => keys.extend(state.namespaces().map(|namespace| ServiceKey::nomad(&namespace.name, name))),
@@ -151,7 +152,7 @@ fn named(state: &State, selection: Selection, namespace: &str, name: &str) -> Ve
 }
 
 /// Parses `choose=COUNT|KEY`.
-fn choice(text: &str) -> Result<Option<(usize, &str)>, ApiError> {
+fn parse_choose(text: &str) -> Result<Option<(usize, &str)>, ApiError> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -173,18 +174,18 @@ pub async fn delete(app: &App, req: ApiRequest, name: &str, id: &str) -> ApiResu
 }
 
 /// `GET /v1/allocation/ID/services`.
-pub async fn of_allocation(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+pub async fn list_for_allocation(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let id: AllocationId = ids::parse(id, "alloc")?;
-    of_owner(app, &req, "allocation not found", |state| {
+    list_for_owner(app, &req, "allocation not found", |state| {
         state.allocation(id).map(|_| state.services_of_allocation(id).collect())
     })
     .await
 }
 
 /// `GET /v1/job/ID/services`.
-pub async fn of_job(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+pub async fn list_for_job(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let namespace = req.namespace();
-    of_owner(app, &req, "job not found", |state| {
+    list_for_owner(app, &req, "job not found", |state| {
         let allocations = state.allocations_by_job(&namespace, id);
         let instances = allocations.flat_map(|allocation| state.services_of_allocation(allocation.id));
         state.job(&namespace, id).map(|_| instances.collect())
@@ -192,14 +193,14 @@ pub async fn of_job(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     .await
 }
 
-async fn of_owner(
+async fn list_for_owner(
     app: &App,
     req: &ApiRequest,
-    missing: &str,
+    not_found_message: &str,
     find: impl Fn(&State) -> Option<Vec<ServiceInstance>>,
 ) -> ApiResult {
     req.must_get()?;
-    let selection = Selection::of(req)?;
+    let selection = Selection::from_request(req)?;
     let keys: Vec<_> = selection.tables().iter().copied().map(WatchKey::Table).collect();
     let (meta, found) = blocking::query(app, req, &keys, |state| {
         let entries = find(state).map(|instances| {
@@ -209,7 +210,7 @@ async fn of_owner(
         Ok((blocking::max_index(state, selection.tables()), entries))
     })
     .await?;
-    response::read(req, &meta, &found.ok_or_else(|| ApiError::not_found(missing).of(&meta))?)
+    response::read(req, &meta, &found.ok_or_else(|| ApiError::not_found(not_found_message).with_meta(&meta))?)
 }
 
 #[cfg(test)]
@@ -218,10 +219,10 @@ mod tests {
 
     #[test]
     fn choose_needs_a_count_and_a_key() {
-        assert_eq!(choice("").unwrap(), None);
-        assert_eq!(choice("2|a|b").unwrap(), Some((2, "a|b")));
+        assert_eq!(parse_choose("").unwrap(), None);
+        assert_eq!(parse_choose("2|a|b").unwrap(), Some((2, "a|b")));
         for malformed in ["2", "2|", "|a", "-1|a", "x|a"] {
-            assert!(choice(malformed).is_err(), "{malformed}");
+            assert!(parse_choose(malformed).is_err(), "{malformed}");
         }
     }
 }

@@ -14,7 +14,8 @@ use crate::response::{self, ApiResult};
 
 /// `/` and `/ui` redirect to the UI.
 pub async fn root(_: &App, req: ApiRequest) -> ApiResult {
-    let mut response = response::typed("text/html; charset=utf-8", "<a href=\"/ui/\">Temporary Redirect</a>.\n\n");
+    let mut response =
+        response::with_content_type("text/html; charset=utf-8", "<a href=\"/ui/\">Temporary Redirect</a>.\n\n");
     *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
     let location = req.uri.query().map_or_else(|| "/ui/".to_owned(), |query| format!("/ui/?{query}"));
     response.headers_mut().insert(header::LOCATION, HeaderValue::try_from(location).map_err(ApiError::bad_request)?);
@@ -54,13 +55,13 @@ fn body(req: &ApiRequest, asset: &'static Asset) -> ApiResult {
         return Ok(response::status(StatusCode::NOT_MODIFIED));
     }
     if wants_gzip(&req.headers) {
-        let mut response = response::typed(asset.content_type, asset.gzip);
+        let mut response = response::with_content_type(asset.content_type, asset.gzip);
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         return Ok(response);
     }
     let mut plain = Vec::new();
     flate2::read::GzDecoder::new(asset.gzip).read_to_end(&mut plain).map_err(ApiError::internal)?;
-    Ok(response::typed(asset.content_type, plain))
+    Ok(response::with_content_type(asset.content_type, plain))
 }
 
 /// `/.well-known/jwks.json`: the public keys.

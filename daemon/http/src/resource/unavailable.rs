@@ -35,6 +35,6 @@ pub async fn unknown(_: &App, _: ApiRequest) -> ApiResult {
 }
 
 /// The rehearsal route exists only in an agent that acts as the next release.
-pub async fn unless_rehearsing(app: &App, req: ApiRequest) -> ApiResult {
-    if operator::rehearses(app) { operator::rehearsal(app, req).await } else { Err(ApiError::no_path()) }
+pub async fn rehearsal_or_not_found(app: &App, req: ApiRequest) -> ApiResult {
+    if operator::simulates_next_release(app) { operator::rehearsal(app, req).await } else { Err(ApiError::no_path()) }
 }

@@ -19,7 +19,7 @@ const LOCK_OPERATIONS: [&str; 3] = ["lock-acquire", "lock-renew", "lock-release"
 /// `GET /v1/vars`: metadata only.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
-    let (paging, namespace, prefix) = (Paging::of(&req)?, req.namespace(), req.text("prefix"));
+    let (paging, namespace, prefix) = (Paging::from_request(&req)?, req.namespace(), req.text("prefix"));
     blocking::list(app, &req, "vars", &[Table::Variables], |state| {
         let mut found: Vec<&VariableMetadata> = match namespace.as_str() {
             "*" => state.variables().map(|stored| &stored.meta).filter(|meta| meta.path.starts_with(prefix)).collect(),
@@ -71,7 +71,7 @@ pub async fn one(app: &App, req: ApiRequest, path: &str) -> ApiResult {
         Ok((found.as_ref().map_or_else(|| state.table_index(Table::Variables), |found| found.modify_index), found))
     })
     .await?;
-    let found = found.ok_or_else(|| ApiError::not_found("variable not found").of(&meta))?;
+    let found = found.ok_or_else(|| ApiError::not_found("variable not found").with_meta(&meta))?;
     response::read(&req, &meta, &Variable { lock: visible_lock(&req, found.lock), ..found })
 }
 

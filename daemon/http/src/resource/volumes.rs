@@ -23,14 +23,16 @@ pub async fn collection(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
     match req.parameter("type") {
         None => response::json(&req, &Vec::<()>::new()),
-        Some("csi") => csi::list(app, narrowed(req, &[CsiListVolume, CsiReadVolume, CsiMountVolume, ListJobs])?).await,
-        Some("host") => host::list(app, narrowed(req, &[HostVolumeRead])?).await,
+        Some("csi") => {
+            csi::list(app, authorize_list(req, &[CsiListVolume, CsiReadVolume, CsiMountVolume, ListJobs])?).await
+        }
+        Some("host") => host::list(app, authorize_list(req, &[HostVolumeRead])?).await,
         Some(_) => Err(ApiError::not_found("resource not found")),
     }
 }
 
 /// Enforces the access rule for one type of volume.
-fn narrowed(mut req: ApiRequest, capabilities: AnyOf) -> Result<ApiRequest, ApiError> {
+fn authorize_list(mut req: ApiRequest, capabilities: AnyOf) -> Result<ApiRequest, ApiError> {
     req.rule = Access::List(capabilities);
     decide(req.rule, &Subject { namespace: req.namespace(), ..Subject::default() }, &req.access)?;
     Ok(req)

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-/// What a pattern's wildcards matched, in order; unused places are empty.
+/// What a pattern's wildcards matched, in order; unused slots are empty.
 pub(super) type Captures<'a> = [&'a str; 2];
 
 /// A decoded path, split where the path as it was sent has slashes.

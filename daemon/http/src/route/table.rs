@@ -50,7 +50,7 @@ pub static ROUTES: &[Route] = routes! {
 
     "/v1/acl/bootstrap": State, Public => tokens::bootstrap();
     "/v1/acl/policies": State, PerItem => policies::list();
-    "/v1/acl/policy/self": State, PerItem => policies::own();
+    "/v1/acl/policy/self": State, PerItem => policies::read_self();
     "/v1/acl/policy/{}": State, PerItem, Management => |name| policies::one(name);
     "/v1/acl/roles": State, PerItem => roles::list();
     "/v1/acl/role": State, Management => roles::one(None);
@@ -58,7 +58,7 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/acl/role/{}": State, PerItem, Management => |id| roles::one(Some(id));
     "/v1/acl/tokens": State, Management => tokens::list();
     "/v1/acl/token": State, Management => tokens::one(None);
-    "/v1/acl/token/self": State, PerItem, Management => tokens::own();
+    "/v1/acl/token/self": State, PerItem, Management => tokens::read_self();
     "/v1/acl/token/self/capabilities": State, PerItem => tokens::capabilities();
     "/v1/acl/token/onetime": State, PerItem => tokens::one_time();
     "/v1/acl/token/onetime/exchange": State, Public => tokens::exchange();
@@ -93,7 +93,7 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/job/*/actions": State, Namespace(&[ReadJob]) => |id| jobs::actions(id);
     "/v1/job/*/action": Node, Exec => |id| exec::action(id);
     "/v1/job/*/dependencies": State, Namespace(&[ReadJob]) => |id| jobs::dependencies(id);
-    "/v1/job/*/services": State, Namespace(&[ReadJob]) => |id| services::of_job(id);
+    "/v1/job/*/services": State, Namespace(&[ReadJob]) => |id| services::list_for_job(id);
     "/v1/job/*/scale": State, Namespace(&[ReadJobScaling, ReadJob]), Namespace(&[ScaleJob]) => |id| jobs::scale(id);
     "/v1/job/*/dispatch/payload": State, Namespace(&[DispatchJob]) => |id| jobs::dispatch_payload(id);
     "/v1/job/*/dispatch": State, Namespace(&[DispatchJob]) => |id| jobs::dispatch(id);
@@ -117,7 +117,7 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/allocations": State, List(&[ReadJob]) => allocations::list();
     "/v1/allocation/{}": State, Of(Allocation, &[ReadJob]) => |id| allocations::read(id);
     "/v1/allocation/{}/stop": State, Of(Allocation, &[AllocLifecycle]) => |id| allocations::stop(id);
-    "/v1/allocation/{}/services": State, Of(Allocation, &[ReadJob]) => |id| services::of_allocation(id);
+    "/v1/allocation/{}/services": State, Of(Allocation, &[ReadJob]) => |id| services::list_for_allocation(id);
     "/v1/allocation/{}/checks": Node, Of(Allocation, &[ReadJob]) => |id| allocations::checks(id);
 
     "/v1/client/stats": Node, Node(Read) => client::host_stats();
@@ -194,7 +194,7 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/agent/schedulers/config": Agent, Agent(Read), Agent(Write) => agent::scheduler_workers();
     "/v1/agent/host": Agent, Agent(Read) => host::host();
     "/v1/agent/tasks": Agent, Agent(Read) => host::tasks();
-    "/v1/agent/pprof/{}": Agent, Agent(Write) => agent::debug_only();
+    "/v1/agent/pprof/{}": Agent, Agent(Write) => agent::pprof();
 
     "/v1/status/leader": AnyServer, Public => status::leader();
     "/v1/status/peers": AnyServer, Public => status::peers();
@@ -225,7 +225,7 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/operator/autopilot/configuration": State, Operator(Read), Operator(Write) =>
         operator::autopilot_configuration();
     "/v1/operator/autopilot/health": Leader, Operator(Read) => operator::autopilot_health();
-    "/v1/operator/rehearsal": State, Management => unavailable::unless_rehearsing();
+    "/v1/operator/rehearsal": State, Management => unavailable::rehearsal_or_not_found();
     "/v1/operator/license": State, OperatorMay(LicenseRead) => unavailable::license();
 
     "/v1/quotas": State, Management => unavailable::enterprise();

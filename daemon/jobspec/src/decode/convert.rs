@@ -11,8 +11,12 @@ use crate::tree::{self, Expression};
 use crate::value::{Value, number_to_json};
 
 impl Decoder<'_, '_> {
-    pub(super) fn unsuitable(&self, expression: &Expression, need: &str) -> Problem {
-        Problem::new(self.inside_quotes(expression.span), "Unsuitable value type", format!("Unsuitable value: {need}"))
+    pub(super) fn unsuitable(&self, expression: &Expression, expected: &str) -> Problem {
+        Problem::new(
+            self.inside_quotes(expression.span),
+            "Unsuitable value type",
+            format!("Unsuitable value: {expected}"),
+        )
     }
 
     /// Narrows the span of a quoted string to its contents.
@@ -49,8 +53,8 @@ impl Decoder<'_, '_> {
         }
         self.evaluator.charge(expression.span, value.size())?;
         let name = argument.hcl;
-        let wrong = |need: &str| {
-            let shown = match value {
+        let type_error = |expected: &str| {
+            let actual = match value {
                 Value::Text(text) if text.starts_with("${") => {
                     format!("{text}, which is known only where the task runs")
                 }
@@ -58,43 +62,45 @@ impl Decoder<'_, '_> {
                 Value::Number(number) => format!("the number {number}"),
                 other => format!("a {}", other.type_name()),
             };
-            self.unsuitable(expression, &format!("{need} is required for {name}, but this is {shown}"))
+            self.unsuitable(expression, &format!("{expected} is required for {name}, but this is {actual}"))
         };
         match argument.kind {
-            Kind::Text => value.to_text().map(|text| Json::String(text.to_string())).ok_or_else(|| wrong("a string")),
-            Kind::Bool => value.to_bool().map(Json::Bool).ok_or_else(|| wrong("a bool (true or false)")),
+            Kind::Text => {
+                value.to_text().map(|text| Json::String(text.to_string())).ok_or_else(|| type_error("a string"))
+            }
+            Kind::Bool => value.to_bool().map(Json::Bool).ok_or_else(|| type_error("a bool (true or false)")),
             Kind::Integer => {
-                let number = value.to_number().ok_or_else(|| wrong("a number"))?;
-                number.to_i64().map(Json::from).ok_or_else(|| wrong("a whole number"))
+                let number = value.to_number().ok_or_else(|| type_error("a number"))?;
+                number.to_i64().map(Json::from).ok_or_else(|| type_error("a whole number"))
             }
             Kind::Unsigned => {
-                let number = value.to_number().ok_or_else(|| wrong("a number"))?;
+                let number = value.to_number().ok_or_else(|| type_error("a number"))?;
                 number
                     .to_i64()
                     .filter(|number| *number >= 0)
                     .map(Json::from)
-                    .ok_or_else(|| wrong("a whole number that is not negative"))
+                    .ok_or_else(|| type_error("a whole number that is not negative"))
             }
             Kind::Duration => match value {
                 Value::Text(text) => Duration::parse(text)
                     .map(|span| Json::from(span.as_nanos()))
-                    .map_err(|_| wrong("a duration such as \"30s\" or \"1h10m\"")),
+                    .map_err(|_| type_error("a duration such as \"30s\" or \"1h10m\"")),
                 Value::Number(number) => {
-                    number.to_i64().map(Json::from).ok_or_else(|| wrong("a whole number of nanoseconds"))
+                    number.to_i64().map(Json::from).ok_or_else(|| type_error("a whole number of nanoseconds"))
                 }
-                _ => Err(wrong("a duration such as \"30s\"")),
+                _ => Err(type_error("a duration such as \"30s\"")),
             },
             Kind::Texts => self.texts(value, expression),
             Kind::Integers => {
-                let list = value.as_list().ok_or_else(|| wrong("a list of numbers"))?;
+                let list = value.as_list().ok_or_else(|| type_error("a list of numbers"))?;
                 let items = list.items.iter().map(|item| {
                     let number = item.to_number().filter(|number| number.to_i64().is_some());
-                    number.map(|number| number_to_json(&number)).ok_or_else(|| wrong("a list of whole numbers"))
+                    number.map(|number| number_to_json(&number)).ok_or_else(|| type_error("a list of whole numbers"))
                 });
                 items.collect::<ParseResult<Vec<_>>>().map(Json::Array)
             }
             Kind::TextMap => {
-                let map = value.as_map().ok_or_else(|| wrong("a map of strings"))?;
+                let map = value.as_map().ok_or_else(|| type_error("a map of strings"))?;
                 let mut texts = Map::new();
                 for (key, item) in map.items.iter().filter(|(_, item)| !item.is_null()) {
                     let text = item.to_text().ok_or_else(|| {

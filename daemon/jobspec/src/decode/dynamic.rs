@@ -47,8 +47,8 @@ impl<'t> DynamicForm<'t> {
                         let mut detail = format!(
                             "An argument named {name:?} is not expected here: a dynamic block has for_each, iterator, labels and a content block."
                         );
-                        if let Some(near) = nearest(name, ["for_each", "iterator", "labels"]) {
-                            detail.push_str(&format!(" Did you mean {near:?}?"));
+                        if let Some(suggestion) = nearest(name, ["for_each", "iterator", "labels"]) {
+                            detail.push_str(&format!(" Did you mean {suggestion:?}?"));
                         }
                         return Err(Problem::new(attribute.name_span, "Unsupported argument", detail));
                     }
@@ -111,24 +111,25 @@ impl<'t> DynamicForm<'t> {
             return Err(Problem::new(self.for_each.span, "Invalid dynamic for_each value", detail));
         };
         evaluator.charge(self.for_each.span, 256 * pairs.len() as u64)?;
-        let rounds = pairs.into_iter().map(|(key, value)| {
+        let iterations = pairs.into_iter().map(|(key, value)| {
             let fields = [(Arc::from("key"), key), (Arc::from("value"), value)];
             [(Arc::clone(&self.iterator), Value::object(fields.into_iter().collect()))]
         });
-        Ok(rounds.collect())
+        Ok(iterations.collect())
     }
 
     pub(super) fn labels(&self, evaluator: &Evaluator<'_>, scope: &Scope<'_>) -> ParseResult<Vec<Label>> {
         let Some(expression) = self.labels else { return Ok(Vec::new()) };
         let value = evaluator.evaluate(expression, scope)?;
         evaluator.charge(expression.span, value.size())?;
-        let wrong = |detail: &str| Problem::new(expression.span, "Invalid dynamic block label", detail);
-        let list = value.as_list().ok_or_else(|| wrong("The labels of a dynamic block are a list of strings."))?;
+        let invalid_label = |detail: &str| Problem::new(expression.span, "Invalid dynamic block label", detail);
+        let list =
+            value.as_list().ok_or_else(|| invalid_label("The labels of a dynamic block are a list of strings."))?;
         let labels = list.items.iter().map(|item| {
             let text = item
                 .to_text()
                 .filter(|text| !text.is_empty())
-                .ok_or_else(|| wrong("A label must be a non-empty string."))?;
+                .ok_or_else(|| invalid_label("A label must be a non-empty string."))?;
             Ok(Label { text: text.to_string(), span: expression.span })
         });
         labels.collect()

@@ -39,7 +39,7 @@ impl Decoder<'_, '_> {
         &mut self,
         body: &Body,
         scope: &Scope<'_>,
-        each: &mut dyn FnMut(&mut Self, &Attribute, Value),
+        visit: &mut dyn FnMut(&mut Self, &Attribute, Value),
     ) {
         for item in &body.items {
             if self.is_at_error_limit() {
@@ -50,7 +50,7 @@ impl Decoder<'_, '_> {
                     Ok(Value::Null) => {}
                     // Evaluating a reference is free, but its value is copied here, so it is charged.
                     Ok(value) => match self.evaluator.charge(attribute.span, value.size()) {
-                        Ok(()) => each(self, attribute, value),
+                        Ok(()) => visit(self, attribute, value),
                         Err(problem) => self.report(problem),
                     },
                     Err(problem) => self.report(problem),
@@ -65,7 +65,7 @@ impl Decoder<'_, '_> {
 
     /// Decodes a block without a schema. Nested blocks become lists, labels become levels, and an object literal counts
     /// as a block.
-    pub(super) fn free(&mut self, body: &Body, scope: &Scope<'_>) -> Map<String, Json> {
+    pub(super) fn decode_schemaless(&mut self, body: &Body, scope: &Scope<'_>) -> Map<String, Json> {
         let mut map = Map::new();
         for item in &body.items {
             if self.is_at_error_limit() {
@@ -79,18 +79,21 @@ impl Decoder<'_, '_> {
                             return self.stop(problem, map);
                         }
                         let json = value.to_json();
-                        let written_out =
+                        let is_object_literal =
                             self.dialect != Dialect::Json && matches!(attribute.value.kind, tree::Kind::Object(_));
-                        map.insert(attribute.name.clone(), if written_out { Json::Array(vec![json]) } else { json });
+                        map.insert(
+                            attribute.name.clone(),
+                            if is_object_literal { Json::Array(vec![json]) } else { json },
+                        );
                     }
                     Err(problem) => self.report(problem),
                 },
                 Item::Block(block) if block.kind == "dynamic" => {
-                    if let Err(problem) = self.free_dynamic(block, scope, &mut map) {
+                    if let Err(problem) = self.schemaless_dynamic(block, scope, &mut map) {
                         self.report(problem);
                     }
                 }
-                Item::Block(block) => self.free_block(&BlockInstance::of(block), scope, &mut map),
+                Item::Block(block) => self.schemaless_block(&BlockInstance::from_block(block), scope, &mut map),
             }
         }
         map
@@ -101,7 +104,7 @@ impl Decoder<'_, '_> {
         map
     }
 
-    pub(super) fn free_dynamic(
+    pub(super) fn schemaless_dynamic(
         &mut self,
         block: &Block,
         scope: &Scope<'_>,
@@ -111,16 +114,21 @@ impl Decoder<'_, '_> {
         for names in form.iterations(self.evaluator, scope)? {
             let inner = scope.child(&names);
             let instance = form.instance(form.labels(self.evaluator, &inner)?);
-            self.free_block(&instance, &inner, map);
+            self.schemaless_block(&instance, &inner, map);
         }
         Ok(())
     }
 
-    pub(super) fn free_block(&mut self, block: &BlockInstance<'_>, scope: &Scope<'_>, map: &mut Map<String, Json>) {
+    pub(super) fn schemaless_block(
+        &mut self,
+        block: &BlockInstance<'_>,
+        scope: &Scope<'_>,
+        map: &mut Map<String, Json>,
+    ) {
         if let Err(problem) = self.evaluator.charge(block.head, 512) {
             return self.report(problem);
         }
-        let body = Json::Object(self.free(block.body, scope));
+        let body = Json::Object(self.decode_schemaless(block.body, scope));
         let value = block.labels.iter().rev().fold(body, |body, label| {
             let level = Map::from_iter([(label.text.clone(), Json::Array(vec![body]))]);
             Json::Object(level)

@@ -131,8 +131,9 @@ impl Evaluator<'_> {
                 StepKind::FullSplat => return self.splat(value, &steps[index + 1..], &[], step.span, scope),
                 StepKind::AttributeSplat => {
                     let rest = &steps[index + 1..];
-                    let each = rest.iter().take_while(|step| matches!(step.kind, StepKind::Attribute(_))).count();
-                    return self.splat(value, &rest[..each], &rest[each..], step.span, scope);
+                    let attribute_count =
+                        rest.iter().take_while(|step| matches!(step.kind, StepKind::Attribute(_))).count();
+                    return self.splat(value, &rest[..attribute_count], &rest[attribute_count..], step.span, scope);
                 }
             };
         }
@@ -142,8 +143,8 @@ impl Evaluator<'_> {
     pub(super) fn splat(
         &self,
         value: Value,
-        each: &[Step],
-        after: &[Step],
+        per_element: &[Step],
+        remaining: &[Step],
         span: Span,
         scope: &Scope<'_>,
     ) -> ParseResult<Value> {
@@ -158,14 +159,15 @@ impl Evaluator<'_> {
         };
         self.charge(span, 16 * items.len() as u64)?;
         self.depth.set(depth + 1);
-        let items: ParseResult<Vec<Value>> = items.into_iter().map(|item| self.steps(item, each, scope)).collect();
+        let items: ParseResult<Vec<Value>> =
+            items.into_iter().map(|item| self.steps(item, per_element, scope)).collect();
         self.depth.set(depth);
         let kind = match &value {
             Value::List(list) if list.kind != ListKind::Tuple => ListKind::List,
             _ => ListKind::Tuple,
         };
         let list = self.check_limits(span, Value::list(kind, items?))?;
-        if after.is_empty() { Ok(list) } else { self.steps(list, after, scope) }
+        if remaining.is_empty() { Ok(list) } else { self.steps(list, remaining, scope) }
     }
 }
 
@@ -173,7 +175,7 @@ fn missing_attribute<'n>(name: &str, span: Span, known: impl IntoIterator<Item =
     let problem =
         Problem::new(span, "Unsupported attribute", format!("This object does not have an attribute named {name:?}."));
     match nearest(name, known.into_iter().take(MAX_CANDIDATES)) {
-        Some(near) => problem.hint(format!("did you mean {near:?}?")),
+        Some(suggestion) => problem.hint(format!("did you mean {suggestion:?}?")),
         None => problem,
     }
 }
@@ -238,7 +240,7 @@ pub(crate) fn element(value: &Value, key: &Value, span: Span) -> ParseResult<Val
                 None => {
                     let problem = invalid(format!("There is no element named {key:?}."));
                     Err(match nearest(&key, map.items.keys().map(|key| &**key).take(MAX_CANDIDATES)) {
-                        Some(near) => problem.hint(format!("did you mean {near:?}?")),
+                        Some(suggestion) => problem.hint(format!("did you mean {suggestion:?}?")),
                         None => problem,
                     })
                 }

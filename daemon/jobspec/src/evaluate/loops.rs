@@ -22,13 +22,15 @@ impl Evaluator<'_> {
             let inner = scope.child(&names);
             self.charge(form.value.span, 96)?;
             if let Some(condition) = &form.condition {
-                let holds = self.evaluate(condition, &inner)?;
-                match holds.to_bool() {
+                let condition_value = self.evaluate(condition, &inner)?;
+                match condition_value.to_bool() {
                     Some(true) => {}
                     Some(false) => continue,
                     None => {
-                        let detail =
-                            format!("The if condition must be true or false, but this is a {}.", holds.type_name());
+                        let detail = format!(
+                            "The if condition must be true or false, but this is a {}.",
+                            condition_value.type_name()
+                        );
                         return Err(Problem::new(condition.span, "Invalid 'for' condition", detail));
                     }
                 }
@@ -80,12 +82,12 @@ impl Evaluator<'_> {
             return Err(Problem::new(collection.span, "Iteration over non-iterable value", detail));
         };
         self.charge(collection.span, 128 * pairs.len() as u64)?;
-        let rounds = pairs.into_iter().map(|(item_key, item)| {
+        let iterations = pairs.into_iter().map(|(item_key, item)| {
             let mut names = vec![(Arc::clone(value), item)];
             names.extend(key.map(|key| (Arc::clone(key), item_key)));
             names
         });
-        Ok(rounds.collect())
+        Ok(iterations.collect())
     }
 
     pub(super) fn template(&self, parts: &[Part], scope: &Scope<'_>, span: Span, out: &mut String) -> ParseResult<()> {
@@ -106,13 +108,13 @@ impl Evaluator<'_> {
                     };
                     self.append(&text, expression.span, out)?;
                 }
-                Part::If(condition, yes, no) => {
+                Part::If(condition, then_parts, else_parts) => {
                     let value = self.evaluate(condition, scope)?;
-                    let Some(holds) = value.to_bool() else {
+                    let Some(condition_value) = value.to_bool() else {
                         let detail = format!("A condition is true or false, but this one is a {}.", value.type_name());
                         return Err(Problem::new(condition.span, "Incorrect condition type", detail));
                     };
-                    self.template(if holds { yes } else { no }, scope, span, out)?;
+                    self.template(if condition_value { then_parts } else { else_parts }, scope, span, out)?;
                 }
                 Part::For(TemplateFor { key_name, value_name, collection, body }) => {
                     for names in self.iterate(collection, key_name.as_ref(), value_name, scope)? {

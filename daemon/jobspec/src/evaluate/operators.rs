@@ -10,14 +10,14 @@ use crate::value::Value;
 impl Evaluator<'_> {
     pub(super) fn number(&self, value: &Value, span: Span) -> ParseResult<Number> {
         self.charge(span, value.size())?;
-        let number = value.to_number().ok_or_else(|| operand(value, "a number", span))?;
+        let number = value.to_number().ok_or_else(|| invalid_operand(value, "a number", span))?;
         self.charge(span, number.cost())?;
         Ok(number)
     }
 
     pub(super) fn bool(&self, value: &Value, span: Span) -> ParseResult<bool> {
         self.charge(span, value.size())?;
-        value.to_bool().ok_or_else(|| operand(value, "a bool", span))
+        value.to_bool().ok_or_else(|| invalid_operand(value, "a bool", span))
     }
 
     pub(super) fn unary(
@@ -88,8 +88,8 @@ impl Evaluator<'_> {
     pub(super) fn conditional(
         &self,
         condition: &Expression,
-        yes: &Expression,
-        no: &Expression,
+        if_true: &Expression,
+        if_false: &Expression,
         scope: &Scope<'_>,
     ) -> ParseResult<Value> {
         let value = self.evaluate(condition, scope)?;
@@ -100,11 +100,11 @@ impl Evaluator<'_> {
                 "A condition is true or false, but this one is null.",
             ));
         }
-        let Some(holds) = value.to_bool() else {
+        let Some(is_true) = value.to_bool() else {
             let detail = format!("A condition is true or false, but this one is a {}.", value.type_name());
             return Err(Problem::new(condition.span, "Incorrect condition type", detail));
         };
-        let (chosen, other) = if holds { (yes, no) } else { (no, yes) };
+        let (chosen, other) = if is_true { (if_true, if_false) } else { (if_false, if_true) };
         let value = self.evaluate(chosen, scope)?;
         // Both branches have one type, so a number is converted if the other branch is a string. Errors in the other
         // branch are ignored.
@@ -117,15 +117,17 @@ impl Evaluator<'_> {
     }
 }
 
-fn operand(value: &Value, need: &str, span: Span) -> Problem {
+fn invalid_operand(value: &Value, expected: &str, span: Span) -> Problem {
     let detail = match value {
         Value::Text(text) if text.starts_with("${") => {
             format!(
-                "Unsuitable value for this operand: {need} is required, but {text} is known only where the task runs."
+                "Unsuitable value for this operand: {expected} is required, but {text} is known only where the task runs."
             )
         }
-        Value::Null => format!("Unsuitable value for this operand: {need} is required, but this is null."),
-        other => format!("Unsuitable value for this operand: {need} is required, but this is a {}.", other.type_name()),
+        Value::Null => format!("Unsuitable value for this operand: {expected} is required, but this is null."),
+        other => {
+            format!("Unsuitable value for this operand: {expected} is required, but this is a {}.", other.type_name())
+        }
     };
     Problem::new(span, "Invalid operand", detail)
 }

@@ -190,15 +190,15 @@ const MAX_RANGE_ITEMS: usize = 1_024;
 
 fn range(a: &Arguments<'_>) -> FunctionResult {
     let one = || Number::from(1_i64);
-    let toward = |start: &Number, end: &Number| if end < start { one().negate() } else { one() };
+    let default_step = |start: &Number, end: &Number| if end < start { one().negate() } else { one() };
     let (start, end, step) = match a.len() {
         1 => {
             let end = a.number(0)?;
-            (Number::zero(), end.clone(), toward(&Number::zero(), &end))
+            (Number::zero(), end.clone(), default_step(&Number::zero(), &end))
         }
         2 => {
             let (start, end) = (a.number(0)?, a.number(1)?);
-            let step = toward(&start, &end);
+            let step = default_step(&start, &end);
             (start, end, step)
         }
         3 => (a.number(0)?, a.number(1)?, a.number(2)?),
@@ -207,21 +207,21 @@ fn range(a: &Arguments<'_>) -> FunctionResult {
     if step.is_zero() {
         return Err(FunctionError::Argument(2, "step must not be zero".to_owned()));
     }
-    let down = step.is_negative();
-    if (down && end > start) || (!down && end < start) {
-        let (word, order) = if down { ("negative", "less") } else { ("positive", "greater") };
-        return Err(FunctionError::Call(format!("with a {word} step the end must be {order} than the start")));
+    let descending = step.is_negative();
+    if (descending && end > start) || (!descending && end < start) {
+        let (sign, order) = if descending { ("negative", "less") } else { ("positive", "greater") };
+        return Err(FunctionError::Call(format!("with a {sign} step the end must be {order} than the start")));
     }
     let mut all = Vec::new();
-    let mut at = start;
-    while if down { at > end } else { at < end } {
+    let mut current = start;
+    while if descending { current > end } else { current < end } {
         if all.len() >= MAX_RANGE_ITEMS {
             return Err(FunctionError::Call(format!("a range may have {MAX_RANGE_ITEMS} values")));
         }
-        let next = at.add(&step).ok_or("the numbers are too large")?;
+        let next = current.add(&step).ok_or("the numbers are too large")?;
         a.spend(next.cost())?;
-        all.push(Value::Number(at));
-        at = next;
+        all.push(Value::Number(current));
+        current = next;
     }
     Ok(Value::list(ListKind::List, all))
 }
@@ -254,11 +254,11 @@ fn setproduct(a: &Arguments<'_>) -> FunctionResult {
         return Err("at least two arguments are required".into());
     }
     let mut total = 1_u64;
-    let mut sets = false;
+    let mut has_set = false;
     for index in 0..a.len() {
         let list = a.list(index)?;
         total = total.saturating_mul(list.items.len() as u64);
-        sets |= list.kind == ListKind::Set;
+        has_set |= list.kind == ListKind::Set;
     }
     a.spend(total.saturating_mul(32 + 32 * a.len() as u64))?;
     let mut rows: Vec<Vec<Value>> = vec![Vec::new()];
@@ -269,7 +269,7 @@ fn setproduct(a: &Arguments<'_>) -> FunctionResult {
             .flat_map(|row| list.items.iter().map(|item| row.iter().chain([item]).cloned().collect()))
             .collect();
     }
-    let kind = if sets { ListKind::Set } else { ListKind::List };
+    let kind = if has_set { ListKind::Set } else { ListKind::List };
     Ok(Value::list(kind, rows.into_iter().map(Value::tuple).collect()))
 }
 

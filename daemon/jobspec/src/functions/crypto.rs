@@ -51,21 +51,21 @@ fn uuid(mut bytes: [u8; 16], version: u8) -> String {
 fn uuidv5(a: &Arguments<'_>) -> FunctionResult {
     let (namespace, name) = (a.text(0)?, a.text(1)?);
     // RFC 4122, appendix C: the four names differ in one byte.
-    let named = |last: u8| {
+    let well_known = |last: u8| {
         Some([0x6b, 0xa7, 0xb8, last, 0x9d, 0xad, 0x11, 0xd1, 0x80, 0xb4, 0x00, 0xc0, 0x4f, 0xd4, 0x30, 0xc8])
     };
-    let space = match &*namespace {
-        "dns" => named(0x10),
-        "url" => named(0x11),
-        "oid" => named(0x12),
-        "x500" => named(0x14),
+    let namespace_id = match &*namespace {
+        "dns" => well_known(0x10),
+        "url" => well_known(0x11),
+        "oid" => well_known(0x12),
+        "x500" => well_known(0x14),
         other => parse_uuid(other),
     };
-    let space = space.ok_or_else(|| {
+    let namespace_id = namespace_id.ok_or_else(|| {
         FunctionError::Argument(0, format!("unknown namespace {namespace:?}; dns, url, oid, x500 or a UUID is needed"))
     })?;
     let mut digest = Sha1::new();
-    digest.update(space);
+    digest.update(namespace_id);
     digest.update(name.as_bytes());
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&digest.finalize()[..16]);
@@ -133,23 +133,23 @@ fn private_key(pem: &str) -> Option<(BigUint, BigUint)> {
     let body = &body[body[11..].find("-----")? + 16..];
     let body: String = body[..body.find("-----END")?].split_whitespace().collect();
     let der = STANDARD.decode(body).ok()?;
-    let (0x30, mut key, _) = element(&der)? else { return None };
-    let (0x02, _, rest) = element(key)? else { return None };
-    if let (0x30, _, rest) = element(rest)? {
+    let (0x30, mut key, _) = der_element(&der)? else { return None };
+    let (0x02, _, rest) = der_element(key)? else { return None };
+    if let (0x30, _, rest) = der_element(rest)? {
         // PKCS #8: the algorithm, then an octet string that holds the PKCS #1 key.
-        let (0x04, inner, _) = element(rest)? else { return None };
-        let (0x30, inner, _) = element(inner)? else { return None };
+        let (0x04, inner, _) = der_element(rest)? else { return None };
+        let (0x30, inner, _) = der_element(inner)? else { return None };
         key = inner;
     }
-    let (_, _, rest) = element(key)?;
-    let (0x02, modulus, rest) = element(rest)? else { return None };
-    let (0x02, _, rest) = element(rest)? else { return None };
-    let (0x02, exponent, _) = element(rest)? else { return None };
+    let (_, _, rest) = der_element(key)?;
+    let (0x02, modulus, rest) = der_element(rest)? else { return None };
+    let (0x02, _, rest) = der_element(rest)? else { return None };
+    let (0x02, exponent, _) = der_element(rest)? else { return None };
     Some((BigUint::from_bytes_be(modulus), BigUint::from_bytes_be(exponent)))
 }
 
 /// Tag, content and what follows of one DER element.
-fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+fn der_element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (&tag, rest) = der.split_first()?;
     let (&first, mut rest) = rest.split_first()?;
     let mut length = usize::from(first);

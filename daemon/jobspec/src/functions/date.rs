@@ -21,7 +21,7 @@ struct LocalTime {
 
 fn time(a: &Arguments<'_>, index: usize) -> Result<LocalTime, FunctionError> {
     let text = a.text(index)?;
-    let invalid = |why: String| FunctionError::Argument(index, format!("not a valid RFC3339 timestamp: {why}"));
+    let invalid = |reason: String| FunctionError::Argument(index, format!("not a valid RFC3339 timestamp: {reason}"));
     let pieces = Pieces::parse(text.as_bytes()).map_err(|error| invalid(error.to_string()))?;
     // The parser also takes the other forms of ISO 8601, which Nomad rejects.
     let bytes = text.as_bytes();
@@ -39,10 +39,13 @@ fn time(a: &Arguments<'_>, index: usize) -> Result<LocalTime, FunctionError> {
 fn timeadd(a: &Arguments<'_>) -> FunctionResult {
     let time = time(a, 0)?;
     let text = a.text(1)?;
-    let span = Duration::parse(&text)
+    let duration = Duration::parse(&text)
         .map_err(|_| FunctionError::Argument(1, format!("invalid duration {text:?}; use a form such as \"1h30m\"")))?;
-    let sum =
-        time.clock.checked_add(SignedDuration::from_nanos(span.as_nanos())).ok().ok_or("the time is out of range")?;
+    let sum = time
+        .clock
+        .checked_add(SignedDuration::from_nanos(duration.as_nanos()))
+        .ok()
+        .ok_or("the time is out of range")?;
     Ok(Value::text(format!("{}{}", sum.strftime("%Y-%m-%dT%H:%M:%S"), zone(1, time.offset))))
 }
 
@@ -79,7 +82,7 @@ fn formatdate(a: &Arguments<'_>) -> FunctionResult {
         }
         let length = rest.bytes().take_while(|byte| *byte == c as u8).count();
         let (verb, after) = rest.split_at(length);
-        out.push_str(&part(verb, &time)?);
+        out.push_str(&format_verb(verb, &time)?);
         rest = after;
     }
     Ok(Value::text(out))
@@ -99,7 +102,7 @@ fn quoted<'t>(mut rest: &'t str, out: &mut String) -> Result<&'t str, FunctionEr
     }
 }
 
-fn part(verb: &str, &LocalTime { clock: time, offset }: &LocalTime) -> Result<String, FunctionError> {
+fn format_verb(verb: &str, &LocalTime { clock: time, offset }: &LocalTime) -> Result<String, FunctionError> {
     let month = MONTHS.get(time.month() as usize - 1).copied().unwrap_or_default();
     let day = DAYS.get(time.weekday().to_monday_zero_offset() as usize).copied().unwrap_or_default();
     let (afternoon, hour12) = (time.hour() >= 12, (time.hour() + 11) % 12 + 1);

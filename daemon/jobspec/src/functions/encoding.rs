@@ -108,8 +108,8 @@ fn csvdecode(a: &Arguments<'_>) -> FunctionResult {
     let headers = reader.headers().map_err(fail)?.clone();
     let names: Vec<Arc<str>> = headers.iter().map(Arc::from).collect();
     let mut known = BTreeSet::new();
-    if let Some(twice) = names.iter().find(|name| !known.insert(*name)) {
-        return Err(FunctionError::Argument(0, format!("duplicate column name {twice:?}")));
+    if let Some(duplicate) = names.iter().find(|name| !known.insert(*name)) {
+        return Err(FunctionError::Argument(0, format!("duplicate column name {duplicate:?}")));
     }
     let mut rows = Vec::new();
     for record in reader.records() {

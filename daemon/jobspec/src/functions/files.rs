@@ -26,7 +26,7 @@ fn files<'a>(a: &Arguments<'a>) -> Result<&'a dyn Files, FunctionError> {
 }
 
 /// Replaces a leading `~` with the home directory.
-fn expanded(a: &Arguments<'_>, path: &str) -> Result<String, FunctionError> {
+fn expand_home(a: &Arguments<'_>, path: &str) -> Result<String, FunctionError> {
     let Some(rest) = path.strip_prefix('~').filter(|rest| rest.is_empty() || rest.starts_with('/')) else {
         return Ok(path.to_owned());
     };
@@ -39,7 +39,7 @@ fn absolute(files: &dyn Files, path: &str) -> String {
     if path.starts_with('/') { clean(path) } else { clean(&format!("{}/{path}", files.current())) }
 }
 
-fn failed(files: &dyn Files, path: &str, error: FileError) -> FunctionError {
+fn read_error(files: &dyn Files, path: &str, error: FileError) -> FunctionError {
     let path = absolute(files, path);
     match error {
         FileError::NotFound => FunctionError::Call(format!("no file exists at {path}")),
@@ -48,9 +48,9 @@ fn failed(files: &dyn Files, path: &str, error: FileError) -> FunctionError {
 }
 
 fn read(a: &Arguments<'_>) -> Result<Vec<u8>, FunctionError> {
-    let path = expanded(a, &a.text(0)?)?;
+    let path = expand_home(a, &a.text(0)?)?;
     let files = files(a)?;
-    let bytes = files.read(&path).map_err(|error| failed(files, &path, error))?;
+    let bytes = files.read(&path).map_err(|error| read_error(files, &path, error))?;
     if bytes.len() as u64 > SIZE_LIMIT {
         return Err(FunctionError::Call(format!("{path} is larger than {} MiB", SIZE_LIMIT >> 20)));
     }
@@ -66,18 +66,18 @@ fn file(a: &Arguments<'_>) -> FunctionResult {
 }
 
 fn fileexists(a: &Arguments<'_>) -> FunctionResult {
-    let path = expanded(a, &a.text(0)?)?;
+    let path = expand_home(a, &a.text(0)?)?;
     let files = files(a)?;
     match files.exists(&path) {
         Ok(exists) => Ok(Value::Bool(exists)),
         Err(FileError::NotFound) => Ok(Value::Bool(false)),
-        Err(error) => Err(failed(files, &path, error)),
+        Err(error) => Err(read_error(files, &path, error)),
     }
 }
 
 fn pathexpand(a: &Arguments<'_>) -> FunctionResult {
     files(a)?;
-    Ok(Value::text(expanded(a, &a.text(0)?)?))
+    Ok(Value::text(expand_home(a, &a.text(0)?)?))
 }
 
 fn abspath(a: &Arguments<'_>) -> FunctionResult {
@@ -108,30 +108,30 @@ fn dirname(a: &Arguments<'_>) -> FunctionResult {
 /// Removes empty, `.` and `..` components lexically.
 fn clean(path: &str) -> String {
     let rooted = path.starts_with('/');
-    let mut steps: Vec<&str> = Vec::new();
-    for step in path.split('/') {
-        match step {
+    let mut components: Vec<&str> = Vec::new();
+    for component in path.split('/') {
+        match component {
             "" | "." => {}
-            ".." if steps.last().is_some_and(|last| *last != "..") => {
-                steps.pop();
+            ".." if components.last().is_some_and(|last| *last != "..") => {
+                components.pop();
             }
             ".." if rooted => {}
-            step => steps.push(step),
+            component => components.push(component),
         }
     }
-    match (rooted, steps.is_empty()) {
-        (true, _) => format!("/{}", steps.join("/")),
+    match (rooted, components.is_empty()) {
+        (true, _) => format!("/{}", components.join("/")),
         (false, true) => ".".to_owned(),
-        (false, false) => steps.join("/"),
+        (false, false) => components.join("/"),
     }
 }
 
 fn fileset(a: &Arguments<'_>) -> FunctionResult {
-    let (dir, pattern) = (expanded(a, &a.text(0)?)?, a.text(1)?);
+    let (dir, pattern) = (expand_home(a, &a.text(0)?)?, a.text(1)?);
     let regex =
         glob(&pattern).ok_or_else(|| FunctionError::Argument(1, format!("failed to glob pattern {pattern:?}")))?;
     let files = files(a)?;
-    let all = files.list(&dir).map_err(|error| failed(files, &dir, error))?;
+    let all = files.list(&dir).map_err(|error| read_error(files, &dir, error))?;
     a.spend(64 * all.len() as u64)?;
     // macOS adds a binary `._NAME` file for every file in an archive. Only a pattern that asks for them matches them.
     let is_metadata =

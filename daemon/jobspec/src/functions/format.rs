@@ -3,7 +3,7 @@
 use num_bigint::BigInt;
 use num_traits::Signed as _;
 
-use super::text::bounded;
+use super::text::reserve_result;
 use super::{Arguments, Function, FunctionError, FunctionResult, encoding};
 use crate::number::Number;
 use crate::value::{ListKind, Value};
@@ -58,8 +58,8 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
     let mut out = String::new();
     let mut chars = template.char_indices().peekable();
     let mut next = 0;
-    let mut highest = 0;
-    let mut explicit = false;
+    let mut highest_used = 0;
+    let mut has_explicit_index = false;
     while let Some((start, c)) = chars.next() {
         if c != '%' {
             out.push(c);
@@ -75,7 +75,7 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
                 ),
             )
         };
-        let mut precise = false;
+        let mut in_precision = false;
         let letter = loop {
             let Some((_, c)) = chars.next() else {
                 return Err(FunctionError::Argument(0, format!("unterminated format verb at offset {start}")));
@@ -85,14 +85,14 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
                 '+' => verb.plus = true,
                 '#' => verb.sharp = true,
                 ' ' => verb.space = true,
-                '0' if verb.width.is_none() && !precise => verb.zero = true,
+                '0' if verb.width.is_none() && !in_precision => verb.zero = true,
                 '0'..='9' => {
-                    let slot = if precise { &mut verb.precision } else { &mut verb.width };
+                    let slot = if in_precision { &mut verb.precision } else { &mut verb.width };
                     let digit = c as usize - '0' as usize;
                     *slot = Some((slot.unwrap_or(0) * 10 + digit).min(MAX_WIDTH + 1));
                 }
                 '.' => {
-                    precise = true;
+                    in_precision = true;
                     verb.precision = Some(0);
                 }
                 '[' => {
@@ -105,7 +105,7 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
                         }
                     }
                     next = number.checked_sub(1).ok_or_else(unsupported)?;
-                    explicit = true;
+                    has_explicit_index = true;
                 }
                 '*' => return Err(FunctionError::Argument(0, "a width of * is not supported".to_owned())),
                 letter => break letter,
@@ -129,12 +129,12 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
             ));
         };
         next += 1;
-        highest = highest.max(next);
-        let text = one(&verb, letter, value).map_err(|message| match message {
+        highest_used = highest_used.max(next);
+        let text = format_value(&verb, letter, value).map_err(|message| match message {
             Some(message) => FunctionError::Argument(next, message),
             None => unsupported(),
         })?;
-        bounded(a, text.len() as u64)?;
+        reserve_result(a, text.len() as u64)?;
         pad(
             &verb,
             &text,
@@ -143,8 +143,11 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
             &mut out,
         );
     }
-    if highest < values.len() && !explicit {
-        return Err(FunctionError::Argument(highest + 1, format!("too many arguments: the format uses {highest}")));
+    if highest_used < values.len() && !has_explicit_index {
+        return Err(FunctionError::Argument(
+            highest_used + 1,
+            format!("too many arguments: the format uses {highest_used}"),
+        ));
     }
     Ok(out)
 }
@@ -166,7 +169,7 @@ fn pad(verb: &Verb, text: &str, number: bool, out: &mut String) {
 }
 
 /// Formats one value. The error is `None` for an unknown verb.
-fn one(verb: &Verb, letter: char, value: &Value) -> Result<String, Option<String>> {
+fn format_value(verb: &Verb, letter: char, value: &Value) -> Result<String, Option<String>> {
     let number = || {
         value.to_number().ok_or_else(|| {
             Some(format!("unsupported value for \"%{letter}\": a number is required, but have {}", value.type_name()))
@@ -177,7 +180,7 @@ fn one(verb: &Verb, letter: char, value: &Value) -> Result<String, Option<String
             Some(format!("unsupported value for \"%{letter}\": string required, but have {}", value.type_name()))
         })
     };
-    let cut =
+    let truncate =
         |text: &str| verb.precision.map_or_else(|| text.to_owned(), |precision| text.chars().take(precision).collect());
     let sign = |text: String| match (text.starts_with('-'), verb.plus, verb.space) {
         (false, true, _) => format!("+{text}"),
@@ -189,13 +192,13 @@ fn one(verb: &Verb, letter: char, value: &Value) -> Result<String, Option<String
         'v' => Ok(match value {
             Value::Null => "null".to_owned(),
             Value::Text(text) => text.to_string(),
-            Value::Number(number) => sign(general(number, verb.precision)),
+            Value::Number(number) => sign(format_general(number, verb.precision)),
             Value::Bool(bool) => bool.to_string(),
             other => encoding::to_json_text(other),
         }),
         't' => value.to_bool().map(|bool| bool.to_string()).ok_or_else(|| Some("a bool is required".to_owned())),
-        's' => Ok(cut(&text()?)),
-        'q' => Ok(quoted(&cut(&text()?))),
+        's' => Ok(truncate(&text()?)),
+        'q' => Ok(quoted(&truncate(&text()?))),
         'd' | 'b' | 'o' | 'x' | 'X' => {
             if let ('x' | 'X', Value::Text(text)) = (letter, value)
                 && value.to_number().is_none()
@@ -227,7 +230,7 @@ fn one(verb: &Verb, letter: char, value: &Value) -> Result<String, Option<String
             let text = exponent(number()?.to_f64(), verb.precision.unwrap_or(6));
             Ok(sign(if letter == 'E' { text.to_uppercase() } else { text }))
         }
-        'g' | 'G' => Ok(sign(general(&number()?, verb.precision))),
+        'g' | 'G' => Ok(sign(format_general(&number()?, verb.precision))),
         _ => Err(None),
     }
 }
@@ -241,7 +244,7 @@ fn exponent(number: f64, precision: usize) -> String {
 }
 
 /// The shorter of both forms, as `%g`.
-fn general(number: &Number, precision: Option<usize>) -> String {
+fn format_general(number: &Number, precision: Option<usize>) -> String {
     let float = number.to_f64();
     let magnitude = if float == 0.0 { 0.0 } else { float.abs().log10().floor() };
     match precision {

@@ -61,16 +61,16 @@ fn cidrhost(a: &Arguments<'_>) -> FunctionResult {
     let net = Net::read(a)?;
     let number = a.number(1)?;
     let Some(number) = number.to_integer() else { return Err(a.type_error(1, "a whole number")) };
-    let hosts = net.bits - net.prefix;
-    let size = BigInt::from(1) << hosts;
-    let at = if number < &BigInt::from(0) { &size + number } else { number.clone() };
-    if at < BigInt::from(0) || at >= size {
+    let host_bits = net.bits - net.prefix;
+    let size = BigInt::from(1) << host_bits;
+    let host_index = if number < &BigInt::from(0) { &size + number } else { number.clone() };
+    if host_index < BigInt::from(0) || host_index >= size {
         return Err(FunctionError::Argument(
             1,
             format!("a network with a prefix of {} has no host number {number}", net.prefix),
         ));
     }
-    Ok(Value::text(net.address(net.base | at.to_u128().unwrap_or(0)).to_string()))
+    Ok(Value::text(net.address(net.base | host_index.to_u128().unwrap_or(0)).to_string()))
 }
 
 fn cidrnetmask(a: &Arguments<'_>) -> FunctionResult {
@@ -109,14 +109,14 @@ fn cidrsubnets(a: &Arguments<'_>) -> FunctionResult {
         let prefix = net.extended(newbits, index)?;
         let size = net.count(net.bits - prefix).ok_or("the network is too large")?;
         // Find the next address that is aligned for a subnet of this size.
-        let full = || {
+        let exhausted = || {
             FunctionError::Argument(
                 index,
                 format!("not enough address space remains for a subnet with a prefix of {prefix} bits"),
             )
         };
-        let base = next.ok_or_else(full)?.checked_next_multiple_of(size).ok_or_else(full)?;
-        let end = base.checked_add(size - 1).filter(|end| *end <= last).ok_or_else(full)?;
+        let base = next.ok_or_else(exhausted)?.checked_next_multiple_of(size).ok_or_else(exhausted)?;
+        let end = base.checked_add(size - 1).filter(|end| *end <= last).ok_or_else(exhausted)?;
         parts.push(format!("{}/{prefix}", net.address(base)));
         next = end.checked_add(1);
     }

@@ -18,11 +18,11 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function { name: "signum", parameters: &["num"], run: signum },
 ];
 
-fn extreme(a: &Arguments<'_>, better: fn(&Number, &Number) -> bool) -> FunctionResult {
+fn extreme(a: &Arguments<'_>, is_better: fn(&Number, &Number) -> bool) -> FunctionResult {
     let mut best = None;
     for index in 0..a.len() {
         let number = a.number(index)?;
-        if best.as_ref().is_none_or(|best| better(&number, best)) {
+        if best.as_ref().is_none_or(|best| is_better(&number, best)) {
             best = Some(number);
         }
     }
@@ -61,13 +61,13 @@ fn parseint(a: &Arguments<'_>) -> FunctionResult {
     if !(2..=62).contains(&base) {
         return Err(FunctionError::Argument(1, "base must be a whole number between 2 and 62 inclusive".to_owned()));
     }
-    let cannot = || FunctionError::Argument(0, format!("cannot parse {text:?} as a base {base} integer"));
+    let parse_error = || FunctionError::Argument(0, format!("cannot parse {text:?} as a base {base} integer"));
     let (negative, digits) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(&text)),
     };
     if digits.is_empty() || digits.len() > 300 {
-        return Err(cannot());
+        return Err(parse_error());
     }
     let mut number = BigInt::from(0);
     for c in digits.chars() {
@@ -75,10 +75,10 @@ fn parseint(a: &Arguments<'_>) -> FunctionResult {
             '0'..='9' => i64::from(c as u32 - '0' as u32),
             'a'..='z' => i64::from(c as u32 - 'a' as u32) + 10,
             'A'..='Z' => i64::from(c as u32 - 'A' as u32) + if base > 36 { 36 } else { 10 },
-            _ => return Err(cannot()),
+            _ => return Err(parse_error()),
         };
         if digit >= base {
-            return Err(cannot());
+            return Err(parse_error());
         }
         number = number * base + digit;
     }

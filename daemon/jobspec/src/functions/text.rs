@@ -36,7 +36,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
 ];
 
 /// Rejects an oversized result before it is allocated.
-pub(super) fn bounded(a: &Arguments<'_>, bytes: u64) -> Result<(), FunctionError> {
+pub(super) fn reserve_result(a: &Arguments<'_>, bytes: u64) -> Result<(), FunctionError> {
     if bytes > SIZE_LIMIT {
         return Err(FunctionError::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));
     }
@@ -47,7 +47,7 @@ fn indent(a: &Arguments<'_>) -> FunctionResult {
     let (spaces, text) = (a.integer(0)?, a.text(1)?);
     let spaces = usize::try_from(spaces).map_err(|_| FunctionError::Argument(0, "must not be negative".to_owned()))?;
     let lines = text.bytes().filter(|byte| *byte == b'\n').count();
-    bounded(a, (lines as u64).saturating_mul(spaces as u64).saturating_add(text.len() as u64))?;
+    reserve_result(a, (lines as u64).saturating_mul(spaces as u64).saturating_add(text.len() as u64))?;
     if lines == 0 {
         return Ok(Value::Text(text));
     }
@@ -64,14 +64,14 @@ fn join(a: &Arguments<'_>) -> FunctionResult {
         texts.extend(a.texts(index)?);
     }
     let size = texts.iter().fold(0, |sum, text| sum + (text.len() + separator.len()) as u64);
-    bounded(a, size)?;
+    reserve_result(a, size)?;
     Ok(Value::text(texts.join(&separator)))
 }
 
 fn replace(a: &Arguments<'_>) -> FunctionResult {
     let (text, from, to) = (a.text(0)?, a.text(1)?, a.text(2)?);
     let count = if from.is_empty() { text.len() + 1 } else { text.len() / from.len() };
-    bounded(a, (count as u64).saturating_mul(to.len() as u64).saturating_add(text.len() as u64))?;
+    reserve_result(a, (count as u64).saturating_mul(to.len() as u64).saturating_add(text.len() as u64))?;
     Ok(Value::text(text.replace(&*from, &to)))
 }
 
@@ -92,19 +92,19 @@ fn regex_replace(a: &Arguments<'_>) -> FunctionResult {
     // text.
     a.spend((text.len() as u64).saturating_mul(1 + pattern.len() as u64 / 8))?;
     let mut out = String::new();
-    let mut after = 0;
+    let mut copied_to = 0;
     for found in regex.captures_iter(&text) {
         let Some(whole) = found.get(0) else { continue };
-        out.push_str(&text[after..whole.start()]);
+        out.push_str(&text[copied_to..whole.start()]);
         found.expand(&to, &mut out);
-        after = whole.end();
+        copied_to = whole.end();
         // Finding the next match may scan all of the remaining text.
-        a.spend((to.len() + 16 + (text.len() - after) / 64) as u64)?;
+        a.spend((to.len() + 16 + (text.len() - copied_to) / 64) as u64)?;
         if out.len() as u64 > SIZE_LIMIT {
             return Err(FunctionError::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));
         }
     }
-    out.push_str(&text[after..]);
+    out.push_str(&text[copied_to..]);
     Ok(Value::text(out))
 }
 
@@ -139,15 +139,15 @@ fn substr(a: &Arguments<'_>) -> FunctionResult {
 
 fn title(a: &Arguments<'_>) -> FunctionResult {
     let mut out = String::new();
-    let mut inside = false;
+    let mut in_word = false;
     for c in a.text(0)?.chars() {
         let letter = c.is_alphanumeric() || c == '_' || c == '\'';
-        if letter && !inside {
+        if letter && !in_word {
             out.extend(c.to_uppercase());
         } else {
             out.push(c);
         }
-        inside = letter;
+        in_word = letter;
     }
     Ok(Value::text(out))
 }

@@ -11,14 +11,14 @@ use crate::number::Number;
 use crate::value::{MAX_DEPTH, SIZE_LIMIT, Value};
 
 /// A collection that is being read.
-enum Open {
+enum OpenCollection {
     List(Vec<Value>, usize),
     Map(BTreeMap<Arc<str>, Value>, Option<Arc<str>>, usize),
 }
 
 pub(super) fn decode(a: &Arguments<'_>, text: &str) -> FunctionResult {
     let fail = |message: String| FunctionError::Argument(0, message);
-    let mut open: Vec<Open> = Vec::new();
+    let mut stack: Vec<OpenCollection> = Vec::new();
     let mut anchors: HashMap<usize, Value> = HashMap::new();
     let mut root = None;
     for event in Parser::new_from_str(text) {
@@ -26,16 +26,16 @@ pub(super) fn decode(a: &Arguments<'_>, text: &str) -> FunctionResult {
         let line = span.start.line();
         let (value, anchor) = match event {
             Event::SequenceStart(anchor, _) => {
-                open.push(Open::List(Vec::new(), anchor));
+                stack.push(OpenCollection::List(Vec::new(), anchor));
                 (None, 0)
             }
             Event::MappingStart(anchor, _) => {
-                open.push(Open::Map(BTreeMap::new(), None, anchor));
+                stack.push(OpenCollection::Map(BTreeMap::new(), None, anchor));
                 (None, 0)
             }
-            Event::SequenceEnd | Event::MappingEnd => match open.pop() {
-                Some(Open::List(items, anchor)) => (Some(Value::tuple(items)), anchor),
-                Some(Open::Map(items, _, anchor)) => (Some(Value::object(items)), anchor),
+            Event::SequenceEnd | Event::MappingEnd => match stack.pop() {
+                Some(OpenCollection::List(items, anchor)) => (Some(Value::tuple(items)), anchor),
+                Some(OpenCollection::Map(items, _, anchor)) => (Some(Value::object(items)), anchor),
                 None => (None, 0),
             },
             Event::Scalar(text, style, anchor, tag) => {
@@ -62,7 +62,7 @@ pub(super) fn decode(a: &Arguments<'_>, text: &str) -> FunctionResult {
             }
             _ => (None, 0),
         };
-        if open.len() > MAX_DEPTH as usize {
+        if stack.len() > MAX_DEPTH as usize {
             return Err(fail(format!("on line {line}: nested more than {MAX_DEPTH} deep")));
         }
         let Some(value) = value else { continue };
@@ -73,10 +73,10 @@ pub(super) fn decode(a: &Arguments<'_>, text: &str) -> FunctionResult {
         if anchor != 0 {
             anchors.insert(anchor, value.clone());
         }
-        match open.last_mut() {
+        match stack.last_mut() {
             None => root = Some(value),
-            Some(Open::List(items, _)) => items.push(value),
-            Some(Open::Map(items, key, _)) => match key.take() {
+            Some(OpenCollection::List(items, _)) => items.push(value),
+            Some(OpenCollection::Map(items, key, _)) => match key.take() {
                 None => {
                     *key = Some(
                         value
@@ -139,43 +139,43 @@ fn plain_number(text: &str) -> Option<Number> {
 /// Block style with quoted strings, sorted keys, literal blocks for several lines.
 pub(super) fn encode(value: &Value) -> String {
     let mut out = String::new();
-    write(value, 0, Place::Start, &mut out);
+    write(value, 0, Placement::Start, &mut out);
     out
 }
 
 /// Where a value is written: at the start of a line, after a dash, or after a key's colon.
 #[derive(Clone, Copy, PartialEq)]
-enum Place {
+enum Placement {
     Start,
     Dash,
     Key,
 }
 
-fn write(value: &Value, indent: usize, place: Place, out: &mut String) {
+fn write(value: &Value, indent: usize, place: Placement, out: &mut String) {
     let pad = |out: &mut String, indent: usize| out.push_str(&" ".repeat(indent));
-    let space = if place == Place::Start { "" } else { " " };
+    let space = if place == Placement::Start { "" } else { " " };
     match value {
         Value::List(list) if !list.items.is_empty() => {
             // A list starts below its key at the key's indent. Within a list, the first dash follows on the same line.
-            let indent = if place == Place::Key { indent.saturating_sub(2) } else { indent };
+            let indent = if place == Placement::Key { indent.saturating_sub(2) } else { indent };
             for (index, item) in list.items.iter().enumerate() {
                 match (index, place) {
-                    (0, Place::Dash) => out.push(' '),
-                    (0, Place::Key) => {
+                    (0, Placement::Dash) => out.push(' '),
+                    (0, Placement::Key) => {
                         out.push('\n');
                         pad(out, indent);
                     }
                     _ => pad(out, indent),
                 }
                 out.push('-');
-                write(item, indent + 2, Place::Dash, out);
+                write(item, indent + 2, Placement::Dash, out);
             }
         }
         Value::Map(map) if !map.items.is_empty() => {
             for (index, (key, item)) in map.items.iter().enumerate() {
                 match (index, place) {
-                    (0, Place::Dash) => out.push(' '),
-                    (0, Place::Key) => {
+                    (0, Placement::Dash) => out.push(' '),
+                    (0, Placement::Key) => {
                         out.push('\n');
                         pad(out, indent);
                     }
@@ -183,7 +183,7 @@ fn write(value: &Value, indent: usize, place: Place, out: &mut String) {
                 }
                 out.push_str(&encoding::to_json_text(&Value::text(key)));
                 out.push(':');
-                write(item, indent + 2, Place::Key, out);
+                write(item, indent + 2, Placement::Key, out);
             }
         }
         Value::List(_) => {

@@ -246,7 +246,7 @@ fn headlines_are_nomads_lines() {
 }
 
 /// Returns the line and column to which a task's error is mapped.
-fn place(text: &str, group: &str, task: &str, path: &[&str]) -> Option<(usize, usize)> {
+fn position_of(text: &str, group: &str, task: &str, path: &[&str]) -> Option<(usize, usize)> {
     let fault = Fault { group, task, path: path.to_vec(), text: "it is wrong" };
     let errors = locate(Source { name: "test.hcl", text }, &[fault]);
     errors.0.first().map(|error| (error.line, error.column))
@@ -266,7 +266,7 @@ fn task_errors_are_mapped_to_their_position() {
         ("lone", "lone", &["driver"], Some((19, 3))),
         ("a", "u", &["driver"], None),
     ] {
-        assert_eq!(place(text, group, task, path), expected, "{group}.{task}: {path:?}");
+        assert_eq!(position_of(text, group, task, path), expected, "{group}.{task}: {path:?}");
     }
     let fault = Fault { group: "b", task: "t", path: vec!["config", "comand"], text: "\"comand\" is not known" };
     let expected =
@@ -278,9 +278,9 @@ fn task_errors_are_mapped_to_their_position() {
 fn positions_are_found_in_every_dialect_and_in_dynamic_blocks() {
     let path = &["config", "comand"];
     let json = r#"{"job": {"x": {"group": {"g": {"task": {"t": {"config": {"comand": 1}}}}}}}}"#;
-    assert_eq!(place(json, "g", "t", path), Some((1, json.find("\"comand\"").unwrap() + 1)));
+    assert_eq!(position_of(json, "g", "t", path), Some((1, json.find("\"comand\"").unwrap() + 1)));
     let hcl1 = "job \"x\" {\n  group \"g\" {\n    task \"t\" {\n      config {\n        \"comand\" = 1\n      }\n    }\n  }\n}\n";
-    assert_eq!(place(hcl1, "g", "t", path), Some((5, 9)));
+    assert_eq!(position_of(hcl1, "g", "t", path), Some((5, 9)));
     let dynamic = "job \"x\" {\n  dynamic \"group\" {\n    for_each = [\"g\"]\n    labels = [group.value]\n    content {\n      task \"t\" {\n        config {\n          comand = 1\n        }\n      }\n    }\n  }\n}\n";
-    assert_eq!(place(dynamic, "g", "t", path), Some((8, 11)));
+    assert_eq!(position_of(dynamic, "g", "t", path), Some((8, 11)));
 }

@@ -11,7 +11,7 @@ fn check(table: &[(&str, &str)]) {
     }
 }
 
-fn refused(table: &[(&str, &str)]) {
+fn check_errors(table: &[(&str, &str)]) {
     for (expression, reason) in table {
         let error = value(expression).expect_err(expression);
         assert!(error.contains(reason), "{expression}: {error}");
@@ -45,7 +45,7 @@ fn functions_on_numbers() {
         ("signum(0)", "0"),
         ("signum(7.5)", "1"),
     ]);
-    refused(&[
+    check_errors(&[
         ("max()", "at least one"),
         ("parseint(\"12\", 2)", "cannot parse"),
         ("parseint(\"12\", 63)", "between 2 and 62"),
@@ -82,7 +82,7 @@ fn functions_on_strings() {
         ("trimsuffix(\"helloworld\", \"world\")", "\"hello\""),
         ("trimspace(\"  a\\n\")", "\"a\""),
     ]);
-    refused(&[
+    check_errors(&[
         ("regex_replace(\"a\", \"(\", \"\")", "invalid regular expression"),
         ("indent(-1, \"a\")", "negative"),
         ("indent(100000000, \"a\\nb\")", "larger than"),
@@ -106,7 +106,7 @@ fn formats_follow_go() {
         ("formatlist(\"Hello, %s%s!\", [\"A\", \"B\"], \".\")", "[\"Hello, A.!\",\"Hello, B.!\"]"),
         ("formatlist(\"x%d\", [])", "[]"),
     ]);
-    refused(&[
+    check_errors(&[
         ("format(\"%s\")", "not enough arguments"),
         ("format(\"%d\", \"x\")", "a number is required"),
         ("format(\"%s\", 1, 2)", "too many arguments"),
@@ -151,7 +151,7 @@ fn functions_on_collections() {
         ("sort([\"e\", \"d\", \"a\"])", "[\"a\",\"d\",\"e\"]"),
         ("zipmap([\"a\", \"b\"], [1, 2])", "{\"a\":1,\"b\":2}"),
     ]);
-    refused(&[
+    check_errors(&[
         ("coalesce(null)", "no non-null arguments"),
         ("element([], 0)", "list is empty"),
         ("element([1], -1)", "negative"),
@@ -190,7 +190,7 @@ fn functions_on_encodings() {
             "{\"a\":[[1,2],{\"b\":\"x\\ny\\n\"}],\"c\":null}",
         ),
     ]);
-    refused(&[
+    check_errors(&[
         ("base64decode(\"%%\")", "base64"),
         ("base64decode(\"/w==\")", "UTF-8"),
         ("jsondecode(\"{\")", "member name"),
@@ -217,7 +217,7 @@ fn hashes_and_ids() {
         ("substr(bcrypt(\"hello\", 4), 0, 7)", "\"$2a$04$\""),
     ]);
     assert_eq!(value("uuidv4()"), value("uuidv4()"), "the same seed makes the same ids");
-    refused(&[
+    check_errors(&[
         ("uuidv5(\"nope\", \"x\")", "namespace"),
         ("bcrypt(\"a\", 31)", "computes more than"),
         ("bcrypt(\"a\", 99)", "between 4 and 31"),
@@ -271,7 +271,7 @@ fn functions_on_dates_and_networks() {
         ),
         ("cidrsubnets(\"::/0\", 1, 1)", "[\"::/1\",\"8000::/1\"]"),
     ]);
-    refused(&[
+    check_errors(&[
         ("formatdate(\"YYY\", \"2018-01-02T23:12:01Z\")", "invalid date format verb"),
         ("formatdate(\"'x\", \"2018-01-02T23:12:01Z\")", "unterminated literal"),
         ("formatdate(\"YYYY\", \"yesterday\")", "RFC3339"),
@@ -301,7 +301,7 @@ fn try_can_and_convert_evaluate_lazily() {
         ("convert({}, object({a = optional(string), b = optional(number, 7)}))", "{\"a\":null,\"b\":7}"),
         ("convert([1, \"x\"], tuple([string, string]))", "[\"1\",\"x\"]"),
     ]);
-    refused(&[
+    check_errors(&[
         ("try([1][5])", "no expression succeeded"),
         ("convert(\"x\", number)", "a number required"),
         ("convert({}, object({a = string}))", "attribute \"a\" is required"),

@@ -18,7 +18,7 @@ fn env_of(lines: &str) -> Json {
     ))
 }
 
-fn with(text: &str, variables: Variables, strict: bool) -> Result<Json, String> {
+fn parse_with_variables(text: &str, variables: Variables, strict: bool) -> Result<Json, String> {
     let options = Options { variables, strict, ..Options::default() };
     let parsed = parse(Source { name: "test.hcl", text }, &options).map_err(|errors| errors.to_string())?;
     Ok(json!({ "job": parsed.job, "warnings": parsed.warnings, "variables": parsed.variables }))
@@ -131,7 +131,7 @@ fn names_that_only_the_client_knows_stay_as_they_are_written() {
 
 #[test]
 fn heredocs_keep_or_lose_their_indent() {
-    for (written, expected) in [
+    for (heredoc_source, expected) in [
         ("<<EOT\n  a\n    b\n  EOT\n", "  a\n    b\n"),
         ("<<-EOT\n  a\n    b\n\n  c\n  EOT\n", "a\n  b\n\nc\n"),
         ("<<-EOT\n    ${\"x\"}\n      y\n  EOT\n", "x\n  y\n"),
@@ -143,10 +143,10 @@ fn heredocs_keep_or_lose_their_indent() {
         ("<<EOT\n  a ${~ \"b\" ~}  \n  c\nEOT\n", "  ab  c\n"),
         ("<<EOT\r\na\r\nEOT\r\n", "a\r\n"),
     ] {
-        let text = format!("job \"j\" {{\n  meta {{\n    x = {written}  }}\n}}\n");
-        let parsed = job(&text).unwrap_or_else(|errors| panic!("{written:?}: {errors}"));
+        let text = format!("job \"j\" {{\n  meta {{\n    x = {heredoc_source}  }}\n}}\n");
+        let parsed = job(&text).unwrap_or_else(|errors| panic!("{heredoc_source:?}: {errors}"));
         let meta = parsed.job.meta.unwrap();
-        assert_eq!(meta["x"], expected, "{written:?}");
+        assert_eq!(meta["x"], expected, "{heredoc_source:?}");
     }
 }
 
@@ -155,7 +155,7 @@ fn variables_take_the_last_of_their_values() {
     let text = "variable \"a\" { default = \"default\" }\njob \"j\" { name = var.a }\n";
     let env = pairs(&[("NOMAD_VAR_a", "env"), ("a", "not this"), ("NOMAD_VAR_other", "x")]);
     let files = pairs(&[("1.hcl", "a = \"file\"")]);
-    let name = |variables| with(text, variables, true).unwrap()["job"]["Name"].clone();
+    let name = |variables| parse_with_variables(text, variables, true).unwrap()["job"]["Name"].clone();
     assert_eq!(name(Variables::default()), "default");
     assert_eq!(name(Variables { env: env.clone(), ..Variables::default() }), "env");
     assert_eq!(name(Variables { env: env.clone(), files: files.clone(), ..Variables::default() }), "file");
@@ -189,7 +189,7 @@ fn variables_are_converted_to_their_types() {
         }
     "#;
     let flags = pairs(&[("n", "41"), ("l", "[{name = \"x\"}, {name = 2, port = \"8080\"}]"), ("any", "[1]")]);
-    let result = with(text, Variables { flags, ..Variables::default() }, true).unwrap();
+    let result = parse_with_variables(text, Variables { flags, ..Variables::default() }, true).unwrap();
     let expected = json!({ "n": "42", "l": "[{\"name\":\"x\",\"port\":80},{\"name\":\"2\",\"port\":8080}]", "any": "[1]", "b": "true" });
     assert_eq!(result["job"]["Meta"], expected);
     assert_eq!(result["variables"]["n"], 41);
@@ -218,7 +218,7 @@ fn a_variable_without_a_type_takes_that_of_its_default() {
     let env = given.iter().map(|(name, value)| (format!("NOMAD_VAR_{name}"), value.clone())).collect();
     let none = Variables::default;
     for variables in [Variables { flags: given, ..none() }, Variables { env, ..none() }] {
-        let job = with(text, variables, true).unwrap()["job"].clone();
+        let job = parse_with_variables(text, variables, true).unwrap()["job"].clone();
         assert_eq!(job["Datacenters"], json!(["b", "c"]));
         assert_eq!(job["Meta"], json!({ "n": "true", "on": "true", "tag": "1.10", "all": "[3,true]" }));
     }
@@ -227,7 +227,7 @@ fn a_variable_without_a_type_takes_that_of_its_default() {
 #[test]
 fn variable_errors_are_reported() {
     let check = |text: &str, variables: Variables, reason: &str| {
-        let error = with(text, variables, true).expect_err(text);
+        let error = parse_with_variables(text, variables, true).expect_err(text);
         assert!(error.contains(reason), "{error}");
     };
     let job = "job \"j\" {}\n";
@@ -274,16 +274,16 @@ fn variable_errors_are_reported() {
     check(job, Variables { files: pairs(&[("v.hcl", "a = \n")]), ..none() }, "v.hcl:1,5-2,1: Invalid expression");
     let rule = "variable \"a\" {\n  default = 5\n  validation {\n    condition = var.a < 3\n    error_message = \"a is ${var.a}, too large\"\n  }\n}\n";
     check(&format!("{rule}{job}"), none(), "4,17-26: Invalid value for variable; a is 5, too large");
-    let lax = with(job, flag("nope", "1"), false).unwrap();
-    assert!(lax["warnings"][0].as_str().unwrap().contains("\"nope\""));
+    let non_strict = parse_with_variables(job, flag("nope", "1"), false).unwrap();
+    assert!(non_strict["warnings"][0].as_str().unwrap().contains("\"nope\""));
 }
 
 #[test]
 fn locals_may_need_each_other_in_any_order() {
     let text = "locals {\n  b = \"${local.a}!\"\n}\nlocals {\n  a = upper(local.c)\n  c = \"x\"\n}\njob \"j\" { name = local.b }\n";
     assert_eq!(job(text).unwrap().job.name.as_deref(), Some("X!"));
-    let circle = "locals {\n  a = local.b\n  b = local.a\n}\njob \"j\" { name = local.a }\n";
-    let error = job(circle).unwrap_err().to_string();
+    let circular = "locals {\n  a = local.b\n  b = local.a\n}\njob \"j\" { name = local.a }\n";
+    let error = job(circular).unwrap_err().to_string();
     assert!(error.contains("Circular reference between locals"), "{error}");
     let unused = "locals {\n  a = [1][2]\n}\njob \"j\" {}\n";
     assert_eq!(job(unused).unwrap_err().0[0].line, 2);
@@ -374,11 +374,11 @@ fn free_blocks_become_lists_of_objects() {
 #[test]
 fn every_block_has_a_position() {
     let text = "job \"j\" {\n  group \"a\" {\n    task \"t\" {\n      template {\n        data = \"x\"\n      }\n    }\n  }\n  task \"lone\" {\n    driver = \"x\"\n  }\n}\n";
-    let places = job(text).unwrap().places;
-    assert_eq!(places[""], (1, 1));
-    assert_eq!(places["TaskGroups[0].Tasks[0]"], (9, 3));
-    assert_eq!(places["TaskGroups[1]"], (2, 3));
-    assert_eq!(places["TaskGroups[1].Tasks[0].Templates[0]"], (4, 7));
+    let block_positions = job(text).unwrap().block_positions;
+    assert_eq!(block_positions[""], (1, 1));
+    assert_eq!(block_positions["TaskGroups[0].Tasks[0]"], (9, 3));
+    assert_eq!(block_positions["TaskGroups[1]"], (2, 3));
+    assert_eq!(block_positions["TaskGroups[1].Tasks[0].Templates[0]"], (4, 7));
 }
 
 #[test]
@@ -456,7 +456,7 @@ fn hcl1_is_read_where_hcl2_cannot() {
     let heredoc = "job \"j\" {\n  meta {\n    a = <<-EOT\n      x\n        y\n      EOT\n  }\n}\n";
     let parsed = parse(Source { name: "x", text: heredoc }, &options).unwrap();
     assert_eq!(parsed.job.meta.unwrap()["a"], "x\n  y\n");
-    assert_eq!(parsed.warnings, Vec::<String>::new(), "nothing to say where HCL1 was asked for");
+    assert_eq!(parsed.warnings, Vec::<String>::new(), "no warning if HCL1 was requested");
     for (text, summary) in [
         ("job \"j\" {\n  name = = 1\n}\n", "Invalid expression"),
         ("job \"j\" {\n  name = \"a\",\n  nope = 1\n}\n", "Unexpected comma after argument"),

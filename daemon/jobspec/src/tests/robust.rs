@@ -14,44 +14,44 @@ fn in_job(expression: &str) -> String {
 
 #[test]
 fn deep_nesting_is_rejected_before_the_stack_overflows() {
-    let high = 50_000;
-    let towers = [
-        in_job(&format!("{}1{}", "(".repeat(high), ")".repeat(high))),
-        in_job(&"[".repeat(high)),
-        in_job(&format!("{}{}", "{a = ".repeat(high), "}".repeat(high))),
-        in_job(&"\"${".repeat(high)),
-        in_job(&format!("{}true", "!".repeat(high))),
-        in_job(&format!("{}1", "-".repeat(high))),
-        in_job(&format!("{}1", "true ? 1 : ".repeat(high))),
-        in_job(&format!("1{}", " + 1".repeat(high))),
-        in_job(&format!("x{}", "[*]".repeat(high))),
-        in_job(&format!("null{}", "[*]".repeat(high))),
-        in_job(&format!("x{}", ".a".repeat(high))),
-        in_job(&format!("{}1{}", "upper(".repeat(high), ")".repeat(high))),
-        in_job(&format!("\"{}\"", "%{ if true }".repeat(high))),
-        in_job(&format!("<<EOT\n{}\nEOT\n", "%{ for a in b }".repeat(high))),
-        in_job(&format!("{}1{}", "[for x in ".repeat(high), ": x]".repeat(high))),
-        format!("{}{}", "a {\n".repeat(high), "}\n".repeat(high)),
-        format!("{}{}", "a { ".repeat(high), "} ".repeat(high)),
-        format!("{}{}", "{\"a\":".repeat(high), "}".repeat(high)),
-        format!("{{\"job\": {}", "[".repeat(high)),
-        in_job(&format!("jsondecode(\"{}\")", "[".repeat(high))),
-        in_job(&format!("yamldecode(\"{}\")", "[".repeat(high))),
-        in_job(&format!("regex_replace(\"a\", \"{}\", \"b\")", "(".repeat(high))),
-        "}".repeat(high),
-        "\"".repeat(high),
-        "<<".repeat(high),
-        "/*".repeat(high),
+    let depth = 50_000;
+    let inputs = [
+        in_job(&format!("{}1{}", "(".repeat(depth), ")".repeat(depth))),
+        in_job(&"[".repeat(depth)),
+        in_job(&format!("{}{}", "{a = ".repeat(depth), "}".repeat(depth))),
+        in_job(&"\"${".repeat(depth)),
+        in_job(&format!("{}true", "!".repeat(depth))),
+        in_job(&format!("{}1", "-".repeat(depth))),
+        in_job(&format!("{}1", "true ? 1 : ".repeat(depth))),
+        in_job(&format!("1{}", " + 1".repeat(depth))),
+        in_job(&format!("x{}", "[*]".repeat(depth))),
+        in_job(&format!("null{}", "[*]".repeat(depth))),
+        in_job(&format!("x{}", ".a".repeat(depth))),
+        in_job(&format!("{}1{}", "upper(".repeat(depth), ")".repeat(depth))),
+        in_job(&format!("\"{}\"", "%{ if true }".repeat(depth))),
+        in_job(&format!("<<EOT\n{}\nEOT\n", "%{ for a in b }".repeat(depth))),
+        in_job(&format!("{}1{}", "[for x in ".repeat(depth), ": x]".repeat(depth))),
+        format!("{}{}", "a {\n".repeat(depth), "}\n".repeat(depth)),
+        format!("{}{}", "a { ".repeat(depth), "} ".repeat(depth)),
+        format!("{}{}", "{\"a\":".repeat(depth), "}".repeat(depth)),
+        format!("{{\"job\": {}", "[".repeat(depth)),
+        in_job(&format!("jsondecode(\"{}\")", "[".repeat(depth))),
+        in_job(&format!("yamldecode(\"{}\")", "[".repeat(depth))),
+        in_job(&format!("regex_replace(\"a\", \"{}\", \"b\")", "(".repeat(depth))),
+        "}".repeat(depth),
+        "\"".repeat(depth),
+        "<<".repeat(depth),
+        "/*".repeat(depth),
     ];
-    for tower in towers {
+    for input in inputs {
         let options = Options { dialect: Dialect::Hcl1, ..Options::default() };
-        let _ = parse(Source { name: "x", text: &tower }, &options);
-        let start: String = tower.chars().take(60).collect();
-        if job(&tower).is_ok() {
+        let _ = parse(Source { name: "x", text: &input }, &options);
+        let start: String = input.chars().take(60).collect();
+        if job(&input).is_ok() {
             assert!(start.contains("a = x.a"), "{start}");
         }
     }
-    assert!(parse_json_job(&"[".repeat(high)).is_err());
+    assert!(parse_json_job(&"[".repeat(depth)).is_err());
 }
 
 #[test]
@@ -134,13 +134,13 @@ fn long_lines_and_many_blocks_are_read_in_one_pass() {
     let line =
         format!("{{\"job\": {{\"j\": {{\"group\": {{\"g\": {{\"volume\": {{{volumes} \"last\": {{}}}}}}}}}}}}}}");
     let parsed = job(&line).unwrap();
-    assert_eq!(parsed.places["TaskGroups[0].Volumes[last]"], (1, line.find("\"last\"").unwrap() + 1));
+    assert_eq!(parsed.block_positions["TaskGroups[0].Volumes[last]"], (1, line.find("\"last\"").unwrap() + 1));
     let wide =
         format!("job \"j\" {{ {} task \"t\" {{ }} }}", "meta { a = \"é\" } ".replace("é", &"é日".repeat(50_000)));
     let parsed = job(&wide).unwrap();
-    assert_eq!(parsed.places["TaskGroups[0]"], (1, wide.chars().count() - 13));
+    assert_eq!(parsed.block_positions["TaskGroups[0]"], (1, wide.chars().count() - 13));
     let braces = format!("job \"j\" {{\n  meta {{\n    a = [{}]\n  }}\n}}\n", "{}, ".repeat(50_000));
-    assert!(job(&braces).is_err(), "a list is no text");
+    assert!(job(&braces).is_err(), "a list is not a string");
     let env: String = (0..20_000).map(|n| format!("      V{n} = \"${{NOMAD_ALLOC_ID}}-{n}\"\n")).collect();
     let text = format!("job \"j\" {{\n  task \"t\" {{\n    env {{\n{env}    }}\n  }}\n}}\n");
     let parsed = job(&text).unwrap();

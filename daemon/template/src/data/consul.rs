@@ -40,8 +40,8 @@ pub(super) fn service(call: &Call<'_>) -> CallResult {
         .filter_map(|instance| Some((&**instance, *nodes.get(&instance.node_id)?)))
         .filter(|(instance, node)| {
             (states.contains("any") || states.contains(status(instance, node)))
-                && tag.is_none_or(|tag| instance.tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
-                && is_in(call, datacenter, node)
+                && tag.is_none_or(|tag| instance.tags.iter().any(|candidate| candidate.eq_ignore_ascii_case(tag)))
+                && matches_datacenter(call, datacenter, node)
         })
         .collect();
     found.sort_by_key(|(instance, node)| (&node.name, &instance.id));
@@ -59,22 +59,23 @@ pub(super) fn nodes(call: &Call<'_>) -> CallResult {
     let datacenter = cut(cut(call.str_or(0, "")?, '~').0, '@').1;
     check_local(call, datacenter)?;
     let all = call.pass.read(DataKey::Nodes, "catalog.nodes").into_iter().flat_map(|value| &value.nodes);
-    let mut nodes: Vec<_> = all.filter(|node| is_in(call, datacenter, node)).collect();
+    let mut nodes: Vec<_> = all.filter(|node| matches_datacenter(call, datacenter, node)).collect();
     nodes.sort_by_key(|node| (&node.name, &node.address));
     Ok(Value::list(nodes.into_iter().map(node_record)))
 }
 
 pub(super) fn node(call: &Call<'_>) -> CallResult {
-    let (given, datacenter) = cut(call.str_or(0, "")?, '@');
+    let (requested_name, datacenter) = cut(call.str_or(0, "")?, '@');
     // A real Consul takes the empty name for the node of its own agent.
     let has_consul = call.pass.request.has_consul;
-    let name = if given.is_empty() && !has_consul { &call.pass.request.node } else { given };
+    let name = if requested_name.is_empty() && !has_consul { &call.pass.request.node } else { requested_name };
     if name.is_empty() && !has_consul {
         fail!("there is no local node outside of a task: give the name of a node");
     }
-    let value = call
-        .pass
-        .read(DataKey::Node { name: in_datacenter(call, name, datacenter) }, &format!("catalog.node({given})"));
+    let value = call.pass.read(
+        DataKey::Node { name: in_datacenter(call, name, datacenter) },
+        &format!("catalog.node({requested_name})"),
+    );
     let mut instances: Vec<_> = value.iter().flat_map(|value| &value.instances).collect();
     instances.sort_by_key(|instance| (&instance.name, &instance.id));
     let services = instances.into_iter().map(|instance| {
@@ -123,7 +124,7 @@ pub(super) fn check_parameters(parameters: &str) -> CallResult<()> {
     }
 }
 
-fn is_in(call: &Call<'_>, datacenter: &str, node: &CatalogNode) -> bool {
+fn matches_datacenter(call: &Call<'_>, datacenter: &str, node: &CatalogNode) -> bool {
     ["", node.datacenter.as_str(), &call.pass.request.region].contains(&datacenter)
 }
 

@@ -26,7 +26,7 @@ pub(super) fn service(call: &Call<'_>) -> CallResult {
         instances.sort_by_cached_key(|instance| Sha256::digest(instance.choose_input(key)));
         instances.truncate(count);
     }
-    instances.retain(|instance| tag.is_none_or(|tag| instance.tags.iter().any(|own| own.as_str() == tag)));
+    instances.retain(|instance| tag.is_none_or(|tag| instance.tags.iter().any(|candidate| candidate.as_str() == tag)));
     Ok(Value::list(instances.into_iter().map(record)))
 }
 

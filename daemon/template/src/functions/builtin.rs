@@ -109,6 +109,6 @@ fn order(left: &Value, right: &Value) -> CallResult<Option<Ordering>> {
     }
 }
 
-fn compare(call: &Call<'_>, holds: fn(Ordering) -> bool) -> CallResult {
-    Ok(order(call.value(0), call.value(1))?.is_some_and(holds).into())
+fn compare(call: &Call<'_>, predicate: fn(Ordering) -> bool) -> CallResult {
+    Ok(order(call.value(0), call.value(1))?.is_some_and(predicate).into())
 }

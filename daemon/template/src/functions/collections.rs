@@ -10,10 +10,10 @@ use crate::value::{Map, MapKind, Value};
 pub(super) static FUNCTIONS: &[Function] = &[
     exact("contains", 2, |c| Ok(contains(c.value(1), c.value(0)).into())),
     exact("in", 2, |c| Ok(contains(c.value(0), c.value(1)).into())),
-    exact("containsAll", 2, |c| Ok((found(c)? == c.list(0)?.len()).into())),
-    exact("containsNotAll", 2, |c| Ok((found(c)? < c.list(0)?.len()).into())),
-    exact("containsAny", 2, |c| Ok((found(c)? > 0).into())),
-    exact("containsNone", 2, |c| Ok((found(c)? == 0).into())),
+    exact("containsAll", 2, |c| Ok((count_contained(c)? == c.list(0)?.len()).into())),
+    exact("containsNotAll", 2, |c| Ok((count_contained(c)? < c.list(0)?.len()).into())),
+    exact("containsAny", 2, |c| Ok((count_contained(c)? > 0).into())),
+    exact("containsNone", 2, |c| Ok((count_contained(c)? == 0).into())),
     exact("byTag", 1, |c| {
         group(c.list(0)?, MapKind::Lists, |service| match field(service, "Tags")? {
             Value::List(tags) => Ok(tags.iter().map(Value::to_string).collect()),
@@ -66,7 +66,7 @@ fn contains(haystack: &Value, needle: &Value) -> bool {
 }
 
 /// How many of the needles in the first argument are in the second.
-fn found(call: &Call<'_>) -> CallResult<usize> {
+fn count_contained(call: &Call<'_>) -> CallResult<usize> {
     Ok(call.list(0)?.iter().filter(|needle| contains(call.value(1), needle)).count())
 }
 
@@ -105,12 +105,15 @@ fn meta_key(names: &str, service: &Value) -> CallResult<String> {
 fn by_key(call: &Call<'_>) -> CallResult {
     let mut groups: BTreeMap<String, BTreeMap<String, Value>> = BTreeMap::new();
     for pair in call.list(0)? {
-        if let Some((top, key)) = field(pair, "Key")?.to_string().split_once('/') {
+        if let Some((first_segment, key)) = field(pair, "Key")?.to_string().split_once('/') {
             let inner = Value::record("KeyPair", vec![("Key", key.into()), ("Value", field(pair, "Value")?)]);
-            groups.entry(top.to_owned()).or_default().insert(key.to_owned(), inner);
+            groups.entry(first_segment.to_owned()).or_default().insert(key.to_owned(), inner);
         }
     }
-    Ok(Value::map(MapKind::Any, groups.into_iter().map(|(top, pairs)| (top, Value::map(MapKind::Any, pairs)))))
+    Ok(Value::map(
+        MapKind::Any,
+        groups.into_iter().map(|(first_segment, pairs)| (first_segment, Value::map(MapKind::Any, pairs))),
+    ))
 }
 
 /// Turns keys with slashes into nested maps.

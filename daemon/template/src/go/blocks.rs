@@ -10,7 +10,7 @@ use crate::limits::MAX_ACTION_BYTES;
 const MAX_OPEN_BRANCHES: usize = 500;
 const MAX_NESTED_BLOCK_ACTIONS: usize = 4;
 
-struct Open<'a> {
+struct OpenBlock<'a> {
     keyword: &'a str,
     offset: usize,
     branches: usize,
@@ -19,7 +19,7 @@ struct Open<'a> {
 
 pub(super) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateError> {
     let error = |offset, message: String| Err(TemplateError::at(ErrorKind::Syntax, text, offset, message));
-    let mut open: Vec<Open<'_>> = Vec::new();
+    let mut open: Vec<OpenBlock<'_>> = Vec::new();
     let mut branches = 0;
     let mut next = 0;
     let mut action_bytes = 0;
@@ -42,7 +42,7 @@ pub(super) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateE
                 if keyword == "define" && !open.is_empty() {
                     return error(offset, "define is only allowed outside of other blocks".to_owned());
                 }
-                open.push(Open { keyword, offset, branches: 1, has_else: false });
+                open.push(OpenBlock { keyword, offset, branches: 1, has_else: false });
                 branches += 1;
                 if keyword == "block" && open.iter().filter(|o| o.keyword == "block").count() > MAX_NESTED_BLOCK_ACTIONS
                 {

@@ -224,7 +224,7 @@ impl<'a> Evaluator<'a> {
     }
 
     fn call(&mut self, pos: Pos, name: &str, arguments: &'a [Expr], piped: Option<Value>, dot: &Value) -> Evaluated {
-        let failed = |this: &Self, error: CallError| this.error(pos, format!("error calling {name}: {error}"));
+        let call_error = |this: &Self, error: CallError| this.error(pos, format!("error calling {name}: {error}"));
         if matches!(name, "and" | "or") {
             let mut last = None;
             for argument in arguments {
@@ -234,12 +234,12 @@ impl<'a> Evaluator<'a> {
                 }
                 last = Some(value);
             }
-            return piped.or(last).ok_or_else(|| failed(self, CallError::new("want at least 1 argument, got 0")));
+            return piped.or(last).ok_or_else(|| call_error(self, CallError::new("want at least 1 argument, got 0")));
         }
         let arguments = self.arguments(arguments, piped, dot)?;
-        self.pass.check_enabled(name).map_err(|error| failed(self, error))?;
+        self.pass.check_enabled(name).map_err(|error| call_error(self, error))?;
         let Some(function) = functions::find(name) else { return self.execute_template(pos, &arguments) };
-        let value = function.call(self.pass, &arguments).map_err(|error| failed(self, error))?;
+        let value = function.call(self.pass, &arguments).map_err(|error| call_error(self, error))?;
         // A string can double in a variable without ever being written.
         if value.as_bytes().is_some_and(|bytes| bytes.len() > MAX_OUTPUT_BYTES) {
             return Err(self.limit(pos, format!("the result of {name} is larger than {} MiB", MAX_OUTPUT_BYTES >> 20)));

@@ -60,14 +60,14 @@ pub(super) fn scratch_method(
     pass: &Pass,
     arguments: &[Value],
 ) -> CallResult {
-    let wanted = match name {
+    let arity = match name {
         "Key" | "Get" | "MapValues" => 1,
         "Set" | "SetX" => 2,
         "MapSet" | "MapSetX" => 3,
         _ => fail!("scratch has no method {name}; it has Key, Get, Set, SetX, MapSet, MapSetX and MapValues"),
     };
-    if arguments.len() != wanted {
-        fail!("scratch.{name} takes {wanted} arguments, got {}", arguments.len());
+    if arguments.len() != arity {
+        fail!("scratch.{name} takes {arity} arguments, got {}", arguments.len());
     }
     let call = Call { pass, arguments };
     let key = call.str(0)?;

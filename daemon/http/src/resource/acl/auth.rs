@@ -5,7 +5,7 @@ use nomadd_server::acl;
 use nomadd_state::Table;
 use serde_json::json;
 
-use super::{Write, match_id, object_id, read, without};
+use super::{Write, match_id, object_id, read, to_json_without};
 use crate::app::App;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
@@ -27,8 +27,9 @@ pub async fn methods(app: &App, req: ApiRequest) -> ApiResult {
 pub async fn method(app: &App, req: ApiRequest, name: Option<&str>) -> ApiResult {
     if let Some(name) = name.filter(|_| req.is_get()) {
         let (meta, state) = read(app, &req, &[Table::AclAuthMethods]).await?;
-        let found =
-            state.acl_auth_method(name).ok_or_else(|| ApiError::not_found("ACL auth-method not found").of(&meta))?;
+        let found = state
+            .acl_auth_method(name)
+            .ok_or_else(|| ApiError::not_found("ACL auth-method not found").with_meta(&meta))?;
         return response::read(&req, &meta, &acl::redacted(found));
     }
     let request = Write::read(app, req).await?;
@@ -40,15 +41,19 @@ pub async fn method(app: &App, req: ApiRequest, name: Option<&str>) -> ApiResult
     if name.is_some_and(|name| method.name != name) {
         return Err(ApiError::bad_request("ACL auth-method name does not match request path"));
     }
-    let written = acl::put_auth_method(request.server, method).await;
-    request.answer(written.map(|(index, method)| (index, acl::redacted(&method)))).await
+    let result = acl::put_auth_method(request.server, method).await;
+    request.answer(result.map(|(index, method)| (index, acl::redacted(&method)))).await
 }
 
 /// `GET /v1/acl/binding-rules`.
 pub async fn rules(app: &App, req: ApiRequest) -> ApiResult {
     let (meta, state) = read(app, &req, &[Table::AclBindingRules]).await?;
-    let left_out = ["BindName", "BindType", "CreateTime", "ModifyTime", "Selector"];
-    response::read(&req, &meta, &state.acl_binding_rules().map(|rule| without(rule, &left_out)).collect::<Vec<_>>())
+    let omitted_fields = ["BindName", "BindType", "CreateTime", "ModifyTime", "Selector"];
+    response::read(
+        &req,
+        &meta,
+        &state.acl_binding_rules().map(|rule| to_json_without(rule, &omitted_fields)).collect::<Vec<_>>(),
+    )
 }
 
 /// `/v1/acl/binding-rule` and `/v1/acl/binding-rule/ID`: create, read, update, delete.
@@ -59,7 +64,7 @@ pub async fn rule(app: &App, req: ApiRequest, id: Option<&str>) -> ApiResult {
         return response::read(
             &req,
             &meta,
-            found.ok_or_else(|| ApiError::not_found("ACL binding rule not found").of(&meta))?,
+            found.ok_or_else(|| ApiError::not_found("ACL binding rule not found").with_meta(&meta))?,
         );
     }
     let request = Write::read(app, req).await?;
@@ -69,15 +74,15 @@ pub async fn rule(app: &App, req: ApiRequest, id: Option<&str>) -> ApiResult {
     }
     let mut rule: AclBindingRule = request.json()?;
     match_id(&mut rule.id, id, "binding rule")?;
-    let written = acl::put_binding_rule(request.server, rule).await;
-    request.answer(written).await
+    let result = acl::put_binding_rule(request.server, rule).await;
+    request.answer(result).await
 }
 
 /// `PUT /v1/acl/login`: exchanges a JWT for a token.
 pub async fn login(app: &App, req: ApiRequest) -> ApiResult {
     let request = Write::read(app, req).await?;
-    let written = acl::login(request.server, request.json()?).await;
-    request.answer(written).await
+    let result = acl::login(request.server, request.json()?).await;
+    request.answer(result).await
 }
 
 /// `PUT /v1/acl/oidc/auth-url`.
@@ -91,6 +96,6 @@ pub async fn oidc_url(app: &App, req: ApiRequest) -> ApiResult {
 /// `PUT /v1/acl/oidc/complete-auth`.
 pub async fn oidc_complete(app: &App, req: ApiRequest) -> ApiResult {
     let request = Write::read(app, req).await?;
-    let written = acl::oidc_complete_auth(request.server, request.json()?).await;
-    request.answer(written).await
+    let result = acl::oidc_complete_auth(request.server, request.json()?).await;
+    request.answer(result).await
 }

@@ -5,14 +5,14 @@ use nomadd_model::AclPolicy;
 use nomadd_server::acl;
 use nomadd_state::Table;
 
-use super::{Write, read, require_segment, without};
+use super::{Write, read, require_segment, to_json_without};
 use crate::app::App;
 use crate::authorize::denied;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
 use crate::response::{self, ApiResult};
 
-fn is_own(req: &ApiRequest, name: &str) -> bool {
+fn caller_has_policy(req: &ApiRequest, name: &str) -> bool {
     req.access.grant.policies.iter().any(|policy| policy.name == name)
 }
 
@@ -20,18 +20,19 @@ fn is_own(req: &ApiRequest, name: &str) -> bool {
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     let (meta, state) = read(app, &req, &[Table::AclPolicies]).await?;
     let listed = state.acl_policies().filter(|policy| {
-        policy.name.starts_with(req.text("prefix")) && (req.access.acl.is_management() || is_own(&req, &policy.name))
+        policy.name.starts_with(req.text("prefix"))
+            && (req.access.acl.is_management() || caller_has_policy(&req, &policy.name))
     });
-    response::read(&req, &meta, &listed.map(|policy| without(policy, &["Rules"])).collect::<Vec<_>>())
+    response::read(&req, &meta, &listed.map(|policy| to_json_without(policy, &["Rules"])).collect::<Vec<_>>())
 }
 
 /// `GET /v1/acl/policy/self`: those of the caller's token or workload identity; all for a management token.
-pub async fn own(app: &App, req: ApiRequest) -> ApiResult {
+pub async fn read_self(app: &App, req: ApiRequest) -> ApiResult {
     if req.access.acl.is_management() {
         return list(app, req).await;
     }
     let (meta, _) = read(app, &req, &[Table::AclPolicies]).await?;
-    let stubs: Vec<_> = req.access.grant.policies.iter().map(|policy| without(policy, &["Rules"])).collect();
+    let stubs: Vec<_> = req.access.grant.policies.iter().map(|policy| to_json_without(policy, &["Rules"])).collect();
     response::read(&req, &meta, &stubs)
 }
 
@@ -41,12 +42,12 @@ pub async fn one(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     if !req.is_get() {
         return write(Write::read(app, req).await?, name).await;
     }
-    if !req.access.acl.is_management() && !is_own(&req, name) {
+    if !req.access.acl.is_management() && !caller_has_policy(&req, name) {
         return Err(denied("a management token, or a token that has this policy"));
     }
     let (meta, state) = read(app, &req, &[Table::AclPolicies]).await?;
-    let policy = state.acl_policy(name).ok_or_else(|| ApiError::not_found("ACL policy not found").of(&meta))?;
-    let mut value = without(policy, &[]);
+    let policy = state.acl_policy(name).ok_or_else(|| ApiError::not_found("ACL policy not found").with_meta(&meta))?;
+    let mut value = to_json_without(policy, &[]);
     value["RulesJSON"] = Policy::parse(&policy.rules).map(|parsed| parsed.to_json(&policy.rules)).unwrap_or_default();
     response::read(&req, &meta, &value)
 }
@@ -60,6 +61,6 @@ async fn write(request: Write<'_>, name: &str) -> ApiResult {
     if policy.name != name {
         return Err(ApiError::bad_request("ACL policy name does not match request path"));
     }
-    let written = acl::put_policy(request.server, policy).await;
-    request.done(written).await
+    let result = acl::put_policy(request.server, policy).await;
+    request.done(result).await
 }

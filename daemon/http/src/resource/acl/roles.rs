@@ -43,8 +43,8 @@ pub async fn one(app: &App, req: ApiRequest, id: Option<&str>) -> ApiResult {
     }
     let mut role: AclRole = request.json()?;
     match_id(&mut role.id, id, "role")?;
-    let written = acl::put_role(request.server, role).await;
-    request.answer(written).await
+    let result = acl::put_role(request.server, role).await;
+    request.answer(result).await
 }
 
 async fn find(app: &App, req: ApiRequest, is_wanted: impl Fn(&AclRole) -> bool) -> ApiResult {
@@ -52,7 +52,7 @@ async fn find(app: &App, req: ApiRequest, is_wanted: impl Fn(&AclRole) -> bool) 
     let found = state.acl_roles().find(|role| is_wanted(role) && is_visible(&req, role));
     match found {
         Some(role) => response::read(&req, &meta, role),
-        None if req.access.acl.is_management() => Err(ApiError::not_found("ACL role not found").of(&meta)),
+        None if req.access.acl.is_management() => Err(ApiError::not_found("ACL role not found").with_meta(&meta)),
         None => Err(denied("a management token, or a token that has this role")),
     }
 }

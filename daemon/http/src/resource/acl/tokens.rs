@@ -6,7 +6,7 @@ use nomadd_server::acl;
 use nomadd_state::Table;
 use serde_json::{Value, json};
 
-use super::{Write, read, without};
+use super::{Write, read, to_json_without};
 use crate::app::App;
 use crate::authorize::denied;
 use crate::error::ApiError;
@@ -21,37 +21,37 @@ const TABLES: &[Table] = &[Table::AclTokens, Table::AclRoles];
 /// `PUT /v1/acl/bootstrap`.
 pub async fn bootstrap(app: &App, req: ApiRequest) -> ApiResult {
     let request = Write::read(app, req).await?;
-    let written = acl::bootstrap(request.server, request.json()?).await;
-    request.answer(written).await
+    let result = acl::bootstrap(request.server, request.json()?).await;
+    request.answer(result).await
 }
 
 /// `GET /v1/acl/tokens`: without secrets, the oldest first, or by accessor where there is a prefix.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     let (mut meta, state) = read(app, &req, TABLES).await?;
-    let (paging, prefix, only_global) = (Paging::of(&req)?, req.text("prefix"), req.flag("global")?);
+    let (paging, prefix, only_global) = (Paging::from_request(&req)?, req.text("prefix"), req.flag("global")?);
     let by_id = !prefix.is_empty();
-    let place = |token: &AclToken| (if by_id { 0 } else { token.create_index }, token.accessor_id.to_string());
+    let sort_key = |token: &AclToken| (if by_id { 0 } else { token.create_index }, token.accessor_id.to_string());
     let listed =
         state.acl_tokens().filter(|token| token.accessor_id.starts_with(prefix) && (token.global || !only_global));
     // Remove the secret before a filter can probe it.
     let mut tokens: Vec<AclToken> = listed
         .map(|token| AclToken { secret_id: Redacted::default(), ..acl::with_role_names(&state, token) })
         .collect();
-    tokens.sort_by_cached_key(place);
+    tokens.sort_by_cached_key(sort_key);
     let (page, next) = paging.page(
         tokens.iter(),
-        |token| place(token),
+        |token| sort_key(token),
         |token| ids::token(by_id, token.create_index, &token.accessor_id),
         |token| ids::parse_token(by_id, token),
         |paging, token| paging.passes(*token, AclToken::FIELDS),
-        |token| without(token, &["ExpirationTTL"]),
+        |token| to_json_without(token, &["ExpirationTTL"]),
     )?;
     meta.next_token = next;
     response::read(&req, &meta, &page)
 }
 
 /// `GET /v1/acl/token/self`.
-pub async fn own(app: &App, req: ApiRequest) -> ApiResult {
+pub async fn read_self(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
     let accessor = req.access.grant.accessor_id.clone();
     if accessor != ANONYMOUS {
@@ -76,7 +76,8 @@ pub async fn one(app: &App, req: ApiRequest, accessor: Option<&str>) -> ApiResul
             return Err(denied("a management token, or this token itself"));
         }
         let (meta, state) = read(app, &req, TABLES).await?;
-        let token = state.acl_token(accessor).ok_or_else(|| ApiError::not_found("ACL token not found").of(&meta))?;
+        let token =
+            state.acl_token(accessor).ok_or_else(|| ApiError::not_found("ACL token not found").with_meta(&meta))?;
         return response::read(&req, &meta, &acl::with_role_names(&state, token));
     }
     if !req.access.acl.is_management() {
@@ -91,8 +92,8 @@ pub async fn one(app: &App, req: ApiRequest, accessor: Option<&str>) -> ApiResul
     if accessor.is_some_and(|accessor| token.accessor_id != accessor) {
         return Err(ApiError::bad_request("ACL token accessor does not match request path"));
     }
-    let written = acl::put_token(request.server, token).await;
-    request.answer(written).await
+    let result = acl::put_token(request.server, token).await;
+    request.answer(result).await
 }
 
 /// `PUT /v1/acl/token/onetime`: creates a one-time token for the caller's token.
@@ -103,19 +104,19 @@ pub async fn one_time(app: &App, req: ApiRequest) -> ApiResult {
     if accessor.is_empty() || accessor == ANONYMOUS {
         return Err(denied("an ACL token"));
     }
-    let written = acl::create_one_time_token(request.server, &accessor).await;
-    request.answer(written.map(|(index, token)| (index, json!({ "Index": index, "OneTimeToken": token })))).await
+    let result = acl::create_one_time_token(request.server, &accessor).await;
+    request.answer(result.map(|(index, token)| (index, json!({ "Index": index, "OneTimeToken": token })))).await
 }
 
 /// `PUT /v1/acl/token/onetime/exchange`.
 pub async fn exchange(app: &App, req: ApiRequest) -> ApiResult {
     let request = Write::read(app, req).await?;
     let body: nomadd_model::OneTimeToken = request.json()?;
-    let written = acl::exchange_one_time_token(request.server, &body.one_time_secret_id).await;
-    request.answer(written.map(|(index, token)| (index, json!({ "Index": index, "Token": token })))).await
+    let result = acl::exchange_one_time_token(request.server, &body.one_time_secret_id).await;
+    request.answer(result.map(|(index, token)| (index, json!({ "Index": index, "Token": token })))).await
 }
 
-/// `GET /v1/acl/token/self/capabilities`, an addition: what the caller may do, so that the UI can hide the rest.
+/// `GET /v1/acl/token/self/capabilities` (not in Nomad): what the caller may do, so that the UI can hide the rest.
 pub async fn capabilities(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
     let (acl, namespace) = (&req.access.acl, req.namespace());
@@ -126,7 +127,7 @@ pub async fn capabilities(app: &App, req: ApiRequest) -> ApiResult {
     let level = |allows: &dyn Fn(Level) -> bool| -> Value {
         [Level::Write, Level::Read].into_iter().find(|level| allows(*level)).map_or("", Level::as_str).into()
     };
-    let answer = json!({
+    let body = json!({
         "Enabled": app.info.acl_enabled,
         "Management": acl.is_management(),
         "Namespace": Capability::ALL.iter().filter(is_granted).collect::<Vec<_>>(),
@@ -138,5 +139,5 @@ pub async fn capabilities(app: &App, req: ApiRequest) -> ApiResult {
             if level == Level::Write { acl.allows_writing_some_variable(&namespace) } else { acl.allows_some_variable(&namespace) }
         }),
     });
-    response::json(&req, &answer)
+    response::json(&req, &body)
 }

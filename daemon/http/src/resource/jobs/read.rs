@@ -20,23 +20,24 @@ use super::super::allocations::parts;
 pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let namespace = req.namespace();
     // This is the most frequent read, so the watch key is built only for a blocking query.
-    let waits = req.index()? > 0;
-    let keys: Vec<_> = waits.then(|| WatchKey::Job(JobKey::new(&namespace, &Text::from(id)))).into_iter().collect();
+    let is_blocking = req.index()? > 0;
+    let keys: Vec<_> =
+        is_blocking.then(|| WatchKey::Job(JobKey::new(&namespace, &Text::from(id)))).into_iter().collect();
     let (meta, found) = blocking::query(app, &req, &keys, |state| {
         let found = state.job(&namespace, id);
         Ok((found.map_or_else(|| state.table_index(Table::Jobs), |job| job.modify_index), found.cloned()))
     })
     .await?;
-    let job = found.ok_or_else(|| ApiError::not_found("job not found").of(&meta))?;
+    let job = found.ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?;
     if req.flag("pretty")? {
         return response::read_bytes(&meta, response::bytes(&req, &*job)?);
     }
     let key = format!("job {namespace:?} {id}");
-    let made = app.cache.get(&key, meta.index, || {
+    let body = app.cache.get(&key, meta.index, || {
         let bytes = serde_json::to_vec(&*job).map_err(ApiError::internal)?;
         Ok::<_, ApiError>(CachedBody { bytes: bytes.into(), next: None })
     })?;
-    response::read_bytes(&meta, made.bytes)
+    response::read_bytes(&meta, body.bytes)
 }
 
 /// `GET /v1/job/ID/summary`.
@@ -51,7 +52,7 @@ pub async fn summary(app: &App, req: ApiRequest, id: &str) -> ApiResult {
             })
         })
         .await?;
-    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").of(&meta))?)
+    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?)
 }
 
 /// `GET /v1/job/ID/scale`: each group's allocation counts and scaling events.
@@ -71,7 +72,7 @@ pub async fn scale_status(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         Ok((index, nomadd_server::jobs::scale_status(state, &namespace, id)))
     })
     .await?;
-    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").of(&meta))?)
+    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?)
 }
 
 /// `GET /v1/job/ID/allocations`; `all=true` shows those of an earlier job of the same name, too.
@@ -149,7 +150,7 @@ pub async fn versions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.must_get()?;
     let namespace = req.namespace();
     let diffs = req.flag("diffs")?;
-    let against: Option<u64> = req.number("diff_version")?;
+    let diff_version: Option<u64> = req.number("diff_version")?;
     let tag = req.text("diff_tag").to_owned();
     let (meta, found) =
         blocking::query(app, &req, &[WatchKey::Job(JobKey::new(&namespace, &Text::from(id)))], |state| {
@@ -160,23 +161,26 @@ pub async fn versions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         })
         .await?;
     if found.is_empty() {
-        return Err(ApiError::not_found("job versions not found").of(&meta));
+        return Err(ApiError::not_found("job versions not found").with_meta(&meta));
     }
-    let base = match (&tag, against) {
+    let base = match (&tag, diff_version) {
         (tag, _) if !tag.is_empty() => {
-            let tagged = found.iter().find(|job| job.version_tag.as_ref().is_some_and(|named| named.name == *tag));
+            let tagged =
+                found.iter().find(|job| job.version_tag.as_ref().is_some_and(|version_tag| version_tag.name == *tag));
             Some(Arc::clone(tagged.ok_or_else(|| ApiError::bad_request(format!("tag {tag:?} not found")))?))
         }
         (_, Some(version)) => {
-            let of = found.iter().find(|job| job.version == version);
-            Some(Arc::clone(of.ok_or_else(|| ApiError::bad_request(format!("version {version} not found")))?))
+            let matching = found.iter().find(|job| job.version == version);
+            Some(Arc::clone(matching.ok_or_else(|| ApiError::bad_request(format!("version {version} not found")))?))
         }
         _ => None,
     };
     let differences = if diffs || base.is_some() {
-        let older = |at: usize| base.clone().or_else(|| found.get(at + 1).cloned());
+        let older = |position: usize| base.clone().or_else(|| found.get(position + 1).cloned());
         (0..found.len())
-            .filter_map(|at| Some(diff::diff(Some(&*older(at)?), Some(&found[at]), diff::Detail::Context)))
+            .filter_map(|position| {
+                Some(diff::diff(Some(&*older(position)?), Some(&found[position]), diff::Detail::Context))
+            })
             .collect()
     } else {
         Vec::new()
@@ -194,13 +198,14 @@ pub async fn submission(app: &App, req: ApiRequest, id: &str) -> ApiResult {
             let current = state.job(&namespace, id).map(|job| job.version);
             let version = version.or(current).unwrap_or_default();
             let found = state.job_submission(&namespace, id, version).map(|submission| {
-                let of = state.job_version(&namespace, id, version).map_or(0, |job| job.job_modify_index);
-                (Arc::clone(submission), version, of)
+                let job_modify_index = state.job_version(&namespace, id, version).map_or(0, |job| job.job_modify_index);
+                (Arc::clone(submission), version, job_modify_index)
             });
             Ok((state.table_index(Table::Jobs), found))
         })
         .await?;
-    let (found, version, modified) = found.ok_or_else(|| ApiError::not_found("job source not found").of(&meta))?;
+    let (found, version, modified) =
+        found.ok_or_else(|| ApiError::not_found("job source not found").with_meta(&meta))?;
     let mut value = serde_json::to_value(&*found).map_err(ApiError::internal)?;
     value["JobID"] = id.into();
     value["JobModifyIndex"] = modified.into();
@@ -225,7 +230,7 @@ pub async fn actions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     response::read(&req, &meta, &actions.collect::<Vec<_>>())
 }
 
-/// `GET /v1/job/ID/dependencies`, an addition: the state of each `depends_on` block.
+/// `GET /v1/job/ID/dependencies` (not in Nomad): the state of each `depends_on` block.
 pub async fn dependencies(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let (meta, state, job) = find(app, &req, id, &[Table::Jobs, Table::Allocations]).await?;
     response::read(&req, &meta, &nomadd_scheduler::dependencies(&state, &job))
@@ -239,11 +244,14 @@ async fn find(
 ) -> Result<(Meta, Arc<State>, Arc<Job>), ApiError> {
     req.must_get()?;
     let (meta, state) = blocking::changed(app, req, tables).await?;
-    let job = state.job(&req.namespace(), id).cloned().ok_or_else(|| ApiError::not_found("job not found").of(&meta))?;
+    let job = state
+        .job(&req.namespace(), id)
+        .cloned()
+        .ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?;
     Ok((meta, state, job))
 }
 
-/// `GET /v1/why/job/ID`, an addition: explains why a job is not placed or not running, and what would help.
+/// `GET /v1/why/job/ID` (not in Nomad): explains why a job is not placed or not running, and what would help.
 pub async fn why(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.must_get()?;
     let namespace = req.namespace();

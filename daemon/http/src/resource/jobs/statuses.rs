@@ -33,37 +33,37 @@ pub async fn statuses(app: &App, mut req: ApiRequest) -> ApiResult {
     }
     let request: JobStatusesRequest = if req.is_put() { req.json_or_default().await? } else { Default::default() };
     let key = blocking::key(&format!("statuses {request:?}"), req.access.cache_key, &req.parameters);
-    let selector = Selector::of(&req, request)?;
+    let selector = Selector::from_request(&req, request)?;
     let pretty = req.flag("pretty")?;
-    let (cache, question) = (Arc::clone(&app.cache), key.clone());
+    let (cache, page_key) = (Arc::clone(&app.cache), key.clone());
     let (mut meta, state, page) = blocking::long_query(app, &req, TABLES, move |state| {
         let index = blocking::max_index(state, TABLES);
-        let page = cache.statuses.get(&question, index, |before| selector.compute_page(state, before))?;
+        let page = cache.statuses.get(&page_key, index, |previous| selector.compute_page(state, previous))?;
         Ok((page.index, page))
     })
     .await?;
     if page.allocations > STREAMING_THRESHOLD {
         meta.next_token = page.next;
-        let form = Format::of(pretty);
-        let body = list_stream::body(&app.runtime.tasks, state, page.jobs, form, move |state, key| {
-            Some(form.entry(&view::job_status(state, state.job(&key.namespace, &key.id)?)))
+        let format = Format::from_pretty(pretty);
+        let body = list_stream::body(&app.runtime.tasks, state, page.jobs, format, move |state, key| {
+            Some(format.entry(&view::job_status(state, state.job(&key.namespace, &key.id)?)))
         });
         return response::read_bytes(&meta, body);
     }
     let cache = Arc::clone(&app.cache);
-    let made = app.cache.scan_pool.run(move || {
+    let cached = app.cache.scan_pool.run(move || {
         cache.get(&key, blocking::max_index(&state, TABLES), || {
             let jobs = page.jobs.iter().filter_map(|key| state.job(&key.namespace, &key.id));
-            let shown: Vec<Value> = jobs.map(|job| view::job_status(&state, job)).collect();
+            let statuses: Vec<Value> = jobs.map(|job| view::job_status(&state, job)).collect();
             Ok::<_, ApiError>(CachedBody {
-                bytes: response::text(&shown, pretty).map_err(ApiError::internal)?.into(),
+                bytes: response::text(&statuses, pretty).map_err(ApiError::internal)?.into(),
                 next: page.next.clone(),
             })
         })
     });
-    let made = made.await.map_err(ApiError::internal)??;
-    meta.next_token = made.next;
-    response::read_bytes(&meta, made.bytes)
+    let cached = cached.await.map_err(ApiError::internal)??;
+    meta.next_token = cached.next;
+    response::read_bytes(&meta, cached.bytes)
 }
 
 /// The parameters that select jobs.
@@ -83,7 +83,7 @@ pub struct Page {
     selected_at: u64,
     /// The index at which this set of jobs was first seen, or one of their allocations was first seen to be deleted.
     /// Deleted objects have no index of their own.
-    since: u64,
+    membership_index: u64,
     /// How many allocations they have.
     allocations: usize,
     /// The highest index of everything on the page.
@@ -97,33 +97,34 @@ impl Cacheable for Page {
 }
 
 impl Selector {
-    fn of(req: &ApiRequest, request: JobStatusesRequest) -> Result<Self, ApiError> {
+    fn from_request(req: &ApiRequest, request: JobStatusesRequest) -> Result<Self, ApiError> {
         // The most recently modified job comes first.
-        Ok(Self { request, scope: req.scope(), paging: Paging::of(req)?.reversed() })
+        Ok(Self { request, scope: req.scope(), paging: Paging::from_request(req)?.reversed() })
     }
 
-    /// Computes the page for a state. `before` is the same page for another state.
-    fn compute_page(&self, state: &State, before: Option<&Page>) -> Result<Page, ApiError> {
+    /// Computes the page for a state. `previous` is the same page for another state.
+    fn compute_page(&self, state: &State, previous: Option<&Page>) -> Result<Page, ApiError> {
         let selected_at = state.table_index(Table::Jobs);
-        let (jobs, next, since) = match before {
-            Some(before) if before.selected_at == selected_at => {
-                (Arc::clone(&before.jobs), before.next.clone(), before.since)
+        let (jobs, next, membership_index) = match previous {
+            Some(previous) if previous.selected_at == selected_at => {
+                (Arc::clone(&previous.jobs), previous.next.clone(), previous.membership_index)
             }
             _ => {
                 let (jobs, next) = self.select(state)?;
-                let same = before.filter(|before| *before.jobs == jobs);
+                let unchanged = previous.filter(|previous| *previous.jobs == jobs);
                 // The other state may be a newer one.
-                let since = same.map_or(selected_at, |before| before.since.min(selected_at));
-                (Arc::new(jobs), next, since)
+                let membership_index =
+                    unchanged.map_or(selected_at, |previous| previous.membership_index.min(selected_at));
+                (Arc::new(jobs), next, membership_index)
             }
         };
         let allocations = jobs.iter().map(|key| state.allocations_by_job(&key.namespace, &key.id).count()).sum();
-        let since = match before {
-            Some(before) if before.allocations > allocations => state.table_index(Table::Allocations),
-            _ => since,
+        let membership_index = match previous {
+            Some(previous) if previous.allocations > allocations => state.table_index(Table::Allocations),
+            _ => membership_index,
         };
-        let index = jobs.iter().map(|key| changed_at(state, key)).fold(since, u64::max);
-        Ok(Page { jobs, next, selected_at, since, allocations, index })
+        let index = jobs.iter().map(|key| changed_at(state, key)).fold(membership_index, u64::max);
+        Ok(Page { jobs, next, selected_at, membership_index, allocations, index })
     }
 
     /// Returns the jobs of the page, and the token of the next one.
@@ -192,7 +193,7 @@ mod tests {
             access: crate::authorize::UNRESTRICTED.clone(),
             rule: crate::route::Access::Management,
         };
-        Selector::of(&req, JobStatusesRequest::default()).unwrap()
+        Selector::from_request(&req, JobStatusesRequest::default()).unwrap()
     }
 
     /// A state with a node at index 1 and these jobs, registered in order from index 2.
@@ -283,7 +284,7 @@ mod tests {
         let stop = AllocationStop { id: ALLOCATION, desired_status: DesiredStatus::Stop, ..AllocationStop::default() };
         plan(&mut state, 4, Plan { stops: vec![stop], ..Plan::default() });
         assert_eq!(state.allocation(ALLOCATION).unwrap().desired_status, DesiredStatus::Stop);
-        let shown = view::job_status(&state, state.job("default", "web").unwrap());
-        assert_eq!(shown["Allocs"].as_array().map(Vec::len), Some(1), "{shown}");
+        let statuses = view::job_status(&state, state.job("default", "web").unwrap());
+        assert_eq!(statuses["Allocs"].as_array().map(Vec::len), Some(1), "{statuses}");
     }
 }

@@ -39,8 +39,8 @@ async fn stop(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     if options.purge {
         req.access.require(&namespace, &[Capability::PurgeJob])?;
     }
-    let (index, done) = jobs::deregister(app.server()?, &caller, &namespace, id, options).await?;
-    let mut value = serde_json::to_value(done).map_err(ApiError::internal)?;
+    let (index, result) = jobs::deregister(app.server()?, &caller, &namespace, id, options).await?;
+    let mut value = serde_json::to_value(result).map_err(ApiError::internal)?;
     value["VolumeEvalID"] = Value::from("");
     value["VolumeEvalIndex"] = Value::from(0);
     response::written_with_meta(&req, index, &value)
@@ -63,10 +63,10 @@ pub async fn plan(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
     if job.id.as_deref() != Some(id) {
         return Err(ApiError::bad_request("Job ID does not match"));
     }
-    super::into_namespace(&req, &request.namespace, job);
+    super::set_namespace(&req, &request.namespace, job);
     req.access.require(job.namespace.as_deref().unwrap_or_default(), &[Capability::PlanJob])?;
-    let (index, done) = jobs::plan(app.server()?, &caller, request).await?;
-    response::written_with(&req, index, &done)
+    let (index, result) = jobs::plan(app.server()?, &caller, request).await?;
+    response::written_with_index(&req, index, &result)
 }
 
 /// `PUT /v1/job/ID/evaluate`.
@@ -77,8 +77,8 @@ pub async fn evaluate(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
     if !request.job_id.is_empty() && request.job_id != id {
         return Err(ApiError::bad_request("JobID not same as job name"));
     }
-    let (index, done) = jobs::evaluate(app.server()?, &caller, &req.namespace(), id, request.eval_options).await?;
-    response::written_with_meta(&req, index, &done)
+    let (index, result) = jobs::evaluate(app.server()?, &caller, &req.namespace(), id, request.eval_options).await?;
+    response::written_with_meta(&req, index, &result)
 }
 
 /// `/v1/job/ID/scale`: reads the scale status, or scales a group.
@@ -89,8 +89,8 @@ pub async fn scale(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
     req.must_put()?;
     let (caller, namespace) = (app.caller(&req)?, req.namespace());
     let request: ScalingRequest = req.json().await?;
-    let (index, done) = jobs::scale(app.server()?, &caller, &namespace, id, request).await?;
-    response::written_with_meta(&req, index, &done)
+    let (index, result) = jobs::scale(app.server()?, &caller, &namespace, id, request).await?;
+    response::written_with_meta(&req, index, &result)
 }
 
 /// `PUT /v1/job/ID/revert`.
@@ -109,8 +109,8 @@ pub async fn revert(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
     if let Some(earlier) = app.server()?.state().job_version(&request.namespace, id, request.job_version) {
         authorize_job(&req.access, &spec::Job::from(&**earlier), &[Capability::RevertJob])?;
     }
-    let (index, done) = jobs::revert(app.server()?, &caller, request).await?;
-    response::written_with_meta(&req, index, &done)
+    let (index, result) = jobs::revert(app.server()?, &caller, request).await?;
+    response::written_with_meta(&req, index, &result)
 }
 
 /// `PUT /v1/job/ID/stable`.
@@ -162,8 +162,8 @@ pub async fn dispatch_payload(app: &App, mut req: ApiRequest, id: &str) -> ApiRe
 
 async fn launch(app: &App, req: &ApiRequest, request: JobDispatchRequest) -> ApiResult {
     let (caller, token) = (app.caller(req)?, req.text("idempotency_token"));
-    let (index, done) = jobs::dispatch(app.server()?, &caller, &req.namespace(), request, token).await?;
-    response::written_with(req, index, &done)
+    let (index, result) = jobs::dispatch(app.server()?, &caller, &req.namespace(), request, token).await?;
+    response::written_with_index(req, index, &result)
 }
 
 /// `PUT /v1/job/ID/periodic/force`.

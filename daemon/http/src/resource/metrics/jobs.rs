@@ -27,11 +27,11 @@ pub(super) fn read(state: &State) -> Vec<Gauge> {
         ("nomad.nomad.job_status.running", count(JobStatus::Running)),
         ("nomad.nomad.job_status.dead", count(JobStatus::Dead)),
     ];
-    let mut read = Vec::from(gauges(&Labels::default(), by_status));
+    let mut samples = Vec::from(gauges(&Labels::default(), by_status));
     let reported = state.jobs().filter(|job| is_reported(job.status, live, dead));
     let summaries = reported.filter_map(|job| state.job_summary(&job.namespace, &job.id));
-    read.extend(summaries.flat_map(|summary| of_groups(summary)));
-    read
+    samples.extend(summaries.flat_map(|summary| group_gauges(summary)));
+    samples
 }
 
 /// Whether a job's groups get their own series, given the number of groups of live and dead jobs. Dead jobs are dropped
@@ -40,14 +40,14 @@ fn is_reported(status: JobStatus, live: usize, dead: usize) -> bool {
     live + dead <= MAX_GROUPS || status != JobStatus::Dead && live <= MAX_GROUPS
 }
 
-fn of_groups(summary: &JobSummary) -> impl Iterator<Item = Gauge> {
+fn group_gauges(summary: &JobSummary) -> impl Iterator<Item = Gauge> {
     summary.summary.iter().flat_map(move |(group, counts)| {
         let mut labels = vec![
             ("job", summary.job_id.clone()),
             ("task_group", group.clone()),
             ("namespace", summary.namespace.clone()),
         ];
-        labels.extend(origin(&summary.job_id).into_iter().flatten());
+        labels.extend(parent_labels(&summary.job_id).into_iter().flatten());
         gauges(
             &Arc::new(labels),
             [
@@ -64,12 +64,12 @@ fn of_groups(summary: &JobSummary) -> impl Iterator<Item = Gauge> {
 }
 
 /// The labels for the parent of a dispatched or periodic job, parsed from its ID.
-fn origin(id: &str) -> Option<[(&'static str, Text); 2]> {
-    let cut = |mark: &str, name: &'static str| {
-        let (parent, own) = id.split_once(mark)?;
-        Some([("parent_id", Text::from(parent)), (name, Text::from(own))])
+fn parent_labels(id: &str) -> Option<[(&'static str, Text); 2]> {
+    let split_at_marker = |marker: &str, name: &'static str| {
+        let (parent, child_id) = id.split_once(marker)?;
+        Some([("parent_id", Text::from(parent)), (name, Text::from(child_id))])
     };
-    cut("/dispatch-", "dispatch_id").or_else(|| cut("/periodic-", "periodic_id"))
+    split_at_marker("/dispatch-", "dispatch_id").or_else(|| split_at_marker("/periodic-", "periodic_id"))
 }
 
 #[cfg(test)]
@@ -95,11 +95,11 @@ mod tests {
             summary: BTreeMap::from([("g".into(), counts)]),
             ..JobSummary::default()
         };
-        let read: Vec<Gauge> = of_groups(&summary).collect();
-        let running = read.iter().find(|gauge| gauge.name == "nomad.nomad.job_summary.running");
+        let samples: Vec<Gauge> = group_gauges(&summary).collect();
+        let running = samples.iter().find(|gauge| gauge.name == "nomad.nomad.job_summary.running");
         let labels = ["etl/dispatch-17", "g", "default", "etl", "17"];
         let names = ["job", "task_group", "namespace", "parent_id", "dispatch_id"];
         let expected: Vec<(&str, Text)> = names.into_iter().zip(labels.map(Text::from)).collect();
-        assert_eq!((read.len(), running.map(|gauge| (gauge.value, &*gauge.labels))), (7, Some((3.0, &expected))));
+        assert_eq!((samples.len(), running.map(|gauge| (gauge.value, &*gauge.labels))), (7, Some((3.0, &expected))));
     }
 }

@@ -17,12 +17,12 @@ const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Samples the node gauges that the configuration enables.
 pub(super) async fn read(app: &App, client: &Client) -> Vec<Gauge> {
     let node = client.node();
-    let labels = of_node(&node);
-    let mut read = Vec::new();
+    let labels = node_labels(&node);
+    let mut samples = Vec::new();
     if app.info.node_metrics {
-        read.extend(of_host(&client.stats().await, &labels));
+        samples.extend(host_gauges(&client.stats().await, &labels));
     }
-    let until = Instant::now() + STATS_TIMEOUT;
+    let deadline = Instant::now() + STATS_TIMEOUT;
     let [mut pending, mut running, mut terminal] = [0_u32; 3];
     let mut sum = Footprint::default();
     for assigned in client.assigned() {
@@ -45,7 +45,7 @@ pub(super) async fn read(app: &App, client: &Client) -> Vec<Gauge> {
         sum.disk_mb += footprint.disk_mb;
         if app.info.allocation_metrics
             && status == ClientStatus::Running
-            && let Ok(Ok(usage)) = tokio::time::timeout_at(until, client.allocation_stats(allocation.id, None)).await
+            && let Ok(Ok(usage)) = tokio::time::timeout_at(deadline, client.allocation_stats(allocation.id, None)).await
         {
             for (task, usage) in &usage.tasks {
                 let Some(usage) = &usage.resource_usage else { continue };
@@ -56,11 +56,11 @@ pub(super) async fn read(app: &App, client: &Client) -> Vec<Gauge> {
                     ("task", task.into()),
                     ("task_group", allocation.task_group.clone()),
                 ]);
-                read.extend(of_task(usage, resources.tasks.get(task.as_str()), &labels));
+                samples.extend(task_gauges(usage, resources.tasks.get(task.as_str()), &labels));
             }
         }
     }
-    read.extend(gauges(
+    samples.extend(gauges(
         &labels,
         [
             ("nomad.client.allocations.pending", pending.into()),
@@ -68,12 +68,12 @@ pub(super) async fn read(app: &App, client: &Client) -> Vec<Gauge> {
             ("nomad.client.allocations.terminal", terminal.into()),
         ],
     ));
-    read.extend(of_resources(&Capacity::of(&node), &sum, &labels));
-    read
+    samples.extend(resource_gauges(&Capacity::of(&node), &sum, &labels));
+    samples
 }
 
 /// The labels of all node gauges. Eligibility is missing because only servers know it.
-fn of_node(node: &Node) -> Labels {
+fn node_labels(node: &Node) -> Labels {
     let class = if node.node_class.is_empty() { "none".into() } else { node.node_class.clone() };
     Arc::new(vec![
         ("datacenter", node.datacenter.clone()),
@@ -85,29 +85,29 @@ fn of_node(node: &Node) -> Labels {
 }
 
 /// Returns the labels with one more added.
-fn with(labels: &Labels, name: &'static str, value: &str) -> Labels {
+fn with_label(labels: &Labels, name: &'static str, value: &str) -> Labels {
     Arc::new(labels.iter().cloned().chain([(name, value.into())]).collect())
 }
 
-fn of_resources(has: &Capacity, held: &Footprint, labels: &Labels) -> [Gauge; 7] {
+fn resource_gauges(capacity: &Capacity, allocated: &Footprint, labels: &Labels) -> [Gauge; 7] {
     gauges(
         labels,
         [
-            ("nomad.client.allocated.cpu", held.cpu_shares as f64),
-            ("nomad.client.allocated.memory", held.memory_mb as f64),
-            ("nomad.client.allocated.max_memory", held.memory_max_mb as f64),
-            ("nomad.client.allocated.disk", held.disk_mb as f64),
-            ("nomad.client.unallocated.cpu", (has.cpu_shares - held.cpu_shares) as f64),
-            ("nomad.client.unallocated.memory", (has.memory_mb - held.memory_mb) as f64),
-            ("nomad.client.unallocated.disk", (has.disk_mb - held.disk_mb) as f64),
+            ("nomad.client.allocated.cpu", allocated.cpu_shares as f64),
+            ("nomad.client.allocated.memory", allocated.memory_mb as f64),
+            ("nomad.client.allocated.max_memory", allocated.memory_max_mb as f64),
+            ("nomad.client.allocated.disk", allocated.disk_mb as f64),
+            ("nomad.client.unallocated.cpu", (capacity.cpu_shares - allocated.cpu_shares) as f64),
+            ("nomad.client.unallocated.memory", (capacity.memory_mb - allocated.memory_mb) as f64),
+            ("nomad.client.unallocated.disk", (capacity.disk_mb - allocated.disk_mb) as f64),
         ],
     )
 }
 
-fn of_host(stats: &HostStats, labels: &Labels) -> Vec<Gauge> {
-    let mut read = Vec::from(gauges(labels, [("nomad.client.uptime", stats.uptime as f64)]));
+fn host_gauges(stats: &HostStats, labels: &Labels) -> Vec<Gauge> {
+    let mut samples = Vec::from(gauges(labels, [("nomad.client.uptime", stats.uptime as f64)]));
     if let Some(memory) = &stats.memory {
-        read.extend(gauges(
+        samples.extend(gauges(
             labels,
             [
                 ("nomad.client.host.memory.total", memory.total as f64),
@@ -118,8 +118,8 @@ fn of_host(stats: &HostStats, labels: &Labels) -> Vec<Gauge> {
         ));
     }
     for core in &stats.cpu {
-        read.extend(gauges(
-            &with(labels, "cpu", &core.cpu),
+        samples.extend(gauges(
+            &with_label(labels, "cpu", &core.cpu),
             [
                 ("nomad.client.host.cpu.total", core.total_percent),
                 ("nomad.client.host.cpu.total_percent", core.total_percent),
@@ -131,8 +131,8 @@ fn of_host(stats: &HostStats, labels: &Labels) -> Vec<Gauge> {
         ));
     }
     for disk in &stats.disk_stats {
-        read.extend(gauges(
-            &with(labels, "disk", &disk.device),
+        samples.extend(gauges(
+            &with_label(labels, "disk", &disk.device),
             [
                 ("nomad.client.host.disk.size", disk.size as f64),
                 ("nomad.client.host.disk.used", disk.used as f64),
@@ -142,28 +142,28 @@ fn of_host(stats: &HostStats, labels: &Labels) -> Vec<Gauge> {
             ],
         ));
     }
-    read
+    samples
 }
 
 /// A task's usage gauges. Memory includes only what this host measures.
-fn of_task(usage: &ResourceUsage, held: Option<&AllocatedTaskResources>, labels: &Labels) -> Vec<Gauge> {
-    let mut read = Vec::new();
-    if let Some(held) = held {
-        read.extend(gauges(
+fn task_gauges(usage: &ResourceUsage, allocated: Option<&AllocatedTaskResources>, labels: &Labels) -> Vec<Gauge> {
+    let mut samples = Vec::new();
+    if let Some(allocated) = allocated {
+        samples.extend(gauges(
             labels,
             [
-                ("nomad.client.allocs.cpu.allocated", held.cpu.cpu_shares as f64),
+                ("nomad.client.allocs.cpu.allocated", allocated.cpu.cpu_shares as f64),
                 // In bytes, like all task memory gauges.
-                ("nomad.client.allocs.memory.allocated", (held.memory.memory_mb << 20) as f64),
+                ("nomad.client.allocs.memory.allocated", (allocated.memory.memory_mb << 20) as f64),
             ],
         ));
-        if held.memory.memory_max_mb > 0 {
-            let most = (held.memory.memory_max_mb << 20) as f64;
-            read.extend(gauges(labels, [("nomad.client.allocs.memory.max_allocated", most)]));
+        if allocated.memory.memory_max_mb > 0 {
+            let max_bytes = (allocated.memory.memory_max_mb << 20) as f64;
+            samples.extend(gauges(labels, [("nomad.client.allocs.memory.max_allocated", max_bytes)]));
         }
     }
     if let Some(cpu) = &usage.cpu_stats {
-        read.extend(gauges(
+        samples.extend(gauges(
             labels,
             [
                 ("nomad.client.allocs.cpu.total_percent", cpu.percent),
@@ -184,10 +184,11 @@ fn of_task(usage: &ResourceUsage, held: Option<&AllocatedTaskResources>, labels:
             ("Max Usage", "nomad.client.allocs.memory.max_usage", memory.max_usage),
             ("Kernel Usage", "nomad.client.allocs.memory.kernel_usage", memory.kernel_usage),
         ];
-        let measured = measures.into_iter().filter(|(word, ..)| memory.measured.iter().any(|known| known == word));
-        read.extend(measured.flat_map(|(_, name, bytes)| gauges(labels, [(name, bytes as f64)])));
+        let measured =
+            measures.into_iter().filter(|(measure, ..)| memory.measured.iter().any(|known| known == measure));
+        samples.extend(measured.flat_map(|(_, name, bytes)| gauges(labels, [(name, bytes as f64)])));
     }
-    read
+    samples
 }
 
 #[cfg(test)]
@@ -197,8 +198,8 @@ mod tests {
     use super::*;
 
     /// The value of the only gauge of a name, with its last label.
-    fn one<'a>(read: &'a [Gauge], name: &str) -> Option<(f64, &'a str)> {
-        let mut named = read.iter().filter(|gauge| gauge.name == name);
+    fn only_gauge<'a>(samples: &'a [Gauge], name: &str) -> Option<(f64, &'a str)> {
+        let mut named = samples.iter().filter(|gauge| gauge.name == name);
         let found =
             named.next().map(|gauge| (gauge.value, gauge.labels.last().map_or("", |(_, value)| value.as_str())));
         found.filter(|_| named.next().is_none())
@@ -206,7 +207,7 @@ mod tests {
 
     #[test]
     fn host_gauges_include_cores_and_disks() {
-        let labels = of_node(&Node { datacenter: "dc1".into(), ..Node::default() });
+        let labels = node_labels(&Node { datacenter: "dc1".into(), ..Node::default() });
         let stats = HostStats {
             uptime: 90,
             memory: Some(HostMemoryStats { total: 1 << 30, ..HostMemoryStats::default() }),
@@ -214,46 +215,52 @@ mod tests {
             disk_stats: vec![HostDiskStats { device: "/dev/vda".into(), size: 7, ..HostDiskStats::default() }],
             ..HostStats::default()
         };
-        let read = of_host(&stats, &labels);
-        assert_eq!(one(&read, "nomad.client.uptime").map(|(value, _)| value), Some(90.0));
-        assert_eq!(one(&read, "nomad.client.host.memory.total").map(|(value, _)| value), Some(f64::from(1 << 30)));
-        assert_eq!(one(&read, "nomad.client.host.cpu.idle"), Some((75.0, "cpu0")));
-        assert_eq!(one(&read, "nomad.client.host.disk.size"), Some((7.0, "/dev/vda")));
+        let samples = host_gauges(&stats, &labels);
+        assert_eq!(only_gauge(&samples, "nomad.client.uptime").map(|(value, _)| value), Some(90.0));
+        assert_eq!(
+            only_gauge(&samples, "nomad.client.host.memory.total").map(|(value, _)| value),
+            Some(f64::from(1 << 30))
+        );
+        assert_eq!(only_gauge(&samples, "nomad.client.host.cpu.idle"), Some((75.0, "cpu0")));
+        assert_eq!(only_gauge(&samples, "nomad.client.host.disk.size"), Some((7.0, "/dev/vda")));
         let first = [("datacenter", Text::from("dc1")), ("node_class", Text::from("none"))];
-        assert!(read.iter().all(|gauge| gauge.labels.starts_with(&first)));
+        assert!(samples.iter().all(|gauge| gauge.labels.starts_with(&first)));
     }
 
     #[test]
     fn task_gauges_include_limits_and_only_measured_values() {
-        let mut held = AllocatedTaskResources::default();
-        held.memory.memory_mb = 64;
+        let mut allocated = AllocatedTaskResources::default();
+        allocated.memory.memory_mb = 64;
         let usage = ResourceUsage {
             cpu_stats: Some(CpuStats { percent: 12.5, ..CpuStats::default() }),
             memory_stats: Some(MemoryStats { measured: vec!["RSS".into()], rss: 4096, ..MemoryStats::default() }),
             ..ResourceUsage::default()
         };
         let labels = Arc::new(vec![("task", "web".into())]);
-        let read = of_task(&usage, Some(&held), &labels);
+        let samples = task_gauges(&usage, Some(&allocated), &labels);
         for (name, value) in [
             ("nomad.client.allocs.cpu.total_percent", 12.5),
             ("nomad.client.allocs.memory.rss", 4096.0),
             ("nomad.client.allocs.memory.allocated", f64::from(64 << 20)),
         ] {
-            assert_eq!(one(&read, name), Some((value, "web")), "{name}");
+            assert_eq!(only_gauge(&samples, name), Some((value, "web")), "{name}");
         }
-        assert_eq!(one(&read, "nomad.client.allocs.memory.cache"), None);
-        assert_eq!(one(&read, "nomad.client.allocs.memory.max_allocated"), None);
-        held.memory.memory_max_mb = 128;
-        let read = of_task(&usage, Some(&held), &labels);
-        assert_eq!(one(&read, "nomad.client.allocs.memory.max_allocated"), Some((f64::from(128 << 20), "web")));
+        assert_eq!(only_gauge(&samples, "nomad.client.allocs.memory.cache"), None);
+        assert_eq!(only_gauge(&samples, "nomad.client.allocs.memory.max_allocated"), None);
+        allocated.memory.memory_max_mb = 128;
+        let samples = task_gauges(&usage, Some(&allocated), &labels);
+        assert_eq!(
+            only_gauge(&samples, "nomad.client.allocs.memory.max_allocated"),
+            Some((f64::from(128 << 20), "web"))
+        );
     }
 
     #[test]
     fn allocated_resources_are_subtracted_from_unallocated() {
-        let has = Capacity { cpu_shares: 1000, memory_mb: 512, ..Capacity::default() };
-        let held = Footprint { cpu_shares: 100, memory_mb: 128, ..Footprint::default() };
-        let read = of_resources(&has, &held, &Labels::default());
-        assert_eq!(one(&read, "nomad.client.allocated.cpu"), Some((100.0, "")));
-        assert_eq!(one(&read, "nomad.client.unallocated.memory"), Some((384.0, "")));
+        let capacity = Capacity { cpu_shares: 1000, memory_mb: 512, ..Capacity::default() };
+        let allocated = Footprint { cpu_shares: 100, memory_mb: 128, ..Footprint::default() };
+        let samples = resource_gauges(&capacity, &allocated, &Labels::default());
+        assert_eq!(only_gauge(&samples, "nomad.client.allocated.cpu"), Some((100.0, "")));
+        assert_eq!(only_gauge(&samples, "nomad.client.unallocated.memory"), Some((384.0, "")));
     }
 }

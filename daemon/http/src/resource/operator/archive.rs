@@ -45,11 +45,12 @@ impl Write for Writer {
 
 /// Creates a temporary file, and returns a handle for reading and a writer that fills it.
 pub async fn writer(app: &App) -> Result<(File, Writer), ApiError> {
-    let made = app.runtime.pool.run(|| {
+    let created = app.runtime.pool.run(|| {
         let file = tempfile::tempfile()?;
         Ok::<_, std::io::Error>((file.try_clone()?, Writer(Arc::new(Mutex::new((file, Sha256::new()))))))
     });
-    made.await
+    created
+        .await
         .map_err(ApiError::internal)?
         .map_err(|error| ApiError::internal(format!("cannot create a temporary file: {error}")))
 }
@@ -58,7 +59,7 @@ pub async fn writer(app: &App) -> Result<(File, Writer), ApiError> {
 pub fn stream(mut file: File) -> Result<Body, ApiError> {
     // The writer shares the file offset, which is now at the end.
     file.rewind().map_err(ApiError::internal)?;
-    let pieces = futures_util::stream::unfold(Some(file), |file| async move {
+    let chunks = futures_util::stream::unfold(Some(file), |file| async move {
         let mut file = file?;
         let read = tokio::task::spawn_blocking(move || {
             let mut bytes = vec![0; CHUNK];
@@ -73,7 +74,7 @@ pub fn stream(mut file: File) -> Result<Body, ApiError> {
             Err(error) => Some((Err(std::io::Error::other(error)), None)),
         }
     });
-    Ok(Body::from_stream(pieces.fuse()))
+    Ok(Body::from_stream(chunks.fuse()))
 }
 
 /// Saves the request body to a temporary file, positioned at its start.

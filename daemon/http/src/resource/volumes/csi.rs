@@ -19,7 +19,7 @@ use crate::{blocking, ids};
 const TABLES: &[Table] = &[Table::CsiVolumes, Table::Nodes, Table::Jobs];
 
 pub(super) async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    let paging = Paging::of(&req)?;
+    let paging = Paging::from_request(&req)?;
     blocking::list(app, &req, "csi-volumes", TABLES, |state| {
         let (plugins, node) = (state.csi_plugins(), req.text("node_id"));
         let listed = state.csi_volumes().filter(|stored| {
@@ -59,11 +59,11 @@ pub async fn one(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.must_get()?;
     let (meta, state) = blocking::changed(app, &req, TABLES).await?;
     let found = csi::read(server, &state, &namespace, id)?;
-    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("volume not found").of(&meta))?)
+    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("volume not found").with_meta(&meta))?)
 }
 
 pub(super) async fn register(app: &App, mut req: ApiRequest) -> ApiResult {
-    let volumes = written_volumes(&mut req).await?;
+    let volumes = read_volumes_body(&mut req).await?;
     let index = csi::register(app.server()?, &app.caller(&req)?, volumes.clone()).await?;
     let server = app.server()?;
     let state = server.state();
@@ -76,7 +76,7 @@ pub(super) async fn register(app: &App, mut req: ApiRequest) -> ApiResult {
 /// `PUT /v1/volume/csi/ID/create`.
 pub async fn create(app: &App, mut req: ApiRequest, _id: &str) -> ApiResult {
     req.must_put()?;
-    let volumes = written_volumes(&mut req).await?;
+    let volumes = read_volumes_body(&mut req).await?;
     let (index, volumes) = csi::create(app.server()?, &app.caller(&req)?, volumes).await?;
     response::written_with_meta(&req, index, &CSIVolumesRequest { volumes, ..Default::default() })
 }
@@ -137,11 +137,11 @@ pub async fn snapshots(app: &App, mut req: ApiRequest) -> ApiResult {
 /// Nomad's clients expect the headers of a read even where the state is not the source.
 fn read_from_plugin(app: &App, req: &ApiRequest, body: &impl serde::Serialize) -> ApiResult {
     let server = app.server()?;
-    response::read(req, &response::Meta::of(server, req, server.state().index()), body)
+    response::read(req, &response::Meta::new(server, req, server.state().index()), body)
 }
 
 /// The volumes of a request, each with its namespace and with the secrets of the header.
-async fn written_volumes(req: &mut ApiRequest) -> Result<Vec<CSIVolume>, ApiError> {
+async fn read_volumes_body(req: &mut ApiRequest) -> Result<Vec<CSIVolume>, ApiError> {
     require_plugin(req)?;
     let secrets = secrets(req)?;
     let CSIVolumesRequest { mut volumes, .. } = req.json().await?;

@@ -21,7 +21,7 @@ use crate::route::AnyOf;
 const TABLES: &[Table] = &[Table::HostVolumes, Table::Nodes];
 
 pub(super) async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    let paging = Paging::of(&req)?;
+    let paging = Paging::from_request(&req)?;
     blocking::list(app, &req, "host-volumes", TABLES, |state| {
         let listed = state.host_volumes().filter(|stored| {
             [&stored.volume.id, &stored.volume.name].iter().any(|key| is_listed(&req, &stored.volume.namespace, key))
@@ -54,34 +54,34 @@ pub async fn one(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.must_get()?;
     let (meta, state) = blocking::changed(app, &req, TABLES).await?;
     let found = state.host_volume(&req.namespace(), id).map(|stored| state.host_volume_view(stored));
-    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("volume not found").of(&meta))?)
+    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("volume not found").with_meta(&meta))?)
 }
 
 /// `PUT /v1/volume/host/create`.
 pub async fn create(app: &App, mut req: ApiRequest) -> ApiResult {
-    let volume = written_volume(&mut req, &[Capability::HostVolumeCreate]).await?;
+    let volume = read_volume_body(&mut req, &[Capability::HostVolumeCreate]).await?;
     let (index, volume) = host::create(app.server()?, &app.caller(&req)?, volume).await?;
-    response::written_with(&req, index, &HostVolumeRequest { volume: Some(volume), ..Default::default() })
+    response::written_with_index(&req, index, &HostVolumeRequest { volume: Some(volume), ..Default::default() })
 }
 
 /// `PUT /v1/volume/host/register`.
 pub async fn register(app: &App, mut req: ApiRequest) -> ApiResult {
-    let volume = written_volume(&mut req, &[Capability::HostVolumeRegister]).await?;
+    let volume = read_volume_body(&mut req, &[Capability::HostVolumeRegister]).await?;
     let (index, volume) = host::register(app.server()?, &app.caller(&req)?, volume).await?;
-    response::written_with(&req, index, &HostVolumeRequest { volume: Some(volume), ..Default::default() })
+    response::written_with_index(&req, index, &HostVolumeRequest { volume: Some(volume), ..Default::default() })
 }
 
 /// `DELETE /v1/volume/host/ID/delete`.
 pub async fn delete(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     must_delete(&req)?;
     let index = host::delete(app.server()?, &app.caller(&req)?, &req.namespace(), id, force(&req)?).await?;
-    response::written_with(&req, index, &json!({}))
+    response::written_with_index(&req, index, &json!({}))
 }
 
 /// `GET /v1/volumes/claims`.
 pub async fn claims(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
-    let paging = Paging::of(&req)?;
+    let paging = Paging::from_request(&req)?;
     blocking::list(app, &req, "volume-claims", &[Table::StickyClaims], |state| {
         let listed = state.sticky_claims().filter(|claim| {
             is_listed(&req, &claim.namespace, &claim.id)
@@ -108,10 +108,10 @@ pub async fn claims(app: &App, req: ApiRequest) -> ApiResult {
 pub async fn delete_claim(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     must_delete(&req)?;
     let index = host::delete_claim(app.server()?, &app.caller(&req)?, &req.namespace(), id).await?;
-    response::written_with(&req, index, &json!({}))
+    response::written_with_index(&req, index, &json!({}))
 }
 
-async fn written_volume(req: &mut ApiRequest, capabilities: AnyOf) -> Result<HostVolume, ApiError> {
+async fn read_volume_body(req: &mut ApiRequest, capabilities: AnyOf) -> Result<HostVolume, ApiError> {
     req.must_put()?;
     let request: HostVolumeRequest = req.json().await?;
     let mut volume = request.volume.ok_or_else(|| ApiError::bad_request("missing volume definition"))?;

@@ -35,7 +35,7 @@ pub async fn one(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     }
     req.must_get()?;
     let (meta, state) = blocking::changed(app, &req, TABLES).await?;
-    let mut plugin = state.csi_plugin(id).ok_or_else(|| ApiError::not_found("plugin not found").of(&meta))?;
+    let mut plugin = state.csi_plugin(id).ok_or_else(|| ApiError::not_found("plugin not found").with_meta(&meta))?;
     plugin
         .allocations
         .retain(|allocation| req.access.allows(&allocation.namespace, &[nomadd_acl::Capability::ReadJob]));

@@ -78,16 +78,18 @@ fn parse_url(call: &Call<'_>) -> CallResult {
 fn join_url(call: &Call<'_>) -> CallResult {
     let map = call.map(0)?;
     let part = |name: &str| map.get(name).map(|value| value.to_string()).unwrap_or_default();
-    let around =
+    let wrap_non_empty =
         |before: &str, text: String, after: &str| if text.is_empty() { text } else { format!("{before}{text}{after}") };
     let escaped = |name: &str| utf8_percent_encode(&part(name), ESCAPED).to_string();
-    let (scheme, path) = (around("", part("scheme"), ":"), escaped("path"));
-    let authority = around("", part("userinfo"), "@") + &part("host");
+    let (scheme, path) = (wrap_non_empty("", part("scheme"), ":"), escaped("path"));
+    let authority = wrap_non_empty("", part("userinfo"), "@") + &part("host");
     let middle = match part("opaque") {
         opaque if !opaque.is_empty() => opaque,
         _ if authority.is_empty() && (scheme.is_empty() || path.is_empty()) => path,
         _ if path.is_empty() || path.starts_with('/') => format!("//{authority}{path}"),
         _ => format!("//{authority}/{path}"),
     };
-    Ok([scheme, middle, around("?", part("query"), ""), around("#", escaped("fragment"), "")].concat().into())
+    Ok([scheme, middle, wrap_non_empty("?", part("query"), ""), wrap_non_empty("#", escaped("fragment"), "")]
+        .concat()
+        .into())
 }

@@ -39,7 +39,7 @@ pub(in crate::functions) fn method(receiver: &Value, name: &str, call: &Call<'_>
         _ => return None,
     };
     let other = parse(&call.value(0).to_string());
-    Some(parse(&receiver.to_string()).and_then(|own| Ok(result(own.cmp_precedence(&other?) as i64))))
+    Some(parse(&receiver.to_string()).and_then(|version| Ok(result(version.cmp_precedence(&other?) as i64))))
 }
 
 /// Accepts a leading `v`, and fills in a missing minor or patch number.
