@@ -15,12 +15,12 @@ const MIN_PLUGIN_VERSION: &str = ">= 0.4.0";
 /// Adds the implied constraints that are not already present.
 pub(crate) fn add_constraints(job: &mut Job) {
     for group in &mut job.task_groups {
-        let (services, checks) = of_nomad(group);
+        let (services, checks) = uses_nomad_services(group);
         if services {
-            add_unless_named(group, "${attr.nomad.service_discovery}", "=", "true");
+            add_unless_constrained(group, "${attr.nomad.service_discovery}", "=", "true");
         }
         if checks {
-            add_unless_named(group, "${attr.nomad.version}", "semver", ">= 1.4.0");
+            add_unless_constrained(group, "${attr.nomad.version}", "semver", ">= 1.4.0");
         }
         if services_of(group).any(|service| service.provider == "consul") {
             group.constraints.retain(|constraint| !is_added_for_consul(constraint));
@@ -36,7 +36,7 @@ pub(crate) fn add_constraints(job: &mut Job) {
             .iter()
             .any(|task| task.vault.as_ref().is_some_and(|vault| matches!(&*vault.cluster, "" | "default")))
         {
-            add_unless_named(group, "${attr.vault.version}", "semver", ">= 0.6.1");
+            add_unless_constrained(group, "${attr.vault.version}", "semver", ">= 0.6.1");
         }
         if needs_bridge(group) {
             for plugin in BRIDGE_PLUGINS {
@@ -51,9 +51,9 @@ pub(crate) fn add_constraints(job: &mut Job) {
 
 /// Whether the group uses bridge mode, or uses host mode and has a container that will be put on the bridge.
 fn needs_bridge(group: &TaskGroup) -> bool {
-    let in_hosts = group.networks.first().is_none_or(|network| matches!(network.mode.as_str(), "" | "host"));
+    let is_host_mode = group.networks.first().is_none_or(|network| matches!(network.mode.as_str(), "" | "host"));
     group.networks.iter().any(|network| network.mode == "bridge")
-        || in_hosts && group.tasks.iter().any(|task| is_container_on_bridge(group, task))
+        || is_host_mode && group.tasks.iter().any(|task| is_container_on_bridge(group, task))
 }
 
 /// Whether a container will get a bridge network: the job requests one, the container modifies its network, or one of
@@ -75,13 +75,13 @@ fn is_container_on_bridge(group: &TaskGroup, task: &Task) -> bool {
     let mapped = |label: &str| maps.iter().find_map(|map| map.get(label));
     let listed = task.config.get("ports").and_then(Value::as_array);
     let is_listed = |label: &str| listed.is_some_and(|labels| labels.iter().any(|listed| listed == label));
-    let is_moved = |port: &Port| match mapped(&port.label) {
+    let is_remapped = |port: &Port| match mapped(&port.label) {
         Some(inside) => inside.as_i64().or_else(|| inside.as_str()?.parse().ok()).is_some_and(|to| to != port.value),
         None => port.to > 0 && port.to != port.value,
     };
     let shared = group.networks.iter().flat_map(ports);
     let shared = shared.filter(|port| is_listed(&port.label) || mapped(&port.label).is_some());
-    task.resources.networks.iter().flat_map(ports).chain(shared).any(is_moved)
+    task.resources.networks.iter().flat_map(ports).chain(shared).any(is_remapped)
 }
 
 fn ports(network: &NetworkResource) -> impl Iterator<Item = &Port> {
@@ -99,9 +99,9 @@ fn is_added_for_consul(constraint: &Constraint) -> bool {
 }
 
 /// Whether the group has services of provider `nomad`, and whether any of them has checks.
-fn of_nomad(group: &TaskGroup) -> (bool, bool) {
-    let own: Vec<_> = services_of(group).filter(|service| service.provider == "nomad").collect();
-    (!own.is_empty(), own.iter().any(|service| !service.checks.is_empty()))
+fn uses_nomad_services(group: &TaskGroup) -> (bool, bool) {
+    let services: Vec<_> = services_of(group).filter(|service| service.provider == "nomad").collect();
+    (!services.is_empty(), services.iter().any(|service| !service.checks.is_empty()))
 }
 
 fn constraint(left: &str, operand: &str, right: &str) -> Constraint {
@@ -109,7 +109,7 @@ fn constraint(left: &str, operand: &str, right: &str) -> Constraint {
 }
 
 /// Adds a constraint, unless the job has its own on the same attribute.
-fn add_unless_named(group: &mut TaskGroup, left: &str, operand: &str, right: &str) {
+fn add_unless_constrained(group: &mut TaskGroup, left: &str, operand: &str, right: &str) {
     if group.constraints.iter().all(|existing| existing.l_target != left) {
         group.constraints.push(constraint(left, operand, right));
     }

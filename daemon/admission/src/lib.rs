@@ -144,13 +144,13 @@ impl std::fmt::Display for AdmissionError {
 impl std::error::Error for AdmissionError {}
 
 /// Admits a submitted job, or returns all of its errors.
-pub fn admit(written: spec::Job, context: &AdmissionContext<'_>) -> Result<Admitted, AdmissionError> {
-    if let Err(long) = written.check_names() {
-        return Err(AdmissionError { errors: vec![long.to_string()], warnings: Vec::new() });
+pub fn admit(submitted: spec::Job, context: &AdmissionContext<'_>) -> Result<Admitted, AdmissionError> {
+    if let Err(error) = submitted.check_names() {
+        return Err(AdmissionError { errors: vec![error.to_string()], warnings: Vec::new() });
     }
-    let (mut job, unknown_type) = canonical(written, context);
-    if let Err(long) = constraint::check_patterns(&job) {
-        return Err(AdmissionError { errors: vec![long], warnings: Vec::new() });
+    let (mut job, unknown_type) = canonical(submitted, context);
+    if let Err(error) = constraint::check_patterns(&job) {
+        return Err(AdmissionError { errors: vec![error], warnings: Vec::new() });
     }
     let mut problems = Problems::default();
     problems.extend(job::check(&job, unknown_type.as_deref(), context));
@@ -168,8 +168,8 @@ pub fn admit(written: spec::Job, context: &AdmissionContext<'_>) -> Result<Admit
 
 /// Canonicalizes a job. If its type is invalid, returns that type and treats the job as a batch job, so that the rest
 /// can still be checked.
-fn canonical(written: spec::Job, context: &AdmissionContext<'_>) -> (Job, Option<String>) {
-    let namespace = written.namespace.as_deref().filter(|name| !name.is_empty()).unwrap_or(context.namespace);
+fn canonical(submitted: spec::Job, context: &AdmissionContext<'_>) -> (Job, Option<String>) {
+    let namespace = submitted.namespace.as_deref().filter(|name| !name.is_empty()).unwrap_or(context.namespace);
     let node_pool = context
         .scope
         .namespace(namespace)
@@ -183,12 +183,12 @@ fn canonical(written: spec::Job, context: &AdmissionContext<'_>) -> (Job, Option
         node_pool: node_pool.into(),
         priority: context.limits.default_priority,
     };
-    let unknown = written.kind.as_deref().is_some_and(|kind| kind.parse::<JobType>().is_err());
-    let spare = unknown.then(|| spec::Job { kind: Some("batch".into()), ..written.clone() });
-    match canonicalize(written, &settings) {
+    let unknown = submitted.kind.as_deref().is_some_and(|kind| kind.parse::<JobType>().is_err());
+    let fallback = unknown.then(|| spec::Job { kind: Some("batch".into()), ..submitted.clone() });
+    match canonicalize(submitted, &settings) {
         Ok(job) => (job, None),
         Err(CanonicalizeError::JobType(kind)) => {
-            (canonicalize(spare.unwrap_or_default(), &settings).unwrap_or_default(), Some(kind))
+            (canonicalize(fallback.unwrap_or_default(), &settings).unwrap_or_default(), Some(kind))
         }
     }
 }

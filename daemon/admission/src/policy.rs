@@ -45,32 +45,32 @@ pub(crate) fn reschedule(policy: &ReschedulePolicy) -> Problems {
             ));
         }
     }
-    let mut delays_make_sense = true;
-    let mut delays = |text: String| {
+    let mut delays_are_valid = true;
+    let mut push_delay_error = |text: String| {
         problems.push(text);
-        delays_make_sense = false;
+        delays_are_valid = false;
     };
     if *delay < MIN_RESCHEDULE_DELAY {
-        delays(format!("Delay cannot be less than {MIN_RESCHEDULE_DELAY} (got {delay})"));
+        push_delay_error(format!("Delay cannot be less than {MIN_RESCHEDULE_DELAY} (got {delay})"));
     }
     if !matches!(delay_function.as_str(), "constant" | "exponential" | "fibonacci") {
-        delays(format!(
+        push_delay_error(format!(
             "Invalid delay function {delay_function:?}, must be one of [\"constant\" \"exponential\" \"fibonacci\"]"
         ));
     }
     if delay_function != "constant" {
         if *max_delay < MIN_RESCHEDULE_DELAY {
-            delays(format!("Max Delay cannot be less than {MIN_RESCHEDULE_DELAY} (got {max_delay})"));
+            push_delay_error(format!("Max Delay cannot be less than {MIN_RESCHEDULE_DELAY} (got {max_delay})"));
         }
         if max_delay < delay {
-            delays(format!("Max Delay cannot be less than Delay {delay} (got {max_delay})"));
+            push_delay_error(format!("Max Delay cannot be less than Delay {delay} (got {max_delay})"));
         }
     }
     if !unlimited {
         if *interval < MIN_RESCHEDULE_INTERVAL {
             problems.push(format!("Interval cannot be less than {MIN_RESCHEDULE_INTERVAL} (got {interval})"));
         }
-        if delays_make_sense {
+        if delays_are_valid {
             problems.extend(attempts_fit(policy));
         }
     }
@@ -108,10 +108,11 @@ fn attempts_fit(policy: &ReschedulePolicy) -> Problems {
     if possible >= *attempts {
         return problems;
     }
-    let most = if delay_function == "constant" { String::new() } else { format!(", and max delay {max_delay}") };
-    let and = if most.is_empty() { " and" } else { "," };
+    let max_delay_text =
+        if delay_function == "constant" { String::new() } else { format!(", and max delay {max_delay}") };
+    let and = if max_delay_text.is_empty() { " and" } else { "," };
     problems.push(format!(
-        "Nomad can only make {possible} attempts in {interval} with initial delay {delay}{and} delay function {delay_function:?}{most}"
+        "Nomad can only make {possible} attempts in {interval} with initial delay {delay}{and} delay function {delay_function:?}{max_delay_text}"
     ));
     let seconds = needed.saturating_add(999_999_999) / 1_000_000_000;
     problems.push(format!(

@@ -11,8 +11,8 @@ impl Problems {
     }
 
     /// Adds an error if the condition is true.
-    pub(crate) fn push_if(&mut self, wrong: bool, text: &str) {
-        if wrong {
+    pub(crate) fn push_if(&mut self, condition: bool, text: &str) {
+        if condition {
             self.push(text);
         }
     }

@@ -33,9 +33,10 @@ fn allowed(job: &Job, namespace: &Namespace) -> Problems {
         }
         problems.extend(disallowed("task driver", drivers, enabled, &disabled, job));
         let modes = job.task_groups.iter().flat_map(|group| {
-            let own = group.networks.iter().map(|network| network.mode.as_str());
+            let network_modes = group.networks.iter().map(|network| network.mode.as_str());
             // A group without a network shares the host's.
-            own.chain(group.networks.is_empty().then_some("host"))
+            network_modes
+                .chain(group.networks.is_empty().then_some("host"))
                 .map(|mode| if mode.is_empty() { "host" } else { mode })
         });
         let (enabled, disabled) = (&capabilities.enabled_network_modes, &capabilities.disabled_network_modes);

@@ -46,7 +46,7 @@ pub(crate) fn of_group(group: &TaskGroup) -> Problems {
 pub(crate) fn of_task(task: &Task, group: &TaskGroup) -> Problems {
     let mut problems = Problems::default();
     let labels: BTreeSet<&str> = labels(&group.networks).chain(labels(&task.resources.networks)).collect();
-    let mut asked: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    let mut missing_ports: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     let mut seen = BTreeSet::new();
     for (index, service) in task.services.iter().enumerate() {
         let name = &service.name;
@@ -69,7 +69,7 @@ pub(crate) fn of_task(task: &Task, group: &TaskGroup) -> Problems {
             !port.is_empty() && !number && !labels.contains(port)
         };
         if unknown(&service.port_label, &service.address_mode) {
-            asked.entry(service.port_label.as_str()).or_default().insert(name);
+            missing_ports.entry(service.port_label.as_str()).or_default().insert(name);
         }
         let mut checks = BTreeSet::new();
         for check in &service.checks {
@@ -77,12 +77,12 @@ pub(crate) fn of_task(task: &Task, group: &TaskGroup) -> Problems {
                 problems.push(format!("check {:?} is duplicate", check.name));
             }
             if unknown(&check.port_label, &check.address_mode) && check.port_label.parse::<u16>().is_err() {
-                asked.entry(check.port_label.as_str()).or_default().insert(name);
+                missing_ports.entry(check.port_label.as_str()).or_default().insert(name);
             }
         }
         problems.extend(check_ports(service));
     }
-    for (port, services) in asked {
+    for (port, services) in missing_ports {
         let services: Vec<String> = services.into_iter().map(|name| format!("{name:?}")).collect();
         problems.push(format!("port label {port:?} referenced by services {} does not exist", services.join(", ")));
     }
@@ -138,13 +138,13 @@ fn check(service: &Service) -> Problems {
     for each in &service.checks {
         problems.nest(
             format_args!("Check {} invalid", each.name),
-            if provider == "nomad" { of_nomad(each) } else { of_consul(each) },
+            if provider == "nomad" { nomad_check(each) } else { consul_check(each) },
         );
     }
     problems
 }
 
-fn of_nomad(check: &ServiceCheck) -> Problems {
+fn nomad_check(check: &ServiceCheck) -> Problems {
     let mut problems = Problems::default();
     if !matches!(check.kind.as_str(), "http" | "tcp") {
         problems.push(format!("invalid check type ({:?}), must be one of tcp, http", check.kind));
@@ -162,11 +162,11 @@ fn of_nomad(check: &ServiceCheck) -> Problems {
             problems.push(format!("{name} may only be set for Consul service checks"));
         }
     }
-    problems.extend(of_any(check));
+    problems.extend(common_check(check));
     problems
 }
 
-fn of_consul(check: &ServiceCheck) -> Problems {
+fn consul_check(check: &ServiceCheck) -> Problems {
     let mut problems = Problems::default();
     match check.kind.as_str() {
         "http" | "tcp" | "grpc" => {}
@@ -185,11 +185,11 @@ fn of_consul(check: &ServiceCheck) -> Problems {
         check.expose && check.kind != "http" && check.kind != "grpc",
         "expose may only be set on HTTP or gRPC checks",
     );
-    problems.extend(of_any(check));
+    problems.extend(common_check(check));
     problems
 }
 
-fn of_any(check: &ServiceCheck) -> Problems {
+fn common_check(check: &ServiceCheck) -> Problems {
     let mut problems = Problems::default();
     if check.interval.0 == 0 {
         problems.push(format!("missing required value interval. Interval cannot be less than {MIN_INTERVAL}"));

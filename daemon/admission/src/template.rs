@@ -78,11 +78,11 @@ fn change_mode(template: &Template) -> Problems {
 
 /// Whether a path, taken from the task directory, climbs above the allocation directory. The node resolves links.
 pub(crate) fn escapes(path: &str) -> bool {
-    leaves(path, 1)
+    escapes_depth(path, 1)
 }
 
 /// Whether a path climbs more than `depth` levels above where it starts.
-pub(crate) fn leaves(path: &str, mut depth: usize) -> bool {
+pub(crate) fn escapes_depth(path: &str, mut depth: usize) -> bool {
     for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
         let Some(next) = (if part == ".." { depth.checked_sub(1) } else { Some(depth + 1) }) else { return true };
         depth = next;

@@ -9,9 +9,9 @@ use nomadd_model::{Job, NetworkResource, Service, Task, TaskGroup};
 use crate::problems::Problems;
 
 pub(crate) fn check(job: &Job) -> Problems {
-    let mut unsupported = Unsupported { place: String::new(), problems: Problems::default() };
-    unsupported.block_if(job.multiregion.is_some(), "multiregion");
-    unsupported.block_if(is_non_default(&job.consul_namespace), "consul_namespace");
+    let mut unsupported = Unsupported { location: String::new(), problems: Problems::default() };
+    unsupported.reject_if(job.multiregion.is_some(), "multiregion");
+    unsupported.reject_if(is_non_default(&job.consul_namespace), "consul_namespace");
     for group in &job.task_groups {
         unsupported.group(group);
     }
@@ -24,39 +24,39 @@ fn is_non_default(text: &str) -> bool {
 }
 
 struct Unsupported {
-    place: String,
+    location: String,
     problems: Problems,
 }
 
 impl Unsupported {
-    fn block_if(&mut self, written: bool, block: &str) {
-        if written {
-            let place = &self.place;
-            self.problems.push(format!("{place}{block} is not supported by this version of nomadd yet"));
+    fn reject_if(&mut self, is_set: bool, block: &str) {
+        if is_set {
+            let location = &self.location;
+            self.problems.push(format!("{location}{block} is not supported by this version of nomadd yet"));
         }
     }
 
     fn group(&mut self, group: &TaskGroup) {
-        self.place = format!("group {:?}: ", group.name);
+        self.location = format!("group {:?}: ", group.name);
         self.consul(group.consul.as_ref());
         for service in &group.services {
             self.service(service);
         }
         for task in &group.tasks {
-            self.place = format!("group {:?}, task {:?}: ", group.name, task.name);
+            self.location = format!("group {:?}, task {:?}: ", group.name, task.name);
             self.task(task);
         }
     }
 
     fn task(&mut self, task: &Task) {
         for mount in &task.volume_mounts {
-            self.block_if(!mount.se_linux_label.is_empty(), "selinux_label in a volume_mount");
+            self.reject_if(!mount.se_linux_label.is_empty(), "selinux_label in a volume_mount");
         }
-        self.block_if(task.schedule.is_some(), "schedule");
+        self.reject_if(task.schedule.is_some(), "schedule");
         // No agent fingerprints devices, so such a job would never be placed.
-        self.block_if(!task.resources.devices.is_empty(), "device in the resources block");
+        self.reject_if(!task.resources.devices.is_empty(), "device in the resources block");
         let numa = task.resources.numa.as_ref();
-        self.block_if(
+        self.reject_if(
             numa.is_some_and(|numa| !matches!(numa.affinity.as_str(), "" | "none")),
             "numa in the resources block",
         );
@@ -71,25 +71,25 @@ impl Unsupported {
 
     fn service(&mut self, service: &Service) {
         let name = &service.name;
-        self.block_if(service.connect.is_some(), &format!("connect of service {name:?}"));
-        self.block_if(service.identity.is_some(), &format!("identity of service {name:?}"));
-        self.block_if(is_non_default(&service.cluster), &format!("cluster of service {name:?}"));
+        self.reject_if(service.connect.is_some(), &format!("connect of service {name:?}"));
+        self.reject_if(service.identity.is_some(), &format!("identity of service {name:?}"));
+        self.reject_if(is_non_default(&service.cluster), &format!("cluster of service {name:?}"));
     }
 
     /// Checks a deprecated task-level network, which only supports ports.
     fn old_network(&mut self, network: &NetworkResource) {
         let mode = network.mode.as_str();
         let which = "in the network block of a task (set it in the group's network block)";
-        self.block_if(!matches!(mode, "" | "host" | "bridge"), &format!("mode {mode:?} {which}"));
-        self.block_if(network.dns.is_some(), &format!("dns {which}"));
-        self.block_if(!network.hostname.is_empty(), &format!("hostname {which}"));
-        self.block_if(network.cni.is_some(), &format!("cni {which}"));
+        self.reject_if(!matches!(mode, "" | "host" | "bridge"), &format!("mode {mode:?} {which}"));
+        self.reject_if(network.dns.is_some(), &format!("dns {which}"));
+        self.reject_if(!network.hostname.is_empty(), &format!("hostname {which}"));
+        self.reject_if(network.cni.is_some(), &format!("cni {which}"));
     }
 
     fn consul(&mut self, consul: Option<&Consul>) {
         let Some(Consul { namespace, cluster, partition }) = consul else { return };
-        self.block_if(is_non_default(namespace), "namespace in the consul block");
-        self.block_if(is_non_default(cluster), "cluster in the consul block");
-        self.block_if(is_non_default(partition), "partition in the consul block");
+        self.reject_if(is_non_default(namespace), "namespace in the consul block");
+        self.reject_if(is_non_default(cluster), "cluster in the consul block");
+        self.reject_if(is_non_default(partition), "partition in the consul block");
     }
 }

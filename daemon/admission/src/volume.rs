@@ -17,40 +17,44 @@ pub(crate) fn of_group(group: &TaskGroup, kind: JobType) -> Problems {
     for (name, volume) in &group.volumes {
         let VolumeRequest { source, mount_options, access_mode, attachment_mode, per_alloc, kind: volume_kind, .. } =
             volume;
-        let mut wrong = Problems::default();
-        wrong.push_if(source.is_empty(), "volume has an empty source");
+        let mut volume_problems = Problems::default();
+        volume_problems.push_if(source.is_empty(), "volume has an empty source");
         if !matches!(volume_kind.as_str(), "host" | "csi") {
-            wrong.push(format!("volume has unrecognized type {volume_kind:?}; \"host\" or \"csi\" is expected"));
+            volume_problems
+                .push(format!("volume has unrecognized type {volume_kind:?}; \"host\" or \"csi\" is expected"));
         }
         if volume_kind == "host" {
-            wrong.push_if(mount_options.is_some(), "host volumes cannot have mount options");
+            volume_problems.push_if(mount_options.is_some(), "host volumes cannot have mount options");
             match access_mode.as_str() {
                 "" | "single-node-writer" | "single-node-single-writer" | "single-node-multi-writer" => {}
                 "single-node-reader-only" => {
-                    wrong.push_if(!volume.read_only, "single-node-reader-only volumes must be read-only");
+                    volume_problems.push_if(!volume.read_only, "single-node-reader-only volumes must be read-only");
                 }
-                other => wrong.push(format!("host volumes cannot have access mode {other}")),
+                other => volume_problems.push(format!("host volumes cannot have access mode {other}")),
             }
             if !matches!(attachment_mode.as_str(), "" | "file-system") {
-                wrong.push(format!("host volumes cannot have attachment mode {attachment_mode}"));
+                volume_problems.push(format!("host volumes cannot have attachment mode {attachment_mode}"));
             }
         }
         if volume.is_csi() {
-            wrong.extend(csi_request(volume));
+            volume_problems.extend(csi_request(volume));
         }
         if let Some(block) = &volume.create {
-            wrong.extend(create(volume, block));
+            volume_problems.extend(create(volume, block));
         }
         if source.replace(ALLOC_INDEX_PLACEHOLDER, "").contains("${") {
-            wrong.push(format!("source {source:?} has a variable; only {ALLOC_INDEX_PLACEHOLDER} is resolved there"));
+            volume_problems
+                .push(format!("source {source:?} has a variable; only {ALLOC_INDEX_PLACEHOLDER} is resolved there"));
         }
-        wrong.push_if(*per_alloc && volume.is_indexed(), "use either per_alloc or ${NOMAD_ALLOC_INDEX} in the source");
-        wrong.push_if(volume.sticky && *per_alloc, "volume cannot be per_alloc and sticky at the same time");
+        volume_problems
+            .push_if(*per_alloc && volume.is_indexed(), "use either per_alloc or ${NOMAD_ALLOC_INDEX} in the source");
+        volume_problems.push_if(volume.sticky && *per_alloc, "volume cannot be per_alloc and sticky at the same time");
         let per_alloc = &volume.is_per_allocation();
-        wrong.push_if(*per_alloc && kind.is_system(), "volume cannot be per_alloc for system or sysbatch jobs");
+        volume_problems
+            .push_if(*per_alloc && kind.is_system(), "volume cannot be per_alloc for system or sysbatch jobs");
         let canaries = group.update.as_ref().is_some_and(|UpdateStrategy { canary, .. }| *canary > 0);
-        wrong.push_if(*per_alloc && canaries, "volume cannot be per_alloc when canaries are in use");
-        problems.nest(format_args!("Task group volume validation for {name} failed"), wrong);
+        volume_problems.push_if(*per_alloc && canaries, "volume cannot be per_alloc when canaries are in use");
+        problems.nest(format_args!("Task group volume validation for {name} failed"), volume_problems);
     }
     problems
 }

@@ -50,10 +50,10 @@ pub(crate) fn warnings(job: &Job, context: &AdmissionContext<'_>) -> Vec<String>
 
 /// Whether tasks may use more memory than they reserve, in the job's node pool.
 fn oversubscription(job: &Job, context: &AdmissionContext<'_>) -> bool {
-    let of_pool = context.scope.node_pool(&job.node_pool);
-    let of_pool = of_pool.and_then(|pool| pool.scheduler_configuration.as_ref());
-    let of_pool = of_pool.and_then(|configuration| configuration.memory_oversubscription_enabled);
-    of_pool.unwrap_or(context.scheduler.memory_oversubscription_enabled)
+    let pool_setting = context.scope.node_pool(&job.node_pool);
+    let pool_setting = pool_setting.and_then(|pool| pool.scheduler_configuration.as_ref());
+    let pool_setting = pool_setting.and_then(|configuration| configuration.memory_oversubscription_enabled);
+    pool_setting.unwrap_or(context.scheduler.memory_oversubscription_enabled)
 }
 
 fn group_warnings(job: &Job, group: &TaskGroup) -> Vec<String> {
@@ -68,12 +68,12 @@ fn group_warnings(job: &Job, group: &TaskGroup) -> Vec<String> {
             update.max_parallel
         ));
     }
-    for (written, old, new) in [
+    for (is_set, old, new) in [
         (group.max_client_disconnect.is_some(), "MaxClientDisconnect", "Disconnect.LostAfter"),
         (group.stop_after_client_disconnect.is_some(), "StopAfterClientDisconnect", "Disconnect.StopOnClientAfter"),
         (group.prevent_reschedule_on_lost, "PreventRescheduleOnLost", "Disconnect.Replace"),
     ] {
-        if written {
+        if is_set {
             warnings.push(format!("{old} will be deprecated favor of {new}"));
         }
     }

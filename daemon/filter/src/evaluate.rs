@@ -49,13 +49,13 @@ pub(super) fn expression(
     bound: &Bound<'_>,
     steps: &Cell<usize>,
 ) -> Result<bool, FilterError> {
-    spend(steps, 1)?;
-    let decide_on = |part: &Expression| expression(part, object, bound, steps);
+    consume_steps(steps, 1)?;
+    let evaluate_part = |part: &Expression| expression(part, object, bound, steps);
     match parsed {
-        Expression::And(left, right) => Ok(decide_on(left)? && decide_on(right)?),
-        Expression::Or(left, right) => Ok(decide_on(left)? || decide_on(right)?),
-        Expression::Not(inner) => Ok(!decide_on(inner)?),
-        Expression::Match { selector, test } => decide(selector, test, find(selector, object, bound)?),
+        Expression::And(left, right) => Ok(evaluate_part(left)? && evaluate_part(right)?),
+        Expression::Or(left, right) => Ok(evaluate_part(left)? || evaluate_part(right)?),
+        Expression::Not(inner) => Ok(!evaluate_part(inner)?),
+        Expression::Match { selector, test } => apply_test(selector, test, find(selector, object, bound)?),
         Expression::Each { all, selector, names, inner } => {
             let found = find(selector, object, bound)?;
             let pairs: Vec<(Value, &Value)> = match found {
@@ -68,22 +68,22 @@ pub(super) fn expression(
                 None | Some(Value::Null) => Vec::new(),
                 Some(other) => return Err(mismatch("any and all", selector, other)),
             };
-            spend(steps, pairs.len())?;
+            consume_steps(steps, pairs.len())?;
             let is_map = matches!(found, Some(Value::Object(_)));
             for (key, item) in pairs {
-                let mut inside = bound.to_vec();
+                let mut inner_bound = bound.to_vec();
                 match names.as_slice() {
                     // With one name a list gives its items, a map its keys.
                     [only] => {
-                        inside.push((only, if is_map { Cow::Owned(key) } else { Cow::Borrowed(item) }));
+                        inner_bound.push((only, if is_map { Cow::Owned(key) } else { Cow::Borrowed(item) }));
                     }
                     [first, second] => {
-                        inside.push((first, Cow::Owned(key)));
-                        inside.push((second, Cow::Borrowed(item)));
+                        inner_bound.push((first, Cow::Owned(key)));
+                        inner_bound.push((second, Cow::Borrowed(item)));
                     }
                     _ => {}
                 }
-                if expression(inner, object, &inside, steps)? != *all {
+                if expression(inner, object, &inner_bound, steps)? != *all {
                     return Ok(!*all);
                 }
             }
@@ -92,8 +92,8 @@ pub(super) fn expression(
     }
 }
 
-fn spend(steps: &Cell<usize>, some: usize) -> Result<(), FilterError> {
-    steps.set(steps.get().checked_sub(some).ok_or(FilterError::TooManySteps)?);
+fn consume_steps(steps: &Cell<usize>, count: usize) -> Result<(), FilterError> {
+    steps.set(steps.get().checked_sub(count).ok_or(FilterError::TooManySteps)?);
     Ok(())
 }
 
@@ -135,7 +135,7 @@ fn find<'a>(selector: &[String], object: &'a Value, bound: &'a Bound<'_>) -> Res
     Ok(Some(value))
 }
 
-fn decide(selector: &[String], test: &Test, found: Option<&Value>) -> Result<bool, FilterError> {
+fn apply_test(selector: &[String], test: &Test, found: Option<&Value>) -> Result<bool, FilterError> {
     let Some(value) = found else {
         return Ok(matches!(test, Test::NotEqual(_) | Test::NotContains(_) | Test::NotMatches(_) | Test::Empty));
     };

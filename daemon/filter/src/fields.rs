@@ -52,8 +52,8 @@ fn no_object<T>() -> Result<T, Error> {
 }
 
 macro_rules! no_objects {
-    ($($method:ident($($part:ty),*) -> $made:ty;)*) => {$(
-        fn $method(self, $(_: $part),*) -> Result<$made, Error> {
+    ($($method:ident($($part:ty),*) -> $output:ty;)*) => {$(
+        fn $method(self, $(_: $part),*) -> Result<$output, Error> {
             no_object()
         }
     )*};

@@ -13,7 +13,7 @@ const MAX_PATTERNS: usize = 8;
 pub(super) fn expression(text: &str) -> Result<Expression, FilterError> {
     let mut parser = Parser { text, at: 0, depth: 0, patterns: 0 };
     let parsed = parser.or()?;
-    parser.space();
+    parser.skip_whitespace();
     if parser.at < text.len() {
         return Err(parser.syntax_error("an operator or the end of the expression was expected"));
     }
@@ -34,12 +34,12 @@ impl<'a> Parser<'a> {
     fn syntax_error(&self, reason: impl Into<String>) -> FilterError {
         FilterError::Syntax { at: self.at, reason: reason.into() }
     }
-    fn space(&mut self) {
+    fn skip_whitespace(&mut self) {
         let rest = self.rest();
         self.at += rest.len() - rest.trim_start().len();
     }
     fn symbol(&mut self, symbol: &str) -> bool {
-        self.space();
+        self.skip_whitespace();
         let found = self.rest().starts_with(symbol);
         if found {
             self.at += symbol.len();
@@ -48,14 +48,14 @@ impl<'a> Parser<'a> {
     }
     /// Consumes a keyword, unless it is only the start of a longer name.
     fn word(&mut self, word: &str) -> bool {
-        self.space();
+        self.skip_whitespace();
         let found = self.rest().strip_prefix(word).is_some_and(|after| !after.starts_with(is_name));
         if found {
             self.at += word.len();
         }
         found
     }
-    fn deeper(&mut self) -> Result<(), FilterError> {
+    fn enter_nesting(&mut self) -> Result<(), FilterError> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
             Err(self.syntax_error(format!("nested more than {MAX_DEPTH} deep")))
@@ -79,7 +79,7 @@ impl<'a> Parser<'a> {
         Ok(left)
     }
     fn unary(&mut self) -> Result<Expression, FilterError> {
-        self.deeper()?;
+        self.enter_nesting()?;
         let parsed = if self.word("not") {
             Expression::Not(Box::new(self.unary()?))
         } else if self.symbol("(") {
@@ -118,7 +118,7 @@ impl<'a> Parser<'a> {
     }
 
     fn test(&mut self) -> Result<Expression, FilterError> {
-        self.space();
+        self.skip_whitespace();
         let start = self.at;
         // `value in selector` begins with a value; everything else begins with a selector.
         if let Ok(value) = self.value() {
@@ -147,7 +147,7 @@ impl<'a> Parser<'a> {
             } else if self.word("not") && (self.word("empty") || self.word("nil")) {
                 Test::NotEmpty
             } else {
-                self.space();
+                self.skip_whitespace();
                 return Err(self.syntax_error("no match found, expected: \"empty\", \"nil\", \"not\" or [ \\t\\r\\n]"));
             }
         } else if self.word("not") {
@@ -159,7 +159,7 @@ impl<'a> Parser<'a> {
                 return Err(self.syntax_error("no match found, expected: \"contains\", \"in\" or \"matches\""));
             }
         } else {
-            self.space();
+            self.skip_whitespace();
             return Err(self.syntax_error(
                 "no match found, expected: \"!=\", \"==\", \"contains\", \"in\", \"is\", \"matches\" or \"not\"",
             ));
@@ -168,7 +168,7 @@ impl<'a> Parser<'a> {
     }
 
     fn name(&mut self) -> Result<String, FilterError> {
-        self.space();
+        self.skip_whitespace();
         let rest = self.rest();
         let end = rest.find(|c: char| !is_name(c)).unwrap_or(rest.len());
         if end == 0 || rest.starts_with(|c: char| c.is_ascii_digit()) {
@@ -178,7 +178,7 @@ impl<'a> Parser<'a> {
         Ok(rest[..end].to_owned())
     }
     fn selector(&mut self) -> Result<Vec<String>, FilterError> {
-        self.space();
+        self.skip_whitespace();
         if self.rest().starts_with("\"/") {
             let pointer = self.quoted()?;
             return Ok(pointer[1..].split('/').map(|part| part.replace("~1", "/").replace("~0", "~")).collect());
@@ -190,7 +190,7 @@ impl<'a> Parser<'a> {
                 parts.push(self.name_or_number()?);
             } else if self.rest().starts_with('[') {
                 self.at += 1;
-                self.space();
+                self.skip_whitespace();
                 parts.push(self.quoted()?);
                 if !self.symbol("]") {
                     return Err(self.syntax_error("\"]\" was expected"));
@@ -236,7 +236,7 @@ impl<'a> Parser<'a> {
         Err(self.syntax_error("the quote is not closed"))
     }
     fn value(&mut self) -> Result<String, FilterError> {
-        self.space();
+        self.skip_whitespace();
         let rest = self.rest();
         if rest.starts_with(['"', '`']) {
             return self.quoted();
@@ -249,7 +249,7 @@ impl<'a> Parser<'a> {
         Ok(rest[..end].to_owned())
     }
     fn regex(&mut self) -> Result<regex::Regex, FilterError> {
-        self.space();
+        self.skip_whitespace();
         self.patterns += 1;
         if self.patterns > MAX_PATTERNS {
             return Err(self.syntax_error(format!("more than {MAX_PATTERNS} regular expressions")));

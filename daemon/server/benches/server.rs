@@ -103,7 +103,7 @@ fn job(number: usize, count: usize) -> spec::Job {
 
 /// Registers nodes with slightly more capacity than the load needs.
 async fn register_nodes(raft: &Raft, nodes: usize, wanted: usize) {
-    let room = (wanted / nodes + 1).max(100) as i64 * 2;
+    let capacity = (wanted / nodes + 1).max(100) as i64 * 2;
     let commands: Vec<_> = (0..nodes)
         .map(|number| {
             let mut id = [0; 16];
@@ -117,9 +117,9 @@ async fn register_nodes(raft: &Raft, nodes: usize, wanted: usize) {
                 status: NodeStatus::Ready,
                 ..Node::default()
             };
-            node.node_resources.cpu.cpu_shares = room * 10;
-            node.node_resources.memory.memory_mb = room * 10;
-            node.node_resources.disk.disk_mb = room * 110;
+            node.node_resources.cpu.cpu_shares = capacity * 10;
+            node.node_resources.memory.memory_mb = capacity * 10;
+            node.node_resources.disk.disk_mb = capacity * 110;
             node.node_resources.min_dynamic_port = 20_000;
             node.node_resources.max_dynamic_port = 32_000;
             node.attributes.insert("driver.mock_driver".into(), "1".into());

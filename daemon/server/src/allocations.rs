@@ -1,4 +1,6 @@
 //! The allocation stop endpoint, and forced stops. Restart, signal and exec are handled by the client.
+//!
+//! A `CommandSet` is a version of the Raft commands, enabled once all servers support it (`leader::feature_gate`).
 
 use std::sync::Arc;
 
@@ -29,14 +31,14 @@ pub async fn stop(
     let state = server.state();
     let allocation = state.allocation(id).ok_or_else(|| EndpointError::not_found("allocation not found"))?;
     // An allocation of a purged job may still be stopping, and its shutdown delay can be skipped.
-    let own = state.job_of(allocation);
-    let job = state.job(&allocation.namespace, &allocation.job_id).or(own);
+    let allocation_job = state.job_of(allocation);
+    let job = state.job(&allocation.namespace, &allocation.job_id).or(allocation_job);
     let job = job.ok_or_else(|| EndpointError::not_found("job not found"))?;
-    let mut made = evaluation::of_job(job, Trigger::AllocStop, evaluation::id(&server.runtime().seeds));
-    if let Some(own) = own {
-        made.priority = own.priority;
+    let mut eval = evaluation::of_job(job, Trigger::AllocStop, evaluation::id(&server.runtime().seeds));
+    if let Some(allocation_job) = allocation_job {
+        eval.priority = allocation_job.priority;
     }
-    let eval_id = made.id;
+    let eval_id = eval.id;
     let transition = DesiredTransition {
         migrate: Some(true),
         no_shutdown_delay: options.no_shutdown_delay.then_some(true),
@@ -46,7 +48,7 @@ pub async fn stop(
     };
     let command = AllocationDesiredTransitions {
         transitions: vec![AllocationTransition { id, transition }],
-        evaluations: vec![made],
+        evaluations: vec![eval],
     };
     let index = server.commit(Command::AllocationDesiredTransition(command)).await?.index;
     Ok((index, AllocStopResponse { eval_id }))

@@ -59,8 +59,8 @@ impl Batched for Plans {
         let (mut plans, mut evaluations) = (Vec::with_capacity(count), Vec::new());
         let state = self.raft.state();
         let mut victims = BTreeSet::new();
-        for Submission { plan, evaluations: referred } in items {
-            evaluations.extend(referred);
+        for Submission { plan, evaluations: follow_ups } in items {
+            evaluations.extend(follow_ups);
             for preemption in &plan.preemptions {
                 if let Some(victim) = state.allocation(preemption.id) {
                     victims.insert(JobKey::new(&victim.namespace, &victim.job_id));
@@ -85,21 +85,23 @@ impl Batched for Plans {
 /// The size that each placement of a batch adds to a log entry, in KiB. Placements of one group have about the same
 /// size.
 fn weight(batch: &PlacementBatch) -> usize {
-    let own = batch.placements.first().and_then(|first| first.resources.as_deref());
-    1 + own.and_then(|own| encode(own).ok()).map_or(0, |encoded| encoded.len() >> 10)
+    let resources = batch.placements.first().and_then(|first| first.resources.as_deref());
+    1 + resources.and_then(|resources| encode(resources).ok()).map_or(0, |encoded| encoded.len() >> 10)
 }
 
 /// Removes the part of a plan that exceeds one log entry, and returns it as the plan for the following entries.
 /// Placements stay with the stops and preemptions that free their capacity.
 pub(crate) fn split(plan: &mut Plan) -> Option<Plan> {
-    let (mut room, mut left) = (Plans::MAX_WEIGHT, Vec::new());
+    let (mut remaining_weight, mut overflow) = (Plans::MAX_WEIGHT, Vec::new());
     for batch in &mut plan.placements {
-        let each = weight(batch);
+        let placement_weight = weight(batch);
         // Always keep at least one placement, however large, or the plan would make no progress.
-        let fitting = (room / each).max(usize::from(room == Plans::MAX_WEIGHT)).min(batch.placements.len());
-        room = room.saturating_sub(fitting * each);
+        let fitting = (remaining_weight / placement_weight)
+            .max(usize::from(remaining_weight == Plans::MAX_WEIGHT))
+            .min(batch.placements.len());
+        remaining_weight = remaining_weight.saturating_sub(fitting * placement_weight);
         if fitting < batch.placements.len() {
-            left.push(PlacementBatch {
+            overflow.push(PlacementBatch {
                 job_version: batch.job_version,
                 task_group: batch.task_group.clone(),
                 resources: batch.resources.clone(),
@@ -108,16 +110,17 @@ pub(crate) fn split(plan: &mut Plan) -> Option<Plan> {
             });
         }
     }
-    if left.is_empty() {
+    if overflow.is_empty() {
         return None;
     }
     plan.placements.retain(|batch| !batch.placements.is_empty());
-    let of_left = left.iter().flat_map(|batch| &batch.placements);
+    let overflow_placements = overflow.iter().flat_map(|batch| &batch.placements);
     let (ids, replaced): (BTreeSet<AllocationId>, BTreeSet<AllocationId>) =
-        of_left.map(|one| (one.id, one.previous)).unzip();
+        overflow_placements.map(|placement| (placement.id, placement.previous)).unzip();
     // An allocation keeps serving until its replacement is placed. A lost one is marked lost with or without a
     // successor.
-    let goes_along = |stop: &mut AllocationStop| stop.client_status.is_none() && replaced.contains(&stop.id);
+    let moves_with_replacement =
+        |stop: &mut AllocationStop| stop.client_status.is_none() && replaced.contains(&stop.id);
     Some(Plan {
         eval_id: plan.eval_id,
         priority: plan.priority,
@@ -126,8 +129,8 @@ pub(crate) fn split(plan: &mut Plan) -> Option<Plan> {
         job_version: plan.job_version,
         job_create_index: plan.job_create_index,
         snapshot_index: plan.snapshot_index,
-        placements: left,
-        stops: plan.stops.extract_if(.., goes_along).collect(),
+        placements: overflow,
+        stops: plan.stops.extract_if(.., moves_with_replacement).collect(),
         preemptions: plan.preemptions.extract_if(.., |preemption| ids.contains(&preemption.by)).collect(),
         ..Plan::default()
     })

@@ -130,16 +130,16 @@ pub struct HealthHistory {
 }
 
 /// Whether a server is alive and keeps up with the leader.
-pub fn healthy(known: &ServerStatus, settings: &Settings) -> bool {
-    let Some(raft_member) = &known.raft_member else { return false };
-    if matches!(known.presence, Some(GossipStatus::Failed | GossipStatus::Left)) {
+pub fn healthy(status: &ServerStatus, settings: &Settings) -> bool {
+    let Some(raft_member) = &status.raft_member else { return false };
+    if matches!(status.presence, Some(GossipStatus::Failed | GossipStatus::Left)) {
         return false;
     }
-    let received = raft_member.leader
+    let has_recent_contact = raft_member.leader
         || raft_member
             .last_contact
             .is_some_and(|since| since <= settings.last_contact_threshold.to_std().max(MIN_CONTACT_THRESHOLD));
-    received && raft_member.lag <= settings.max_trailing_logs
+    has_recent_contact && raft_member.lag <= settings.max_trailing_logs
 }
 
 /// The configured threshold may be shorter than the heartbeat interval, so contact this recent always counts.
@@ -152,11 +152,11 @@ const UNKNOWN_SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 pub fn decide(
     known: &BTreeMap<ServerId, ServerStatus>,
     settings: &Settings,
-    memory: &mut HealthHistory,
+    history: &mut HealthHistory,
     now: Time,
 ) -> Vec<Action> {
-    track_since(&mut memory.healthy, known, now, |known| healthy(known, settings));
-    track_since(&mut memory.missing, known, now, |known| known.presence != Some(GossipStatus::Alive));
+    track_since(&mut history.healthy, known, now, |known| healthy(known, settings));
+    track_since(&mut history.missing, known, now, |known| known.presence != Some(GossipStatus::Alive));
     let mut actions = Vec::new();
     for (id, server) in known {
         match (&server.raft_member, server.presence) {
@@ -164,13 +164,13 @@ pub fn decide(
             (Some(raft_member), Some(GossipStatus::Alive)) if raft_member.server != server.server => {
                 // A new server contacts the leader at its address in the Raft configuration, so that address is
                 // corrected first.
-                let place = if raft_member.leader { 0 } else { actions.len() };
-                actions.insert(place, Action::Move(*id, server.server.clone()));
+                let position = if raft_member.leader { 0 } else { actions.len() };
+                actions.insert(position, Action::Move(*id, server.server.clone()));
             }
             _ => {}
         }
     }
-    match voters(known, settings, memory, now) {
+    match decide_voter_change(known, settings, history, now) {
         // A leaving server waits only briefly for its removal, so unresponsive new servers must not delay it.
         Some(removal @ Action::Remove(..)) => actions.insert(0, removal),
         promotion => actions.extend(promotion),
@@ -183,33 +183,33 @@ fn track_since(
     since: &mut BTreeMap<ServerId, Time>,
     known: &BTreeMap<ServerId, ServerStatus>,
     now: Time,
-    is_so: impl Fn(&ServerStatus) -> bool,
+    condition: impl Fn(&ServerStatus) -> bool,
 ) {
-    since.retain(|id, _| known.get(id).is_some_and(&is_so));
-    for (id, _) in known.iter().filter(|(_, known)| is_so(known)) {
+    since.retain(|id, _| known.get(id).is_some_and(&condition));
+    for (id, _) in known.iter().filter(|(_, known)| condition(known)) {
         since.entry(*id).or_insert(now);
     }
 }
 
-fn voters(
+fn decide_voter_change(
     known: &BTreeMap<ServerId, ServerStatus>,
     settings: &Settings,
-    memory: &HealthHistory,
+    history: &HealthHistory,
     now: Time,
 ) -> Option<Action> {
-    let seated = || {
+    let members = || {
         known.iter().filter_map(|(id, known)| known.raft_member.as_ref().map(|raft_member| (*id, known, raft_member)))
     };
-    let voting = seated().filter(|(_, _, raft_member)| raft_member.voter).count();
+    let voter_count = members().filter(|(_, _, raft_member)| raft_member.voter).count();
     // A server that announced its leave is removed at once.
-    for (id, server, raft_member) in seated().filter(|(_, _, raft_member)| !raft_member.leader) {
+    for (id, server, raft_member) in members().filter(|(_, _, raft_member)| !raft_member.leader) {
         let left = server.presence == Some(GossipStatus::Left);
-        if left && (!raft_member.voter || voting > 1) {
+        if left && (!raft_member.voter || voter_count > 1) {
             return Some(Action::Remove(id, "it left the cluster"));
         }
     }
-    let promoted = seated().find(|(id, server, raft_member)| {
-        let since = memory.healthy.get(id).map(|since| now.since(*since));
+    let promoted = members().find(|(id, server, raft_member)| {
+        let since = history.healthy.get(id).map(|since| now.since(*since));
         !raft_member.voter
             && server.presence == Some(GossipStatus::Alive)
             && since.is_some_and(|since| since >= settings.server_stabilization_time)
@@ -220,25 +220,30 @@ fn voters(
     if !settings.cleanup_dead_servers {
         return None;
     }
-    let long = settings.server_stabilization_time;
+    let stabilization_time = settings.server_stabilization_time;
     let dead = |id: ServerId, server: &ServerStatus, raft_member: &RaftMember| {
         // Wait before removing a failed server, because it may only be restarting.
         let timeout = match server.presence {
             Some(GossipStatus::Alive | GossipStatus::Left) => return false,
-            Some(GossipStatus::Failed) => long,
-            None => long.max(UNKNOWN_SERVER_TIMEOUT),
+            Some(GossipStatus::Failed) => stabilization_time,
+            None => stabilization_time.max(UNKNOWN_SERVER_TIMEOUT),
         };
-        let long_gone = memory.missing.get(&id).is_some_and(|since| now.since(*since) >= timeout);
+        let has_timed_out = history.missing.get(&id).is_some_and(|since| now.since(*since) >= timeout);
         // Keep a server that still replicates from the leader: after a partition, gossip may be the last to notice that
         // it is back.
-        long_gone && raft_member.last_contact.is_none_or(|silent| silent >= long.to_std())
+        has_timed_out && raft_member.last_contact.is_none_or(|silent| silent >= stabilization_time.to_std())
     };
-    let gone = seated().filter(|(_, server, raft_member)| raft_member.voter && !healthy(server, settings)).count();
+    let unhealthy_voters =
+        members().filter(|(_, server, raft_member)| raft_member.voter && !healthy(server, settings)).count();
     // The remaining voters must be a quorum of the current ones, and at least `min_quorum`.
-    let enough = |left: usize| left as u64 >= settings.min_quorum && left >= 2 && (voting - gone) * 2 > voting;
-    seated()
+    let keeps_quorum = |remaining: usize| {
+        remaining as u64 >= settings.min_quorum && remaining >= 2 && (voter_count - unhealthy_voters) * 2 > voter_count
+    };
+    members()
         .find(|(id, server, raft_member)| {
-            dead(*id, server, raft_member) && !raft_member.leader && (!raft_member.voter || enough(voting - 1))
+            dead(*id, server, raft_member)
+                && !raft_member.leader
+                && (!raft_member.voter || keeps_quorum(voter_count - 1))
         })
         .map(|(id, ..)| Action::Remove(id, "it is dead, and autopilot cleans up dead servers"))
 }
@@ -253,7 +258,7 @@ mod tests {
     fn server(number: u8) -> Server {
         Server { name: format!("s{number}.global"), address: format!("10.0.0.{number}:4647") }
     }
-    fn seated(number: u8, voter: bool) -> ServerStatus {
+    fn raft_peer(number: u8, voter: bool) -> ServerStatus {
         let raft_member =
             RaftMember { server: server(number), voter, leader: number == 1, last_contact: JUST_NOW, lag: 0 };
         ServerStatus { server: server(number), presence: Some(GossipStatus::Alive), raft_member: Some(raft_member) }
@@ -261,11 +266,11 @@ mod tests {
     fn at(seconds: i64) -> Time {
         Time(seconds * 1_000_000_000)
     }
-    fn look(known: &BTreeMap<ServerId, ServerStatus>, memory: &mut HealthHistory, seconds: i64) -> Vec<Action> {
-        decide(known, &Settings::default(), memory, at(seconds))
+    fn decide_at(known: &BTreeMap<ServerId, ServerStatus>, history: &mut HealthHistory, seconds: i64) -> Vec<Action> {
+        decide(known, &Settings::default(), history, at(seconds))
     }
     /// Sets a server's gossip status and its last contact.
-    fn see(
+    fn set_status(
         known: &mut BTreeMap<ServerId, ServerStatus>,
         number: u8,
         presence: Option<GossipStatus>,
@@ -281,80 +286,84 @@ mod tests {
 
     #[test]
     fn a_new_server_is_added_and_promoted_after_the_stabilization_time() {
-        let mut known = BTreeMap::from([(id(1), seated(1, true))]);
+        let mut known = BTreeMap::from([(id(1), raft_peer(1, true))]);
         known.insert(id(2), ServerStatus { server: server(2), presence: Some(GossipStatus::Alive), raft_member: None });
-        let mut memory = HealthHistory::default();
-        assert_eq!(look(&known, &mut memory, 0), [Action::Add(id(2), server(2))]);
-        known.insert(id(2), seated(2, false));
-        assert_eq!(look(&known, &mut memory, 1), []);
-        assert_eq!(look(&known, &mut memory, 10), []);
+        let mut history = HealthHistory::default();
+        assert_eq!(decide_at(&known, &mut history, 0), [Action::Add(id(2), server(2))]);
+        known.insert(id(2), raft_peer(2, false));
+        assert_eq!(decide_at(&known, &mut history, 1), []);
+        assert_eq!(decide_at(&known, &mut history, 10), []);
         let mut behind = known.clone();
         if let Some(raft_member) = behind.get_mut(&id(2)).and_then(|known| known.raft_member.as_mut()) {
             raft_member.lag = 1000;
         }
-        assert_eq!(look(&behind, &mut memory, 11), [], "it has to begin again");
-        assert_eq!(look(&known, &mut memory, 12), []);
-        assert_eq!(look(&known, &mut memory, 22), [Action::Promote(id(2))]);
+        assert_eq!(decide_at(&behind, &mut history, 11), [], "lag restarts the stabilization time");
+        assert_eq!(decide_at(&known, &mut history, 12), []);
+        assert_eq!(decide_at(&known, &mut history, 22), [Action::Promote(id(2))]);
     }
 
     #[test]
     fn a_dead_server_is_removed_after_a_delay_unless_that_costs_quorum() {
-        let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), seated(number, true))).collect();
-        let mut memory = HealthHistory::default();
-        assert_eq!(look(&known, &mut memory, 0), []);
-        see(&mut known, 3, Some(GossipStatus::Failed), LONG_AGO);
-        assert_eq!(look(&known, &mut memory, 100), []);
-        assert_eq!(look(&known, &mut memory, 109), [], "it may be restarting");
-        see(&mut known, 3, Some(GossipStatus::Failed), JUST_NOW);
-        assert_eq!(look(&known, &mut memory, 110), [], "gossip lost it, but it answers the leader");
-        see(&mut known, 3, Some(GossipStatus::Failed), LONG_AGO);
-        assert!(matches!(look(&known, &mut memory, 110)[..], [Action::Remove(gone, _)] if gone == id(3)));
+        let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
+        let mut history = HealthHistory::default();
+        assert_eq!(decide_at(&known, &mut history, 0), []);
+        set_status(&mut known, 3, Some(GossipStatus::Failed), LONG_AGO);
+        assert_eq!(decide_at(&known, &mut history, 100), []);
+        assert_eq!(decide_at(&known, &mut history, 109), [], "it may be restarting");
+        set_status(&mut known, 3, Some(GossipStatus::Failed), JUST_NOW);
+        assert_eq!(decide_at(&known, &mut history, 110), [], "gossip lost it, but it answers the leader");
+        set_status(&mut known, 3, Some(GossipStatus::Failed), LONG_AGO);
+        assert!(matches!(decide_at(&known, &mut history, 110)[..], [Action::Remove(gone, _)] if gone == id(3)));
         let careful = Settings { min_quorum: 3, ..Settings::default() };
-        assert_eq!(decide(&known, &careful, &mut memory, at(110)), []);
-        see(&mut known, 2, Some(GossipStatus::Failed), JUST_NOW);
-        assert_eq!(look(&known, &mut memory, 200), [], "two of three are gone: nothing is removed");
+        assert_eq!(decide(&known, &careful, &mut history, at(110)), []);
+        set_status(&mut known, 2, Some(GossipStatus::Failed), JUST_NOW);
+        assert_eq!(decide_at(&known, &mut history, 200), [], "two of three are gone: nothing is removed");
     }
 
     #[test]
     fn the_removal_delay_restarts_when_a_dead_server_returns() {
-        let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), seated(number, true))).collect();
-        let mut memory = HealthHistory::default();
+        let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
+        let mut history = HealthHistory::default();
         for (seconds, presence) in [(0, GossipStatus::Failed), (9, GossipStatus::Alive), (10, GossipStatus::Failed)] {
-            see(&mut known, 3, Some(presence), LONG_AGO);
-            assert_eq!(look(&known, &mut memory, seconds), [], "{presence:?} at {seconds}");
+            set_status(&mut known, 3, Some(presence), LONG_AGO);
+            assert_eq!(decide_at(&known, &mut history, seconds), [], "{presence:?} at {seconds}");
         }
-        assert_eq!(look(&known, &mut memory, 19), []);
-        assert!(matches!(look(&known, &mut memory, 20)[..], [Action::Remove(gone, _)] if gone == id(3)));
+        assert_eq!(decide_at(&known, &mut history, 19), []);
+        assert!(matches!(decide_at(&known, &mut history, 20)[..], [Action::Remove(gone, _)] if gone == id(3)));
     }
 
     #[test]
     fn a_server_unknown_to_gossip_is_removed_after_a_longer_delay() {
-        let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), seated(number, true))).collect();
-        let mut memory = HealthHistory::default();
-        see(&mut known, 3, None, JUST_NOW);
-        assert_eq!(look(&known, &mut memory, 0), []);
-        assert_eq!(look(&known, &mut memory, 70), [], "gossip does not know it, but it answers the leader");
-        see(&mut known, 3, None, None);
-        assert_eq!(look(&known, &mut HealthHistory::default(), 70), [], "a new leader may not know all members yet");
-        assert!(matches!(look(&known, &mut memory, 70)[..], [Action::Remove(gone, _)] if gone == id(3)));
-        see(&mut known, 2, None, None);
-        assert_eq!(look(&known, &mut memory, 200), [], "two of three are gone: nothing is removed");
+        let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
+        let mut history = HealthHistory::default();
+        set_status(&mut known, 3, None, JUST_NOW);
+        assert_eq!(decide_at(&known, &mut history, 0), []);
+        assert_eq!(decide_at(&known, &mut history, 70), [], "gossip does not know it, but it answers the leader");
+        set_status(&mut known, 3, None, None);
+        assert_eq!(
+            decide_at(&known, &mut HealthHistory::default(), 70),
+            [],
+            "a new leader may not know all members yet"
+        );
+        assert!(matches!(decide_at(&known, &mut history, 70)[..], [Action::Remove(gone, _)] if gone == id(3)));
+        set_status(&mut known, 2, None, None);
+        assert_eq!(decide_at(&known, &mut history, 200), [], "two of three are gone: nothing is removed");
     }
 
     #[test]
     fn the_leader_updates_its_own_address_before_it_adds_servers() {
-        let mut known = BTreeMap::from([(id(1), seated(1, true))]);
+        let mut known = BTreeMap::from([(id(1), raft_peer(1, true))]);
         known.insert(id(0), ServerStatus { server: server(0), presence: Some(GossipStatus::Alive), raft_member: None });
         if let Some(raft_member) = known.get_mut(&id(1)).and_then(|known| known.raft_member.as_mut()) {
             raft_member.server.address = "127.0.0.1:4647".into();
         }
-        let actions = look(&known, &mut HealthHistory::default(), 0);
+        let actions = decide_at(&known, &mut HealthHistory::default(), 0);
         assert_eq!(actions, [Action::Move(id(1), server(1)), Action::Add(id(0), server(0))]);
     }
 
     #[test]
     fn a_server_that_left_is_removed_first_and_a_changed_address_is_updated() {
-        let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), seated(number, true))).collect();
+        let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
         if let Some(known) = known.get_mut(&id(2)) {
             known.presence = Some(GossipStatus::Left);
         }
@@ -362,9 +371,10 @@ mod tests {
             known.server.address = "10.0.0.9:4647".into();
         }
         known.insert(id(4), ServerStatus { server: server(4), presence: Some(GossipStatus::Alive), raft_member: None });
-        let actions = look(&known, &mut HealthHistory::default(), 5);
+        let actions = decide_at(&known, &mut HealthHistory::default(), 5);
         let moved = Server { address: "10.0.0.9:4647".into(), ..server(3) };
-        let expected = [Action::Remove(id(2), "it left"), Action::Move(id(3), moved), Action::Add(id(4), server(4))];
+        let expected =
+            [Action::Remove(id(2), "it left the cluster"), Action::Move(id(3), moved), Action::Add(id(4), server(4))];
         assert_eq!(actions, expected);
     }
 }

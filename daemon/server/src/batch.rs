@@ -127,7 +127,7 @@ async fn run<B: Batched>(mut batched: B, raft: Raft, mut receiver: mpsc::Receive
         while let Some((item, waiting)) = next {
             match batched.reject_early(&item) {
                 // The sender may have been cancelled.
-                Some(answer) => drop(waiting.send(Ok(answer))),
+                Some(output) => drop(waiting.send(Ok(output))),
                 None => {
                     weight += B::weigh(&item);
                     items.push(item);
@@ -175,14 +175,14 @@ fn respond<B: Batched>(
     waiting: Vec<Responder<B::Output>>,
     metadata: B::Metadata,
 ) {
-    let refused = match outcome {
+    let failure = match outcome {
         Ok(Committed { index, response, .. }) => match response {
             Response::Refused(reason) => EndpointError::from(reason),
             response => {
-                let answers = batched.outputs(index, response, metadata);
-                for (answer, waiting) in answers.into_iter().zip(waiting) {
+                let results = batched.outputs(index, response, metadata);
+                for (output, waiting) in results.into_iter().zip(waiting) {
                     // The sender may have been cancelled.
-                    let _ = waiting.send(Ok(answer));
+                    let _ = waiting.send(Ok(output));
                 }
                 return;
             }
@@ -190,6 +190,6 @@ fn respond<B: Batched>(
         Err(error) => EndpointError::from(error),
     };
     for waiting in waiting {
-        let _ = waiting.send(Err(refused.clone()));
+        let _ = waiting.send(Err(failure.clone()));
     }
 }

@@ -83,8 +83,8 @@ impl Blocked {
             self.escaped.insert(evaluation.id);
         }
         if evaluation.triggered_by == Trigger::MaxPlans {
-            let before = self.conflicts.get(&key.0).map(|conflict| conflict.wait.0.saturating_mul(2));
-            let wait = Duration(before.map_or(MIN_CONFLICT_BACKOFF.0, |twice| twice.min(MAX_CONFLICT_BACKOFF.0)));
+            let doubled = self.conflicts.get(&key.0).map(|conflict| conflict.wait.0.saturating_mul(2));
+            let wait = Duration(doubled.map_or(MIN_CONFLICT_BACKOFF.0, |twice| twice.min(MAX_CONFLICT_BACKOFF.0)));
             self.conflicts.insert(key.0.clone(), Conflict { wait, due: now.plus(wait) });
         }
         self.by_job.insert(key, evaluation.id);
@@ -302,6 +302,6 @@ mod tests {
         blocked.untrack(&key_of(&conflict));
         blocked.block(Arc::clone(&conflict), now);
         assert_eq!(blocked.unblock_conflicts(now.plus(MIN_CONFLICT_BACKOFF)), [Action::Enqueue(conflict)]);
-        assert_eq!(blocked.stats().blocked, 1, "what waits for room does so still");
+        assert_eq!(blocked.stats().blocked, 1, "the evaluation that waits for capacity stays blocked");
     }
 }

@@ -44,7 +44,7 @@ pub struct Now {
     /// direction.
     pub wall: Time,
     /// The monotonic clock, used for all timers.
-    pub steady: Time,
+    pub monotonic: Time,
 }
 
 /// Identifies one delivery, so that an acknowledgement of an earlier delivery is rejected.
@@ -105,7 +105,7 @@ struct Tracked {
     deliveries: u32,
     stage: Stage,
     /// The evaluation as it was enqueued again while in flight.
-    again: Option<Arc<Evaluation>>,
+    requeued: Option<Arc<Evaluation>>,
 }
 
 #[derive(Debug, Default)]
@@ -122,7 +122,7 @@ type ReadyKey = (bool, Reverse<i64>, u64, EvaluationId);
 #[derive(Debug)]
 pub struct Broker {
     limits: Limits,
-    known: BTreeMap<EvaluationId, Tracked>,
+    tracked: BTreeMap<EvaluationId, Tracked>,
     jobs: BTreeMap<JobKey, Slot>,
     ready: BTreeSet<ReadyKey>,
     delayed: BTreeSet<(Time, EvaluationId)>,
@@ -137,7 +137,7 @@ impl Broker {
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,
-            known: BTreeMap::new(),
+            tracked: BTreeMap::new(),
             jobs: BTreeMap::new(),
             ready: BTreeSet::new(),
             delayed: BTreeSet::new(),
@@ -157,17 +157,17 @@ impl Broker {
     /// Enqueues an evaluation. One that is in flight is enqueued again after its acknowledgement.
     pub fn enqueue(&mut self, evaluation: Arc<Evaluation>, now: Now) -> Vec<Action> {
         let id = evaluation.id;
-        if let Some(known) = self.known.get_mut(&id) {
-            if matches!(known.stage, Stage::InFlight(..)) {
-                known.again = Some(evaluation);
+        if let Some(tracked) = self.tracked.get_mut(&id) {
+            if matches!(tracked.stage, Stage::InFlight(..)) {
+                tracked.requeued = Some(evaluation);
             }
             return Vec::new();
         }
-        let until = now.steady.plus(remaining_delay(&evaluation, now.wall));
-        let waits = until > now.steady;
-        let stage = if waits { Stage::Delayed(until) } else { Stage::Pending };
-        self.known.insert(id, Tracked { evaluation, deliveries: 0, stage, again: None });
-        if waits {
+        let until = now.monotonic.plus(remaining_delay(&evaluation, now.wall));
+        let is_delayed = until > now.monotonic;
+        let stage = if is_delayed { Stage::Delayed(until) } else { Stage::Pending };
+        self.tracked.insert(id, Tracked { evaluation, deliveries: 0, stage, requeued: None });
+        if is_delayed {
             self.delayed.insert((until, id));
             return Vec::new();
         }
@@ -177,54 +177,54 @@ impl Broker {
     /// Delivers the next evaluation. Every second delivery prefers unblocked evaluations. Otherwise a steady stream of
     /// new ones would starve them, and would also take the capacity that they wait for.
     pub fn dequeue(&mut self, now: Now) -> Option<Delivery> {
-        self.dequeue_of(&[], now)
+        self.dequeue_matching(&[], now)
     }
 
     /// [`Self::dequeue`] among the evaluations of these scheduler types; of all types if `kinds` is empty.
-    pub fn dequeue_of(&mut self, kinds: &[Text], now: Now) -> Option<Delivery> {
+    pub fn dequeue_matching(&mut self, kinds: &[Text], now: Now) -> Option<Delivery> {
         let is_enabled = |(.., id): &&ReadyKey| {
-            kinds.is_empty() || self.known.get(id).is_some_and(|known| kinds.contains(&known.evaluation.kind))
+            kinds.is_empty() || self.tracked.get(id).is_some_and(|tracked| kinds.contains(&tracked.evaluation.kind))
         };
-        let first_again = (true, Reverse(i64::MAX), 0, EvaluationId::NONE);
-        let again = self.ready.range(first_again..).find(is_enabled).filter(|_| self.last_token % 2 == 1);
-        let next = *again.or_else(|| self.ready.iter().find(is_enabled))?;
+        let first_unblocked = (true, Reverse(i64::MAX), 0, EvaluationId::NONE);
+        let unblocked = self.ready.range(first_unblocked..).find(is_enabled).filter(|_| self.last_token % 2 == 1);
+        let next = *unblocked.or_else(|| self.ready.iter().find(is_enabled))?;
         self.ready.remove(&next);
         let (.., id) = next;
         self.last_token += 1;
         let token = Token(self.last_token);
-        let deadline = now.steady.plus(self.limits.nack_timeout);
-        let known = self.known.get_mut(&id)?;
-        known.deliveries += 1;
-        known.stage = Stage::InFlight(token, Some(deadline));
+        let deadline = now.monotonic.plus(self.limits.nack_timeout);
+        let tracked = self.tracked.get_mut(&id)?;
+        tracked.deliveries += 1;
+        tracked.stage = Stage::InFlight(token, Some(deadline));
         self.timeouts.insert((deadline, id));
         self.in_flight += 1;
-        Some(Delivery { evaluation: Arc::clone(&known.evaluation), token })
+        Some(Delivery { evaluation: Arc::clone(&tracked.evaluation), token })
     }
 
     /// Acknowledges a delivery. The job's newest pending evaluation becomes ready, and the others are superseded,
     /// except for delayed ones.
     pub fn acknowledge(&mut self, id: EvaluationId, token: Token, now: Now) -> Result<Vec<Action>, StaleDelivery> {
-        self.end_flight(id, token)?;
-        let Some(known) = self.known.remove(&id) else { return Ok(Vec::new()) };
-        let mut actions = self.release(id, &key_of(&known.evaluation));
-        if let Some(again) = known.again {
-            actions.extend(self.enqueue(again, now));
+        self.end_delivery(id, token)?;
+        let Some(tracked) = self.tracked.remove(&id) else { return Ok(Vec::new()) };
+        let mut actions = self.release(id, &key_of(&tracked.evaluation));
+        if let Some(requeued) = tracked.requeued {
+            actions.extend(self.enqueue(requeued, now));
         }
         Ok(actions)
     }
 
     /// Rejects a delivery. The evaluation is redelivered later, or fails at the delivery limit.
     pub fn nack(&mut self, id: EvaluationId, token: Token, now: Now) -> Result<Vec<Action>, StaleDelivery> {
-        self.end_flight(id, token)?;
+        self.end_delivery(id, token)?;
         Ok(self.redeliver(id, now))
     }
 
     /// Pauses the nack timer while the worker waits for a commit.
     pub fn pause(&mut self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
-        let known = self.known.get_mut(&id).ok_or(StaleDelivery)?;
-        match known.stage {
-            Stage::InFlight(held, deadline) if held == token => {
-                known.stage = Stage::InFlight(token, None);
+        let tracked = self.tracked.get_mut(&id).ok_or(StaleDelivery)?;
+        match tracked.stage {
+            Stage::InFlight(current_token, deadline) if current_token == token => {
+                tracked.stage = Stage::InFlight(token, None);
                 if let Some(deadline) = deadline {
                     self.timeouts.remove(&(deadline, id));
                 }
@@ -237,9 +237,9 @@ impl Broker {
     /// Restarts the nack timer from the beginning.
     pub fn resume(&mut self, id: EvaluationId, token: Token, now: Now) -> Result<(), StaleDelivery> {
         self.pause(id, token)?;
-        let deadline = now.steady.plus(self.limits.nack_timeout);
-        if let Some(known) = self.known.get_mut(&id) {
-            known.stage = Stage::InFlight(token, Some(deadline));
+        let deadline = now.monotonic.plus(self.limits.nack_timeout);
+        if let Some(tracked) = self.tracked.get_mut(&id) {
+            tracked.stage = Stage::InFlight(token, Some(deadline));
             self.timeouts.insert((deadline, id));
         }
         Ok(())
@@ -248,15 +248,15 @@ impl Broker {
     /// Advances time: delayed evaluations become ready, and expired deliveries are nacked.
     pub fn tick(&mut self, now: Now) -> Vec<Action> {
         let mut actions = Vec::new();
-        while let Some(id) = pop_due(&mut self.timeouts, now.steady) {
-            if let Some(Tracked { stage: Stage::InFlight(token, _), .. }) = self.known.get(&id) {
+        while let Some(id) = pop_due(&mut self.timeouts, now.monotonic) {
+            if let Some(Tracked { stage: Stage::InFlight(token, _), .. }) = self.tracked.get(&id) {
                 let token = *token;
-                if self.end_flight(id, token).is_ok() {
+                if self.end_delivery(id, token).is_ok() {
                     actions.extend(self.redeliver(id, now));
                 }
             }
         }
-        while let Some(id) = pop_due(&mut self.delayed, now.steady) {
+        while let Some(id) = pop_due(&mut self.delayed, now.monotonic) {
             actions.extend(self.admit(id));
         }
         actions
@@ -272,18 +272,18 @@ impl Broker {
     pub fn forget(&mut self, ids: &[EvaluationId]) -> Vec<Action> {
         let mut actions = Vec::new();
         for &id in ids {
-            let Some(known) = self.known.remove(&id) else { continue };
-            let key = key_of(&known.evaluation);
-            match known.stage {
+            let Some(tracked) = self.tracked.remove(&id) else { continue };
+            let key = key_of(&tracked.evaluation);
+            match tracked.stage {
                 Stage::Delayed(until) => {
                     self.delayed.remove(&(until, id));
                 }
                 Stage::Ready => {
-                    self.ready.remove(&ready_key(&known.evaluation));
+                    self.ready.remove(&ready_key(&tracked.evaluation));
                 }
                 Stage::Pending => {
                     if let Some(slot) = self.jobs.get_mut(&key)
-                        && slot.pending.remove(&pending_key(&known.evaluation))
+                        && slot.pending.remove(&pending_key(&tracked.evaluation))
                     {
                         self.pending -= 1;
                     }
@@ -302,7 +302,7 @@ impl Broker {
 
     /// Whether a worker is processing the evaluation.
     pub fn is_in_flight(&self, id: EvaluationId) -> bool {
-        matches!(self.known.get(&id), Some(Tracked { stage: Stage::InFlight(..), .. }))
+        matches!(self.tracked.get(&id), Some(Tracked { stage: Stage::InFlight(..), .. }))
     }
 
     /// Returns the counts of evaluations by stage.
@@ -314,8 +314,8 @@ impl Broker {
     pub fn ready_by_kind(&self) -> BTreeMap<Text, usize> {
         let mut counts = BTreeMap::new();
         for (.., id) in &self.ready {
-            if let Some(known) = self.known.get(id) {
-                *counts.entry(known.evaluation.kind.clone()).or_default() += 1;
+            if let Some(tracked) = self.tracked.get(id) {
+                *counts.entry(tracked.evaluation.kind.clone()).or_default() += 1;
             }
         }
         counts
@@ -324,43 +324,43 @@ impl Broker {
     /// Makes an evaluation ready, or pending behind its job's current one. A new evaluation displaces a current one
     /// that was only unblocked.
     fn admit(&mut self, id: EvaluationId) -> Vec<Action> {
-        let Some(known) = self.known.get(&id) else { return Vec::new() };
-        let is_news = !is_unblocked(&known.evaluation);
-        let slot = self.jobs.entry(key_of(&known.evaluation)).or_default();
-        if is_news
+        let Some(tracked) = self.tracked.get(&id) else { return Vec::new() };
+        let is_new = !is_unblocked(&tracked.evaluation);
+        let slot = self.jobs.entry(key_of(&tracked.evaluation)).or_default();
+        if is_new
             && let Some(current) = slot.current
-            && let Some(before) = self.known.get_mut(&current)
-            && before.stage == Stage::Ready
-            && is_unblocked(&before.evaluation)
+            && let Some(displaced) = self.tracked.get_mut(&current)
+            && displaced.stage == Stage::Ready
+            && is_unblocked(&displaced.evaluation)
         {
             // A change to a job, such as a stop, must not wait for the turn of the job's unblocked evaluation.
-            self.ready.remove(&ready_key(&before.evaluation));
-            before.stage = Stage::Pending;
-            slot.pending.insert(pending_key(&before.evaluation));
+            self.ready.remove(&ready_key(&displaced.evaluation));
+            displaced.stage = Stage::Pending;
+            slot.pending.insert(pending_key(&displaced.evaluation));
             self.pending += 1;
             slot.current = None;
         }
-        let Some(known) = self.known.get_mut(&id) else { return Vec::new() };
+        let Some(tracked) = self.tracked.get_mut(&id) else { return Vec::new() };
         match slot.current {
             Some(current) if current != id => {
-                known.stage = Stage::Pending;
-                if slot.pending.insert(pending_key(&known.evaluation)) {
+                tracked.stage = Stage::Pending;
+                if slot.pending.insert(pending_key(&tracked.evaluation)) {
                     self.pending += 1;
                 }
                 Vec::new()
             }
             _ => {
                 slot.current = Some(id);
-                known.stage = Stage::Ready;
-                self.ready.insert(ready_key(&known.evaluation));
+                tracked.stage = Stage::Ready;
+                self.ready.insert(ready_key(&tracked.evaluation));
                 vec![Action::Wake]
             }
         }
     }
 
-    fn end_flight(&mut self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
-        match self.known.get(&id) {
-            Some(Tracked { stage: Stage::InFlight(held, deadline), .. }) if *held == token => {
+    fn end_delivery(&mut self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
+        match self.tracked.get(&id) {
+            Some(Tracked { stage: Stage::InFlight(current_token, deadline), .. }) if *current_token == token => {
                 if let Some(deadline) = deadline {
                     self.timeouts.remove(&(*deadline, id));
                 }
@@ -372,23 +372,23 @@ impl Broker {
     }
 
     fn redeliver(&mut self, id: EvaluationId, now: Now) -> Vec<Action> {
-        let Some(known) = self.known.get_mut(&id) else { return Vec::new() };
-        if known.deliveries >= self.limits.delivery_limit {
-            let evaluation = Arc::clone(&known.evaluation);
-            self.known.remove(&id);
+        let Some(tracked) = self.tracked.get_mut(&id) else { return Vec::new() };
+        if tracked.deliveries >= self.limits.delivery_limit {
+            let evaluation = Arc::clone(&tracked.evaluation);
+            self.tracked.remove(&id);
             let mut actions = vec![Action::GiveUp(Arc::clone(&evaluation))];
             actions.extend(self.release(id, &key_of(&evaluation)));
             return actions;
         }
-        if let Some(again) = known.again.take() {
-            known.evaluation = again;
+        if let Some(requeued) = tracked.requeued.take() {
+            tracked.evaluation = requeued;
         }
-        let delay = match known.deliveries {
+        let delay = match tracked.deliveries {
             0 | 1 => self.limits.first_delay,
             more => Duration(self.limits.later_delay.0.saturating_mul(i64::from(more - 1))),
         };
-        let until = now.steady.plus(delay);
-        known.stage = Stage::Delayed(until);
+        let until = now.monotonic.plus(delay);
+        tracked.stage = Stage::Delayed(until);
         self.delayed.insert((until, id));
         Vec::new()
     }
@@ -409,20 +409,20 @@ impl Broker {
         let newest = slot.pending.iter().map(|(_, index, _)| *index).max();
         if let (Some((_, index, next)), Some(newest)) = (next, newest)
             && newest > index
-            && let Some(known) = self.known.get_mut(&next)
+            && let Some(tracked) = self.tracked.get_mut(&next)
         {
-            let evaluation = Arc::make_mut(&mut known.evaluation);
+            let evaluation = Arc::make_mut(&mut tracked.evaluation);
             evaluation.snapshot_index = evaluation.snapshot_index.max(newest);
         }
         // A delayed evaluation is never superseded: after the clock was stepped back, a newer evaluation would leave
         // the delayed work to it.
-        let is_for_later =
-            |id: &EvaluationId| self.known.get(id).is_some_and(|known| known.evaluation.wait_until.0 != 0);
-        let superseded: Vec<_> = slot.pending.iter().map(|(_, _, id)| *id).filter(|id| !is_for_later(id)).collect();
-        slot.pending.retain(|(_, _, id)| is_for_later(id));
+        let is_delayed =
+            |id: &EvaluationId| self.tracked.get(id).is_some_and(|tracked| tracked.evaluation.wait_until.0 != 0);
+        let superseded: Vec<_> = slot.pending.iter().map(|(_, _, id)| *id).filter(|id| !is_delayed(id)).collect();
+        slot.pending.retain(|(_, _, id)| is_delayed(id));
         self.pending -= superseded.len() + usize::from(next.is_some());
         for id in &superseded {
-            self.known.remove(id);
+            self.tracked.remove(id);
         }
         let mut actions = Vec::new();
         if !superseded.is_empty() {

@@ -3,6 +3,8 @@
 //! A new cluster bootstraps once, when `bootstrap_expect` servers have joined. After that the leader adds, promotes and
 //! removes servers as `autopilot` decides. Gossip is only a hint: a server's identity is confirmed by RPC before it is
 //! added.
+//!
+//! A `CommandSet` is a version of the Raft commands, enabled once all servers support it (`leader::feature_gate`).
 
 mod diagnosis;
 
@@ -19,7 +21,7 @@ use nomadd_runtime::TaskKind;
 use nomadd_state::CommandSet;
 
 use crate::autopilot::{Action, GossipStatus, HealthHistory, RaftMember, ServerStatus, Settings, decide};
-use crate::peers::{ClusterMode, within};
+use crate::peers::{ClusterMode, with_timeout};
 use crate::server::Server;
 
 /// How often membership is reconciled when gossip reports no change.
@@ -35,7 +37,7 @@ pub struct Cluster(Arc<Inner>);
 struct Inner {
     server: Server,
     gossip: Gossip,
-    memory: Mutex<HealthHistory>,
+    health_history: Mutex<HealthHistory>,
     last_message: Mutex<String>,
     /// The error of the last gossip join, if it failed.
     join_failure: Mutex<Option<String>>,
@@ -84,7 +86,7 @@ impl Cluster {
         let cluster = Self(Arc::new(Inner {
             server,
             gossip,
-            memory: Mutex::default(),
+            health_history: Mutex::default(),
             last_message: Mutex::default(),
             join_failure: Mutex::default(),
         }));
@@ -101,7 +103,7 @@ impl Cluster {
 
     /// Why this server has no leader, if it knows: what blocks the bootstrap, or which voters are unreachable.
     pub(crate) fn no_leader_cause(&self) -> Option<String> {
-        let known = self.known();
+        let known = self.server_statuses();
         let voters: Vec<&ServerStatus> = known
             .values()
             .filter(|known| known.raft_member.as_ref().is_some_and(|raft_member| raft_member.voter))
@@ -110,15 +112,16 @@ impl Cluster {
             let last = self.0.last_message.lock().unwrap_or_else(PoisonError::into_inner);
             return Some(last.clone()).filter(|last| !last.is_empty());
         }
-        let is_gone =
+        let is_unavailable =
             |known: &&&ServerStatus| matches!(known.presence, Some(GossipStatus::Failed | GossipStatus::Left));
-        let gone: Vec<&str> = voters.iter().filter(is_gone).map(|known| known.server.name.as_str()).collect();
-        (gone.len() * 2 >= voters.len()).then(|| {
+        let unavailable: Vec<&str> =
+            voters.iter().filter(is_unavailable).map(|known| known.server.name.as_str()).collect();
+        (unavailable.len() * 2 >= voters.len()).then(|| {
             format!(
                 "no quorum, because {} of {} voters have failed or left: {}",
-                gone.len(),
+                unavailable.len(),
                 voters.len(),
-                gone.join(", ")
+                unavailable.join(", ")
             )
         })
     }
@@ -150,7 +153,7 @@ impl Cluster {
     }
 
     /// The combined gossip and Raft view of each server in this region.
-    pub fn known(&self) -> BTreeMap<ServerId, ServerStatus> {
+    pub fn server_statuses(&self) -> BTreeMap<ServerId, ServerStatus> {
         let server = &self.0.server;
         let health = server.raft().health();
         let mut known: BTreeMap<ServerId, ServerStatus> = BTreeMap::new();
@@ -174,23 +177,23 @@ impl Cluster {
                 Status::Failed => GossipStatus::Failed,
                 Status::Leaving | Status::Left => GossipStatus::Left,
             };
-            let of_gossip = nomadd_raft::Server { name: peer.name.to_string(), address: peer.rpc };
+            let gossip_server = nomadd_raft::Server { name: peer.name.to_string(), address: peer.rpc };
             let entry = known.entry(peer.id).or_insert(ServerStatus {
-                server: of_gossip.clone(),
+                server: gossip_server.clone(),
                 presence: None,
                 raft_member: None,
             });
             // A renamed server leaves its old name in gossip as failed or left.
             if entry.presence != Some(GossipStatus::Alive) {
-                entry.server = of_gossip;
+                entry.server = gossip_server;
                 entry.presence = Some(presence);
             }
         }
         // Use this server's own name and address, because gossip may show a clone with the same ID.
-        if let Some(own) = known.get_mut(&server.raft().id()) {
+        if let Some(local) = known.get_mut(&server.raft().id()) {
             let config = server.config();
             let name = format!("{}.{}", config.name, config.region);
-            own.server = nomadd_raft::Server { name, address: config.rpc_address.to_string() };
+            local.server = nomadd_raft::Server { name, address: config.rpc_address.to_string() };
         }
         known
     }
@@ -204,7 +207,7 @@ impl Cluster {
                 self.bootstrap().await;
             } else if !server.is_leading() {
                 // The history of an earlier leadership would be stale in the next one.
-                *self.memory() = HealthHistory::default();
+                *self.health_history() = HealthHistory::default();
                 if !server.raft().knows_leader() {
                     self.find_moved_servers().await;
                 }
@@ -224,10 +227,10 @@ impl Cluster {
     /// servers have moved at once, they cannot elect one until they reach each other.
     async fn find_moved_servers(&self) {
         let raft = self.0.server.raft();
-        for (id, ServerStatus { server, presence, raft_member }) in self.known() {
-            let is_there = raft_member.is_some() && presence == Some(GossipStatus::Alive) && id != raft.id();
+        for (id, ServerStatus { server, presence, raft_member }) in self.server_statuses() {
+            let is_alive_peer = raft_member.is_some() && presence == Some(GossipStatus::Alive) && id != raft.id();
             // `Unknown` means that the server became a member just now, as during bootstrap.
-            if is_there
+            if is_alive_peer
                 && let Err(error) = raft.use_discovered_address(id, server).await
                 && !matches!(error, MembershipError::Unknown { .. })
             {
@@ -258,7 +261,7 @@ impl Cluster {
         let connection = server.dial(address)?;
         let request =
             ServerHelloRequest { id: server.raft().id().0, region: server.config().region.clone(), bootstrap };
-        within(RPC_TIMEOUT, call(&*connection, Method::ServerHello, &request)).await
+        with_timeout(RPC_TIMEOUT, call(&*connection, Method::ServerHello, &request)).await
     }
 
     /// Bootstraps a new cluster once all expected servers have joined and none of them has a Raft log.
@@ -267,7 +270,7 @@ impl Cluster {
     /// different server. Two servers that see different members can therefore never both succeed.
     async fn bootstrap(&self) {
         let server = &self.0.server;
-        let (own, expect) = (server.raft().id(), server.config().expect);
+        let (local_id, expect) = (server.raft().id(), server.config().expect);
         if expect == 0 {
             self.explain_waiting();
             return;
@@ -296,13 +299,13 @@ impl Cluster {
             let join_failure = self.0.join_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let cause =
                 diagnosis::missing_servers(&self.servers(), &server.config().region, expect, join_failure.as_deref());
-            let waits = format!("no cluster yet: {cause}");
-            if self.is_new_message(&waits) {
-                tracing::info!("{waits}");
+            let message = format!("no cluster yet: {cause}");
+            if self.is_new_message(&message) {
+                tracing::info!("{message}");
             }
             return;
         }
-        if let Some(first) = alive.first().filter(|first| first.id != own) {
+        if let Some(first) = alive.first().filter(|first| first.id != local_id) {
             // That server bootstraps. It is called only so that this one can report a broken RPC path, too.
             match self.hello(&first.rpc, false).await {
                 Ok(_) => self.0.last_message.lock().unwrap_or_else(PoisonError::into_inner).clear(),
@@ -310,14 +313,14 @@ impl Cluster {
             }
             return;
         }
-        if !server.promise(own.0) {
+        if !server.promise_bootstrap(local_id.0) {
             return;
         }
         let mut servers = Vec::new();
         for peer in &alive {
             let address = nomadd_raft::Server { name: peer.name.to_string(), address: peer.rpc.clone() };
             servers.push((peer.id, address));
-            if peer.id == own {
+            if peer.id == local_id {
                 continue;
             }
             match self.hello(&peer.rpc, true).await {
@@ -370,13 +373,13 @@ impl Cluster {
     async fn cluster_may_exist(&self) -> bool {
         let server = &self.0.server;
         for peer in self.servers() {
-            let is_there = matches!(peer.status, Status::Alive | Status::Failed);
-            if !is_there || peer.region != server.config().region || peer.id == server.raft().id() {
+            let may_be_running = matches!(peer.status, Status::Alive | Status::Failed);
+            if !may_be_running || peer.region != server.config().region || peer.id == server.raft().id() {
                 continue;
             }
             let name = &peer.name;
             let reason = match self.hello(&peer.rpc, false).await {
-                Ok(answer) if !answer.bootstrapped => continue,
+                Ok(response) if !response.bootstrapped => continue,
                 Ok(_) => format!("{name} is in a cluster already; waiting for its leader to add this server"),
                 Err(_) => format!(
                     "{name} is unreachable and may be in a cluster, so this server does not bootstrap a new one; if \
@@ -391,17 +394,17 @@ impl Cluster {
         false
     }
 
-    fn memory(&self) -> MutexGuard<'_, HealthHistory> {
-        self.0.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    fn health_history(&self) -> MutexGuard<'_, HealthHistory> {
+        self.0.health_history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reconciles the Raft configuration with gossip, and returns the failures. A failure that is already in `before`
+    /// Reconciles the Raft configuration with gossip, and returns the failures. A failure that is already in `previous_failures`
     /// is not logged again.
-    async fn reconcile(&self, before: &BTreeSet<String>) -> BTreeSet<String> {
+    async fn reconcile(&self, previous_failures: &BTreeSet<String>) -> BTreeSet<String> {
         let server = &self.0.server;
-        let (settings, now) = (server.autopilot(), server.steady());
-        let known = self.known();
-        let actions = decide(&known, &settings, &mut self.memory(), now);
+        let (settings, now) = (server.autopilot(), server.monotonic_now());
+        let known = self.server_statuses();
+        let actions = decide(&known, &settings, &mut self.health_history(), now);
         let mut failed = BTreeSet::new();
         for action in actions {
             let done = tokio::time::timeout(RPC_TIMEOUT, self.perform(action.clone())).await;
@@ -410,7 +413,7 @@ impl Cluster {
                 continue;
             };
             let failure = format!("{action:?}: {reason}");
-            if !before.contains(&failure) {
+            if !previous_failures.contains(&failure) {
                 tracing::warn!(?action, %reason, "failed to change the Raft configuration; retrying");
             }
             failed.insert(failure);
@@ -421,7 +424,7 @@ impl Cluster {
                  so they cannot form a cluster; on the copy, stop the agent, move DATA_DIR/server away, and start it \
                  without bootstrap_expect and with the other server's address in server_join"
             );
-            if !before.contains(&message) {
+            if !previous_failures.contains(&message) {
                 tracing::error!("{message}");
             }
             failed.insert(message);
@@ -433,21 +436,21 @@ impl Cluster {
     /// clone.
     async fn find_duplicate(&self) -> Option<GossipServer> {
         let server = &self.0.server;
-        let (own, config) = (server.raft().id(), server.config());
+        let (local_id, config) = (server.raft().id(), server.config());
         let name = format!("{}.{}", config.name, config.region);
-        let is_copy = |peer: &GossipServer| peer.id == own && *peer.name != *name;
+        let is_copy = |peer: &GossipServer| peer.id == local_id && *peer.name != *name;
         let copy = self.alive_in(&config.region).into_iter().find(is_copy)?;
         // Gossip also shows a renamed server under its old name for a while.
-        let answer = self.hello(&copy.rpc, false).await.ok()?;
-        (answer.id == own.0 && answer.name == copy.name).then_some(copy)
+        let response = self.hello(&copy.rpc, false).await.ok()?;
+        (response.id == local_id.0 && response.name == copy.name).then_some(copy)
     }
 
     async fn perform(&self, action: Action) -> Result<(), String> {
         let (server, raft) = (&self.0.server, self.0.server.raft());
         match action {
             Action::Add(id, address) => {
-                let answer = self.hello(&address.address, false).await.map_err(|error| error.to_string())?;
-                if let Some(reason) = self.rejection_reason(id, &answer) {
+                let response = self.hello(&address.address, false).await.map_err(|error| error.to_string())?;
+                if let Some(reason) = self.rejection_reason(id, &response) {
                     self.log_error_once(reason);
                     return Ok(());
                 }
@@ -459,8 +462,8 @@ impl Cluster {
             Action::Move(id, address) => {
                 // This server need not confirm its own identity.
                 if id != raft.id() {
-                    let answer = self.hello(&address.address, false).await.map_err(|error| error.to_string())?;
-                    if answer.id != id.0 {
+                    let response = self.hello(&address.address, false).await.map_err(|error| error.to_string())?;
+                    if response.id != id.0 {
                         return Err(format!("another server responds at {}", address.address));
                     }
                 }
@@ -473,7 +476,7 @@ impl Cluster {
             }
             Action::Remove(id, reason) => {
                 let removed = raft.remove(id).await.map_err(|error| error.to_string());
-                server.refresh_cluster_mode();
+                server.update_single_server_mode();
                 removed?;
                 tracing::info!(%id, reason, "removed a server");
                 Ok(())
@@ -482,24 +485,24 @@ impl Cluster {
     }
 
     /// The reason why a server cannot be added, if there is one.
-    fn rejection_reason(&self, id: ServerId, answer: &ServerHelloResponse) -> Option<String> {
+    fn rejection_reason(&self, id: ServerId, response: &ServerHelloResponse) -> Option<String> {
         let server = &self.0.server;
-        let name = &answer.name;
-        if answer.id != id.0 {
+        let name = &response.name;
+        if response.id != id.0 {
             return Some(format!("{name} responds at the address of another server: check advertise.rpc on both"));
         }
-        let used = server.state().command_set();
-        if CommandSet::of(answer.commands) < used {
+        let enabled_set = server.state().command_set();
+        if CommandSet::of(response.commands) < enabled_set {
             return Some(format!(
                 "{name} runs an older release, which supports Raft commands up to set {}, and this cluster uses set \
-                 {used}: it is not added; upgrade it to the release of the other servers",
-                CommandSet::of(answer.commands)
+                 {enabled_set}: it is not added; upgrade it to the release of the other servers",
+                CommandSet::of(response.commands)
             ));
         }
-        let own: Vec<NodeId> = server.raft().configuration().members.iter().map(|member| member.id.0).collect();
-        let has_unknown_members = answer.members.iter().any(|member| !own.contains(&member.id));
-        let knows_us = answer.members.iter().any(|member| own.contains(&member.id));
-        if answer.bootstrapped && has_unknown_members && !knows_us {
+        let member_ids: Vec<NodeId> = server.raft().configuration().members.iter().map(|member| member.id.0).collect();
+        let has_unknown_members = response.members.iter().any(|member| !member_ids.contains(&member.id));
+        let knows_us = response.members.iter().any(|member| member_ids.contains(&member.id));
+        if response.bootstrapped && has_unknown_members && !knows_us {
             return Some(format!(
                 "{name} belongs to another cluster and is not added: to join it to this one, stop it, move its \
                  data_dir away, and start it with this server's address in server_join"
@@ -514,7 +517,7 @@ impl Cluster {
     }
     /// The wall clock time since which each server has been healthy.
     pub fn healthy_since(&self) -> BTreeMap<ServerId, Time> {
-        let (now, steady) = (self.0.server.now(), self.0.server.steady());
-        self.memory().healthy.iter().map(|(id, since)| (*id, now.plus(since.since(steady)))).collect()
+        let (now, monotonic) = (self.0.server.now(), self.0.server.monotonic_now());
+        self.health_history().healthy.iter().map(|(id, since)| (*id, now.plus(since.since(monotonic)))).collect()
     }
 }

@@ -38,11 +38,11 @@ pub async fn set_progress(
     let deployment = find(&state, id)?;
     let (status, description, evaluation) = match progress {
         Progress::Pause => {
-            active(deployment, "pause")?;
+            require_active(deployment, "pause")?;
             (DeploymentStatus::Paused, "Deployment is paused", None)
         }
         Progress::Resume => {
-            active(deployment, "resume")?;
+            require_active(deployment, "resume")?;
             let evaluation = evaluation_of_deployment(server, &state, deployment);
             (DeploymentStatus::Running, running_description(deployment), evaluation)
         }
@@ -58,7 +58,7 @@ pub async fn fail(
 ) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
     let state = server.state();
     let deployment = find(&state, id)?;
-    active(deployment, "fail")?;
+    require_active(deployment, "fail")?;
     let evaluation = evaluation_of_deployment(server, &state, deployment);
     let reverts = deployment.task_groups.values().any(|group| group.auto_revert);
     let rollback = if reverts { Rollback::plan(&state, deployment) } else { Rollback::NotWanted };
@@ -74,7 +74,7 @@ pub async fn promote(
 ) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
     let state = server.state();
     let deployment = find(&state, id)?;
-    active(deployment, "promote")?;
+    require_active(deployment, "promote")?;
     if groups.as_ref().is_some_and(Vec::is_empty) {
         return Err(EndpointError::refused("no canaries to promote: set All, or name the task groups in Groups"));
     }
@@ -94,7 +94,7 @@ pub async fn unblock(
 ) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
     let state = server.state();
     let deployment = find(&state, id)?;
-    active(deployment, "unblock")?;
+    require_active(deployment, "unblock")?;
     if deployment.status != DeploymentStatus::Blocked {
         return Err(EndpointError::refused(format!(
             "can't unblock {} deployment: only multiregion deployments become blocked; use promote or resume",
@@ -124,7 +124,7 @@ pub async fn set_health(
     }
     let state = server.state();
     let deployment = find(&state, id)?;
-    active(deployment, "set health of allocations for a")?;
+    require_active(deployment, "set health of allocations for a")?;
     for allocation in healthy.iter().chain(&unhealthy) {
         let known = state.allocation(*allocation);
         let known =
@@ -184,7 +184,7 @@ fn find(state: &State, id: DeploymentId) -> EndpointResult<&Arc<Deployment>> {
     state.deployment(id).ok_or_else(|| EndpointError::not_found("deployment not found"))
 }
 
-fn active(deployment: &Deployment, what: &str) -> EndpointResult<()> {
+fn require_active(deployment: &Deployment, what: &str) -> EndpointResult<()> {
     if deployment.status.is_active() {
         return Ok(());
     }

@@ -78,9 +78,9 @@ fn runs_on_new_nodes(job: &Job) -> bool {
 /// Evaluations for jobs that have allocations on down nodes and no open evaluation.
 pub fn for_down_nodes(state: &State, seeds: &Seeds) -> Vec<Evaluation> {
     let down = state.nodes().filter(|node| node.status == NodeStatus::Down);
-    let on_them = down.flat_map(|node| state.allocations_by_node(node.id));
-    let left = on_them.filter(|found| !found.client_status.is_terminal());
-    let mut keys: BTreeSet<JobKey> = left.map(|found| JobKey::new(&found.namespace, &found.job_id)).collect();
+    let allocations = down.flat_map(|node| state.allocations_by_node(node.id));
+    let live = allocations.filter(|found| !found.client_status.is_terminal());
+    let mut keys: BTreeSet<JobKey> = live.map(|found| JobKey::new(&found.namespace, &found.job_id)).collect();
     keys.retain(|key| {
         let mut evaluations = state.evaluations_by_job(&key.namespace, &key.id);
         !evaluations.any(|found| found.status == EvaluationStatus::Pending && found.wait_until == Time::default())
@@ -106,7 +106,7 @@ pub fn follow_up(failed: &Evaluation, id: EvaluationId, wait: Duration, now: Tim
 }
 
 /// Whether a node status change affects scheduling.
-pub fn status_matters(old: NodeStatus, new: NodeStatus) -> bool {
+pub fn status_affects_scheduling(old: NodeStatus, new: NodeStatus) -> bool {
     old != new && !(old == NodeStatus::Down && new == NodeStatus::Initializing)
 }
 
@@ -130,13 +130,13 @@ mod tests {
         let (datacenter, node_pool) = ("a".repeat(60).into(), "default".into());
         let node = Node { datacenter, node_pool, ..Node::default() };
         let evaluations = of_node(&state, &node, &Seeds::from_seed(1));
-        assert_eq!(evaluations.iter().map(|made| made.job_id.as_str()).collect::<Vec<_>>(), ["agent"]);
+        assert_eq!(evaluations.iter().map(|eval| eval.job_id.as_str()).collect::<Vec<_>>(), ["agent"]);
     }
 
     #[test]
     fn a_follow_up_repeats_the_evaluation_after_a_delay() {
         let failed = Evaluation { job_id: "a".into(), priority: 70, kind: "batch".into(), ..Evaluation::default() };
-        let made = follow_up(&failed, EvaluationId([3; 16]), Duration::from_secs(60), Time(5));
-        assert_eq!((made.priority, &made.kind, made.wait_until), (70, &Text::from("batch"), Time(60_000_000_005)));
+        let eval = follow_up(&failed, EvaluationId([3; 16]), Duration::from_secs(60), Time(5));
+        assert_eq!((eval.priority, &eval.kind, eval.wait_until), (70, &Text::from("batch"), Time(60_000_000_005)));
     }
 }

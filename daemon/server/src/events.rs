@@ -29,7 +29,7 @@ struct Batch {
     index: u64,
     events: Arc<[Event]>,
     /// The JSON of each event, serialised on demand.
-    written: OnceLock<Box<[OnceLock<Box<str>>]>>,
+    json_cache: OnceLock<Box<[OnceLock<Box<str>>]>>,
     /// The estimated size of the events.
     weight: usize,
 }
@@ -138,8 +138,12 @@ impl Filter {
     }
 
     fn matches(&self, event: &Event) -> bool {
-        let of = event.namespace();
-        if self.namespace.as_deref().is_some_and(|namespace| !of.is_empty() && of != namespace) {
+        let event_namespace = event.namespace();
+        if self
+            .namespace
+            .as_deref()
+            .is_some_and(|namespace| !event_namespace.is_empty() && event_namespace != namespace)
+        {
             return false;
         }
         let topic: Topic = event.topic();
@@ -168,12 +172,12 @@ struct ApiEvent<'a> {
     kind: &'a str,
 }
 
-fn write(index: u64, event: &Event) -> serde_json::Result<String> {
+fn to_json(index: u64, event: &Event) -> serde_json::Result<String> {
     let mut payload = Map::new();
     if event.is_deletion() {
         payload.insert("Deleted".into(), true.into());
     }
-    let (name, thing) = match &event.payload {
+    let (name, json) = match &event.payload {
         Some(Payload::Job(job)) => ("Job", serde_json::to_value(job)?),
         Some(Payload::Node(node)) => {
             let mut value = serde_json::to_value(node)?;
@@ -195,7 +199,7 @@ fn write(index: u64, event: &Event) -> serde_json::Result<String> {
         Some(Payload::Acl(object)) => (object.name(), serde_json::to_value(object)?),
         None => ("Deleted", true.into()),
     };
-    payload.insert(name.into(), thing);
+    payload.insert(name.into(), json);
     let kind = event.kind.as_str();
     let (filter_keys, key, namespace) = (event.filter_keys(), event.key(), event.namespace());
     serde_json::to_string(&ApiEvent {
@@ -212,20 +216,20 @@ fn write(index: u64, event: &Event) -> serde_json::Result<String> {
 impl Batch {
     fn new(index: u64, events: Arc<[Event]>) -> Self {
         let weight = events.iter().map(weight).sum();
-        Self { index, events, written: OnceLock::new(), weight }
+        Self { index, events, json_cache: OnceLock::new(), weight }
     }
 
     /// A copy of the batch without the cached JSON.
     fn without_json(&self) -> Self {
-        Self { index: self.index, events: Arc::clone(&self.events), written: OnceLock::new(), weight: self.weight }
+        Self { index: self.index, events: Arc::clone(&self.events), json_cache: OnceLock::new(), weight: self.weight }
     }
 
     /// The JSON of an event, serialised at the first call.
     fn json(&self, at: usize) -> &str {
-        let written = self.written.get_or_init(|| self.events.iter().map(|_| OnceLock::new()).collect());
-        let (Some(slot), Some(event)) = (written.get(at), self.events.get(at)) else { return "null" };
+        let json_cache = self.json_cache.get_or_init(|| self.events.iter().map(|_| OnceLock::new()).collect());
+        let (Some(slot), Some(event)) = (json_cache.get(at), self.events.get(at)) else { return "null" };
         // API types have only string keys, so serialising them cannot fail.
-        slot.get_or_init(|| write(self.index, event).unwrap_or_else(|_| "null".to_owned()).into_boxed_str())
+        slot.get_or_init(|| to_json(self.index, event).unwrap_or_else(|_| "null".to_owned()).into_boxed_str())
     }
 
     /// The line for a subscriber, without a newline; `None` if no event matches.
@@ -248,12 +252,12 @@ impl Events {
         self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take(&self, happened: AppliedEntry) {
-        if happened.replaced {
+    fn take(&self, applied: AppliedEntry) {
+        if applied.replaced {
             self.forget();
         }
-        if !happened.events.is_empty() {
-            self.push(happened.index, happened.events);
+        if !applied.events.is_empty() {
+            self.push(applied.index, applied.events);
         }
     }
 
@@ -261,22 +265,22 @@ impl Events {
     pub(crate) fn push(&self, index: u64, events: Arc<[Event]>) {
         let batch = Batch::new(index, events);
         // Evicted batches are dropped outside the lock.
-        let mut gone = Vec::new();
+        let mut evicted = Vec::new();
         let next = {
             let mut buffer = self.buffer();
             buffer.weight += batch.weight;
             buffer.batches.push_back(Arc::new(batch));
             if let Some(read) = buffer.batches.iter_mut().nth_back(JSON_CACHE_BATCHES)
-                && read.written.get().is_some()
+                && read.json_cache.get().is_some()
             {
-                let unwritten = Arc::new(read.without_json());
-                gone.push(std::mem::replace(read, unwritten));
+                let uncached = Arc::new(read.without_json());
+                evicted.push(std::mem::replace(read, uncached));
             }
             while buffer.weight > MAX_BUFFER_BYTES && buffer.batches.len() > MIN_BATCHES {
                 let Some(oldest) = buffer.batches.pop_front() else { break };
                 buffer.weight -= oldest.weight;
                 buffer.first += 1;
-                gone.push(oldest);
+                evicted.push(oldest);
             }
             buffer.first + buffer.batches.len() as u64
         };
@@ -340,9 +344,9 @@ impl Subscription {
         };
         let at = usize::try_from(at).unwrap_or(usize::MAX);
         // A subscriber that is far behind shares its position with no other, so its JSON is not cached.
-        let is_alone = at.saturating_add(JSON_CACHE_BATCHES) < buffer.batches.len();
+        let is_far_behind = at.saturating_add(JSON_CACHE_BATCHES) < buffer.batches.len();
         let found = buffer.batches.get(at);
-        let found = found.map(|batch| if is_alone { Arc::new(batch.without_json()) } else { Arc::clone(batch) });
+        let found = found.map(|batch| if is_far_behind { Arc::new(batch.without_json()) } else { Arc::clone(batch) });
         if let Some(batch) = &found {
             self.next += 1;
             self.index = batch.index;
@@ -353,9 +357,9 @@ impl Subscription {
 
 /// Fills the buffer from the log until Raft shuts down.
 pub(crate) async fn follow(server: Server) {
-    let mut happened = server.raft().events();
+    let mut applied = server.raft().events();
     loop {
-        match happened.recv().await {
+        match applied.recv().await {
             Ok(batch) => server.events().take(batch),
             Err(broadcast::error::RecvError::Lagged(missed)) => {
                 tracing::warn!(missed, "event stream lagged behind the Raft log; subscribers must resubscribe");

@@ -47,7 +47,7 @@ pub async fn register(
     let JobRegisterRequest {
         enforce_index,
         eval_priority,
-        job: written,
+        job: submitted,
         job_modify_index,
         namespace,
         // Sentinel policies exist only in Nomad Enterprise, so there is nothing to override.
@@ -57,10 +57,10 @@ pub async fn register(
         region: _,
         submission,
     } = request;
-    let written = written.ok_or_else(|| EndpointError::bad_request("Job must be specified"))?;
+    let submitted = submitted.ok_or_else(|| EndpointError::bad_request("Job must be specified"))?;
     let state = server.state();
     may_register(server, caller, &state)?;
-    let admitted = admit::admit(server, &state, written, &namespace)
+    let admitted = admit::admit(server, &state, submitted, &namespace)
         .map_err(|refused| EndpointError::refused(refused.to_string()))?;
     let (mut job, mut warnings) = (admitted.job, admitted.warnings);
     if let Some(existing) = state.job(&job.namespace, &job.id) {
@@ -88,9 +88,9 @@ async fn commit_registration(
     eval_id: EvaluationId,
     warnings: String,
 ) -> EndpointResult<(u64, JobRegisterResponse)> {
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     let committed = server.commit(Command::JobRegister(register)).await?;
-    metrics::histogram!("nomad.nomad.fsm.register_job").record(begun.elapsed().as_secs_f64() * 1e3);
+    metrics::histogram!("nomad.nomad.fsm.register_job").record(started.elapsed().as_secs_f64() * 1e3);
     let index = committed.index;
     let eval_create_index = if eval_id.is_some() { index } else { 0 };
     let job_modify_index = job_modify_index(&committed.response, index);
@@ -100,8 +100,8 @@ async fn commit_registration(
 /// Checks a job without registering it.
 pub fn validate(server: &Server, _caller: &Caller, request: JobValidateRequest) -> EndpointResult<JobValidateResponse> {
     let JobValidateRequest { job, namespace, region: _ } = request;
-    let written = job.ok_or_else(|| EndpointError::bad_request("Job must be specified"))?;
-    let (errors, warnings) = match admit::admit(server, &server.state(), written, &namespace) {
+    let submitted = job.ok_or_else(|| EndpointError::bad_request("Job must be specified"))?;
+    let (errors, warnings) = match admit::admit(server, &server.state(), submitted, &namespace) {
         Ok(admitted) => (Vec::new(), admitted.warnings),
         Err(refused) => (refused.errors, refused.warnings),
     };
@@ -307,11 +307,11 @@ fn evaluation_of(server: &Server, job: &Job, trigger: Trigger, priority: i64) ->
     if nomadd_state::is_parent(job) {
         return None;
     }
-    let mut made = evaluation::of_job(job, trigger, evaluation::id(&server.runtime().seeds));
+    let mut eval = evaluation::of_job(job, trigger, evaluation::id(&server.runtime().seeds));
     if priority > 0 {
-        made.priority = priority;
+        eval.priority = priority;
     }
-    Some(made)
+    Some(eval)
 }
 
 /// Copies the existing job's group counts and task resources, as far as the caller asked to preserve them.
@@ -332,8 +332,8 @@ fn preserve(job: &mut Job, existing: &Job, counts: bool, resources: bool) {
 /// Assigns an ID to each scaling policy that has none, because autoscalers look policies up by ID.
 fn assign_policy_ids(server: &Server, job: &mut Job) {
     for group in &mut job.task_groups {
-        let of_tasks = group.tasks.iter_mut().flat_map(|task| &mut task.scaling_policies);
-        for policy in group.scaling.iter_mut().chain(of_tasks).filter(|policy| policy.id.is_none()) {
+        let task_policies = group.tasks.iter_mut().flat_map(|task| &mut task.scaling_policies);
+        for policy in group.scaling.iter_mut().chain(task_policies).filter(|policy| policy.id.is_none()) {
             policy.id = ObjectId::from_random(server.runtime().seeds.id());
         }
     }

@@ -29,7 +29,7 @@ use crate::server::Server;
 pub(crate) use cipher::{Owner, decrypt, decrypt_bytes, encrypt, encrypt_bytes};
 pub use keystore::{Keystore, KeystoreError};
 pub use manage::{Rotation, delete, export, import, rotate};
-pub(crate) use restore::{HeldKeys, carry_over};
+pub(crate) use restore::{SavedKeys, reapply_saved_keys};
 
 /// The algorithm in the metadata of new keys, as Nomad names it.
 const ALGORITHM: &str = "aes256-gcm";
@@ -185,7 +185,7 @@ fn with_own_wrapping(server: &Server, mut key: RootKey, private: &PrivateKey) ->
 }
 
 /// How many variables, volumes and KV entries each key encrypts.
-fn users(state: &State) -> BTreeMap<KeyId, usize> {
+fn ciphertext_counts(state: &State) -> BTreeMap<KeyId, usize> {
     let mut counts = BTreeMap::new();
     for (_, _, sealed) in cipher::ciphertexts(state) {
         *counts.entry(sealed.key_id).or_default() += 1;

@@ -27,5 +27,5 @@ const MAX_SLEEP: Duration = Duration::from_secs(10);
 
 /// The monotonic time at which to wake for a wall clock deadline.
 fn wake_time(server: &Server, due: Time) -> Time {
-    server.steady().plus(due.since(server.now()).min(MAX_SLEEP))
+    server.monotonic_now().plus(due.since(server.now()).min(MAX_SLEEP))
 }

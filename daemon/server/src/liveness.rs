@@ -17,7 +17,7 @@ use nomadd_state::State;
 
 use crate::config::HeartbeatConfig;
 use crate::reschedule;
-pub use outage::Outage;
+pub use outage::OutageTracker;
 pub use suspects::{Contact, ProbeResult, Report, Suspects};
 
 /// The message of the node event for a missed heartbeat.
@@ -36,7 +36,7 @@ pub struct Liveness {
     due: BTreeMap<NodeId, Time>,
     order: BTreeSet<(Time, NodeId)>,
     /// The time at which each down node was first heard from again.
-    back: BTreeMap<NodeId, Time>,
+    reconnected_at: BTreeMap<NodeId, Time>,
     suspects: Suspects,
 }
 
@@ -56,10 +56,10 @@ impl Liveness {
     }
 
     /// Records a heartbeat and returns the node's next TTL. `jitter` is between 0 and 1.
-    pub fn heard(&mut self, id: NodeId, config: &HeartbeatConfig, jitter: f64, now: Time) -> Duration {
+    pub fn record_heartbeat(&mut self, id: NodeId, config: &HeartbeatConfig, jitter: f64, now: Time) -> Duration {
         let ttl = self.ttl(config, jitter);
         self.set(id, now.plus(ttl).plus(config.grace));
-        self.suspects.heard(id);
+        self.suspects.clear_suspicion(id);
         ttl
     }
 
@@ -69,13 +69,13 @@ impl Liveness {
     }
 
     /// Postpones every deadline after this process was stalled and could not receive heartbeats.
-    pub fn shift(&mut self, by: Duration) {
+    pub fn postpone_deadlines(&mut self, by: Duration) {
         for (id, due) in std::mem::take(&mut self.due) {
             self.due.insert(id, due.plus(by));
         }
         self.order = self.due.iter().map(|(id, due)| (*due, *id)).collect();
-        self.back.values_mut().for_each(|since| *since = since.plus(by));
-        self.suspects.shift(by);
+        self.reconnected_at.values_mut().for_each(|since| *since = since.plus(by));
+        self.suspects.postpone_deadlines(by);
     }
 
     /// Sets a node's deadline to `span` from now.
@@ -88,13 +88,13 @@ impl Liveness {
         if let Some(due) = self.due.remove(&id) {
             self.order.remove(&(due, id));
         }
-        self.back.remove(&id);
-        self.suspects.heard(id);
+        self.reconnected_at.remove(&id);
+        self.suspects.clear_suspicion(id);
     }
 
     /// The time since a down node was first heard from again, counted from the first call.
-    pub fn back_for(&mut self, id: NodeId, now: Time) -> Duration {
-        now.since(*self.back.entry(id).or_insert(now))
+    pub fn time_since_reconnect(&mut self, id: NodeId, now: Time) -> Duration {
+        now.since(*self.reconnected_at.entry(id).or_insert(now))
     }
 
     /// Removes and returns the nodes whose heartbeat deadline has passed.
@@ -106,7 +106,7 @@ impl Liveness {
             }
             self.order.pop_first();
             self.due.remove(&id);
-            self.back.remove(&id);
+            self.reconnected_at.remove(&id);
             silent.push(id);
         }
         silent
@@ -118,7 +118,7 @@ impl Liveness {
     }
 
     /// Whether a node has a heartbeat deadline.
-    pub fn awaits(&self, id: NodeId) -> bool {
+    pub fn has_deadline(&self, id: NodeId) -> bool {
         self.due.contains_key(&id)
     }
 
@@ -145,37 +145,39 @@ impl Liveness {
 
 /// How much longer a flapping node stays down although it sends heartbeats again.
 pub fn flap_hold(node: &Node, now: Time) -> Option<Duration> {
-    let downs: Vec<Time> =
+    let down_times: Vec<Time> =
         node.events.iter().filter(|event| event.message == HEARTBEAT_MISSED).map(|event| event.timestamp).collect();
-    let last = *downs.last()?;
-    let in_a_row = downs.iter().filter(|at| at.plus(FLAP_WINDOW) > last).count();
-    let doublings = u32::try_from(in_a_row.checked_sub(2)?).unwrap_or(u32::MAX).min(16);
+    let last = *down_times.last()?;
+    let recent_failures = down_times.iter().filter(|at| at.plus(FLAP_WINDOW) > last).count();
+    let doublings = u32::try_from(recent_failures.checked_sub(2)?).unwrap_or(u32::MAX).min(16);
     let hold = Duration(MIN_FLAP_HOLD.0.saturating_mul(1 << doublings)).min(MAX_FLAP_HOLD);
-    let left = last.plus(hold).since(now);
+    let remaining = last.plus(hold).since(now);
     // More than the maximum remains only if the clock was stepped back, and then the time since the failure is unknown.
-    (left.0 > 0 && left <= MAX_FLAP_HOLD).then_some(left)
+    (remaining.0 > 0 && remaining <= MAX_FLAP_HOLD).then_some(remaining)
 }
 
 /// How long to wait for a node whose agent may be restarting: the heartbeat grace, plus the minimum TTL after an
 /// announced shutdown.
 pub fn grace_period(node: &Node, config: &HeartbeatConfig, now: Time) -> Duration {
     let announced = node.events.iter().rev().find(|event| event.message == AGENT_STOPS);
-    announced.and_then(|event| left_to_return(event, config, now)).map_or(config.grace, |left| left.max(config.grace))
+    announced
+        .and_then(|event| remaining_shutdown_grace(event, config, now))
+        .map_or(config.grace, |remaining| remaining.max(config.grace))
 }
 
 /// Whether a node's agent announced its shutdown so recently that its silence is expected.
 pub fn is_announced(node: &Node, config: &HeartbeatConfig, now: Time) -> bool {
     let last = node.events.last().filter(|event| event.message == AGENT_STOPS);
-    last.is_some_and(|event| left_to_return(event, config, now).is_some())
+    last.is_some_and(|event| remaining_shutdown_grace(event, config, now).is_some())
 }
 
 /// How much longer an agent that announced its shutdown may stay silent.
-fn left_to_return(announced: &NodeEvent, config: &HeartbeatConfig, now: Time) -> Option<Duration> {
-    let whole = Duration(config.min_ttl.0.saturating_add(config.grace.0));
-    let left = announced.timestamp.plus(whole).since(now);
+fn remaining_shutdown_grace(announced: &NodeEvent, config: &HeartbeatConfig, now: Time) -> Option<Duration> {
+    let full_grace = Duration(config.min_ttl.0.saturating_add(config.grace.0));
+    let remaining = announced.timestamp.plus(full_grace).since(now);
     // The clocks of two leaders differ slightly. A much larger remainder means that the clock was stepped back, and
     // then the time of the shutdown is unknown.
-    (left.0 > 0 && left.0 <= whole.0.saturating_mul(2)).then(|| left.min(whole))
+    (remaining.0 > 0 && remaining.0 <= full_grace.0.saturating_mul(2)).then(|| remaining.min(full_grace))
 }
 
 /// The disconnect rules of the job version that an allocation runs, which its client also follows.
@@ -186,7 +188,7 @@ pub fn disconnect_rules(state: &State, allocation: &Allocation) -> DisconnectRul
 /// The status for a silent node: `disconnected` while one of its allocations is within its `lost_after`, otherwise
 /// `down`.
 pub fn status_of_silent(state: &State, id: NodeId, now: Time) -> NodeStatus {
-    let waits = state.allocations_by_node(id).any(|allocation| {
+    let is_within_lost_after = state.allocations_by_node(id).any(|allocation| {
         if allocation.desired_status != DesiredStatus::Run || allocation.client_status.is_terminal() {
             return false;
         }
@@ -197,7 +199,7 @@ pub fn status_of_silent(state: &State, id: NodeId, now: Time) -> NodeStatus {
         let since = allocation.alloc_states.iter().rev().find(|state| state.value == "unknown").map(|state| state.time);
         since.is_none_or(|since| since.plus(lost_after) > now)
     });
-    if waits { NodeStatus::Disconnected } else { NodeStatus::Down }
+    if is_within_lost_after { NodeStatus::Disconnected } else { NodeStatus::Down }
 }
 
 #[cfg(test)]
@@ -215,8 +217,8 @@ mod tests {
     fn a_heartbeat_expires_once_after_its_ttl_and_grace() {
         let config = HeartbeatConfig::default();
         let mut liveness = Liveness::default();
-        assert_eq!(liveness.heard(A, &config, 0.0, at(100)), Duration::from_secs(10));
-        liveness.heard(B, &config, 0.0, at(105));
+        assert_eq!(liveness.record_heartbeat(A, &config, 0.0, at(100)), Duration::from_secs(10));
+        liveness.record_heartbeat(B, &config, 0.0, at(105));
         assert_eq!(liveness.next_due(), Some(at(120)));
         assert_eq!(liveness.take_expired(at(119)), []);
         assert_eq!(liveness.take_expired(at(120)), [A]);
@@ -228,9 +230,9 @@ mod tests {
     fn a_heartbeat_extends_the_deadline() {
         let config = HeartbeatConfig::default();
         let mut liveness = Liveness::default();
-        liveness.heard(A, &config, 0.5, at(100));
+        liveness.record_heartbeat(A, &config, 0.5, at(100));
         assert_eq!(liveness.next_due(), Some(at(125)), "10 s, half of it again, and the grace");
-        liveness.heard(A, &config, 0.0, at(110));
+        liveness.record_heartbeat(A, &config, 0.0, at(110));
         assert_eq!(liveness.next_due(), Some(at(130)));
         liveness.forget(A);
         assert_eq!((liveness.next_due(), liveness.active()), (None, 0));
@@ -239,19 +241,22 @@ mod tests {
     #[test]
     fn the_time_since_reconnecting_restarts_after_each_loss() {
         let mut liveness = Liveness::default();
-        assert_eq!([10, 15].map(|now| liveness.back_for(A, at(now))), [Duration(0), Duration::from_secs(5)]);
+        assert_eq!(
+            [10, 15].map(|now| liveness.time_since_reconnect(A, at(now))),
+            [Duration(0), Duration::from_secs(5)]
+        );
         liveness.forget(A);
-        assert_eq!(liveness.back_for(A, at(20)), Duration(0));
+        assert_eq!(liveness.time_since_reconnect(A, at(20)), Duration(0));
         liveness.extend_deadline(A, Duration(0), at(30));
-        assert_eq!((liveness.take_expired(at(30)), liveness.back_for(A, at(40))), (vec![A], Duration(0)));
+        assert_eq!((liveness.take_expired(at(30)), liveness.time_since_reconnect(A, at(40))), (vec![A], Duration(0)));
     }
 
     #[test]
     fn a_stalled_server_expires_no_heartbeats() {
         let config = HeartbeatConfig::default();
         let mut liveness = Liveness::default();
-        liveness.heard(A, &config, 0.0, at(100));
-        liveness.shift(Duration::from_secs(3600));
+        liveness.record_heartbeat(A, &config, 0.0, at(100));
+        liveness.postpone_deadlines(Duration::from_secs(3600));
         assert_eq!(liveness.take_expired(at(3719)), []);
         assert_eq!(liveness.take_expired(at(3720)), [A]);
     }
@@ -263,12 +268,16 @@ mod tests {
             timestamp: at(seconds),
             ..NodeEvent::default()
         };
-        let of = |downs: &[i64]| Node {
-            events: downs.iter().map(|seconds| down(*seconds).into()).collect(),
+        let node_with = |down_times: &[i64]| Node {
+            events: down_times.iter().map(|seconds| down(*seconds).into()).collect(),
             ..Node::default()
         };
-        let check = |downs: &[i64], now: i64, left: Option<i64>| {
-            assert_eq!(flap_hold(&of(downs), at(now)), left.map(Duration::from_secs), "{downs:?} at {now}");
+        let check = |down_times: &[i64], now: i64, remaining: Option<i64>| {
+            assert_eq!(
+                flap_hold(&node_with(down_times), at(now)),
+                remaining.map(Duration::from_secs),
+                "{down_times:?} at {now}"
+            );
         };
         check(&[], 1, None);
         check(&[100], 101, None);
@@ -305,8 +314,8 @@ mod tests {
             let mut id = [0; 16];
             id[..2].copy_from_slice(&number.to_be_bytes());
             id[15] = 1;
-            liveness.heard(NodeId(id), &config, 0.0, at(0));
+            liveness.record_heartbeat(NodeId(id), &config, 0.0, at(0));
         }
-        assert_eq!(liveness.heard(NodeId([7; 16]), &config, 0.0, at(0)), Duration::from_secs(20));
+        assert_eq!(liveness.record_heartbeat(NodeId([7; 16]), &config, 0.0, at(0)), Duration::from_secs(20));
     }
 }

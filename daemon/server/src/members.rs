@@ -91,7 +91,7 @@ pub async fn force_leave(server: &Server, _caller: &Caller, name: &str, prune: b
 
 /// Lists the gossip keys of all servers.
 pub async fn keys(server: &Server, _caller: &Caller) -> EndpointResult<Keys> {
-    of_report(gossip(server)?.keyring_list().await)
+    keys_from_report(gossip(server)?.keyring_list().await)
 }
 
 /// Changes the keyring of gossip on every server.
@@ -103,7 +103,7 @@ pub async fn change_keys(server: &Server, _caller: &Caller, change: KeyringChang
         KeyringChange::Use => gossip.keyring_use(key).await,
         KeyringChange::Remove => gossip.keyring_remove(key).await,
     };
-    let keys = of_report(report)?;
+    let keys = keys_from_report(report)?;
     match keys.messages.iter().next() {
         Some((name, reason)) => Err(EndpointError::refused(format!(
             "{} of {} servers failed; {name}: {reason}",
@@ -114,7 +114,7 @@ pub async fn change_keys(server: &Server, _caller: &Caller, change: KeyringChang
     }
 }
 
-fn of_report(report: Result<KeyringReport, KeyringError>) -> EndpointResult<Keys> {
+fn keys_from_report(report: Result<KeyringReport, KeyringError>) -> EndpointResult<Keys> {
     let report = report.map_err(|error| EndpointError::refused(error.to_string()))?;
     let encode =
         |keys: BTreeMap<GossipKey, usize>| keys.into_iter().map(|(key, count)| (key.to_base64(), count)).collect();

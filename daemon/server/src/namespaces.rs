@@ -131,22 +131,22 @@ mod tests {
 
     #[test]
     fn unsupported_settings_are_rejected_by_name() {
-        let sound = Namespace { name: "team-a".into(), ..Namespace::default() };
-        assert_eq!(problems(&sound), [] as [String; 0]);
+        let valid = Namespace { name: "team-a".into(), ..Namespace::default() };
+        assert_eq!(problems(&valid), [] as [String; 0]);
         let pools = |default: &str, allowed: Option<&[&str]>, denied: &[&str]| Namespace {
             node_pool_configuration: Some(NamespaceNodePoolConfiguration {
                 default: default.into(),
                 allowed: allowed.map(|list| list.iter().map(ToString::to_string).collect()),
                 denied: denied.iter().map(ToString::to_string).collect(),
             }),
-            ..sound.clone()
+            ..valid.clone()
         };
         assert_eq!(problems(&pools("gpu", Some(&["arm*"]), &[])), [] as [String; 0]);
         for (wrong, word) in [
-            (Namespace { name: "bad name".into(), ..sound.clone() }, "Must match regex"),
-            (Namespace { name: "a".repeat(129), ..sound.clone() }, "Must match regex"),
-            (Namespace { description: "d".repeat(257), ..sound.clone() }, "longer than 256"),
-            (Namespace { quota: "q".into(), ..sound.clone() }, "quota \"q\""),
+            (Namespace { name: "bad name".into(), ..valid.clone() }, "Must match regex"),
+            (Namespace { name: "a".repeat(129), ..valid.clone() }, "Must match regex"),
+            (Namespace { description: "d".repeat(257), ..valid.clone() }, "longer than 256"),
+            (Namespace { quota: "q".into(), ..valid.clone() }, "quota \"q\""),
             (pools("", Some(&[]), &["gpu"]), "cannot be used together"),
             (pools("gpu", None, &["g*"]), "\"gpu\" is denied"),
             (pools("bad pool", None, &[]), "\"bad pool\""),

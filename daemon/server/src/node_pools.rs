@@ -69,8 +69,8 @@ pub async fn delete(server: &Server, _caller: &Caller, names: Vec<Text>) -> Endp
 
 /// Whether a node pool name is valid: at most 128 letters, digits, dashes and underscores.
 pub(crate) fn is_name(name: &str) -> bool {
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    (1..=128).contains(&name.len()) && name.bytes().all(fits)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    (1..=128).contains(&name.len()) && name.bytes().all(is_allowed)
 }
 
 /// Checks that a node may register in this pool.
@@ -133,19 +133,19 @@ mod tests {
 
     #[test]
     fn a_pool_needs_a_valid_name_and_a_known_algorithm() {
-        let sound = NodePool { name: "gpu_1".into(), ..NodePool::default() };
-        assert_eq!(problems(&sound), [] as [String; 0]);
+        let valid = NodePool { name: "gpu_1".into(), ..NodePool::default() };
+        assert_eq!(problems(&valid), [] as [String; 0]);
         let scheduler = |algorithm: &str| NodePool {
             scheduler_configuration: Some(NodePoolSchedulerConfiguration {
                 scheduler_algorithm: algorithm.into(),
                 ..NodePoolSchedulerConfiguration::default()
             }),
-            ..sound.clone()
+            ..valid.clone()
         };
         assert_eq!(problems(&scheduler("spread")), [] as [String; 0]);
         for (wrong, word) in [
-            (NodePool { name: "bad name".into(), ..sound.clone() }, "must match regex"),
-            (NodePool { description: "d".repeat(257), ..sound.clone() }, "longer than 256"),
+            (NodePool { name: "bad name".into(), ..valid.clone() }, "must match regex"),
+            (NodePool { description: "d".repeat(257), ..valid.clone() }, "longer than 256"),
             (scheduler("random"), "\"random\""),
         ] {
             let found = problems(&wrong);

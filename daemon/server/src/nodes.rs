@@ -60,10 +60,10 @@ pub async fn set_eligibility(
         Eligibility::Ineligible => "Node marked as ineligible for scheduling",
     };
     let event = Some(event(server, "Cluster", message));
-    let concerned = (wanted == Eligibility::Eligible).then_some(&**node);
+    let affected_node = (wanted == Eligibility::Eligible).then_some(&**node);
     let change =
         |evaluations| Command::NodeEligibility(NodeEligibilitySet { id, eligibility: wanted, event, evaluations });
-    let (index, ids) = write(server, concerned, change).await?;
+    let (index, ids) = write(server, affected_node, change).await?;
     let eval_create_index = if ids.is_empty() { 0 } else { index };
     Ok((index, NodeEligibilityUpdateResponse { eval_create_index, eval_ids: ids, node_modify_index: index }))
 }
@@ -113,25 +113,25 @@ pub async fn purge(server: &Server, _caller: &Caller, id: NodeId) -> EndpointRes
     Ok((index, NodePurgeResponse { eval_create_index, eval_ids, node_modify_index: index }))
 }
 
-/// Commits a node change, with evaluations of the jobs that `concerned` affects. Jobs that were placed on the node
+/// Commits a node change, with evaluations of the jobs that `affected_node` affects. Jobs that were placed on the node
 /// during the commit are evaluated afterwards, because nothing else would notice allocations on a node that is gone.
 /// Returns the index, and the evaluations that were committed with the change.
 pub(crate) async fn write(
     server: &Server,
-    concerned: Option<&Node>,
+    affected_node: Option<&Node>,
     change: impl FnOnce(Vec<Evaluation>) -> Command,
 ) -> EndpointResult<(u64, Vec<EvaluationId>)> {
-    let check = || match concerned {
+    let build_evaluations = || match affected_node {
         Some(node) => evaluation::of_node(&server.state(), node, &server.runtime().seeds),
         None => Vec::new(),
     };
-    let evaluations = check();
+    let evaluations = build_evaluations();
     let (ids, known) = (ids_of(&evaluations), evaluations.iter().map(key_of).collect::<BTreeSet<JobKey>>());
     let index = server.commit(change(evaluations)).await?.index;
-    let mut late = check();
-    late.retain(|evaluation| !known.contains(&key_of(evaluation)));
-    if !late.is_empty() {
-        server.evaluations().write(late).await?;
+    let mut additional = build_evaluations();
+    additional.retain(|evaluation| !known.contains(&key_of(evaluation)));
+    if !additional.is_empty() {
+        server.evaluations().write(additional).await?;
     }
     Ok((index, ids))
 }

@@ -86,13 +86,13 @@ pub enum PeerRef<'a> {
     Address(&'a str),
 }
 
-fn find(server: &Server, named: PeerRef<'_>) -> EndpointResult<nomadd_raft::Member> {
+fn find(server: &Server, peer: PeerRef<'_>) -> EndpointResult<nomadd_raft::Member> {
     let members = server.raft().configuration().members;
-    let (what, value) = match named {
+    let (what, value) = match peer {
         PeerRef::Id(id) => ("id", id),
         PeerRef::Address(address) => ("address", address),
     };
-    let found = members.into_iter().find(|member| match named {
+    let found = members.into_iter().find(|member| match peer {
         PeerRef::Id(id) => member.id.to_string() == id,
         PeerRef::Address(address) => member.server.address == address,
     });
@@ -100,8 +100,8 @@ fn find(server: &Server, named: PeerRef<'_>) -> EndpointResult<nomadd_raft::Memb
 }
 
 /// Removes a server from the Raft configuration.
-pub async fn remove_peer(server: &Server, _caller: &Caller, named: PeerRef<'_>) -> EndpointResult<()> {
-    let member = find(server, named)?;
+pub async fn remove_peer(server: &Server, _caller: &Caller, peer: PeerRef<'_>) -> EndpointResult<()> {
+    let member = find(server, peer)?;
     let voters = server.raft().configuration().members.iter().filter(|member| member.voter).count();
     if member.voter && voters == 1 {
         return Err(EndpointError::refused("the only server cannot be removed: the cluster would be lost"));
@@ -112,13 +112,13 @@ pub async fn remove_peer(server: &Server, _caller: &Caller, named: PeerRef<'_>) 
         ));
     }
     server.raft().remove(member.id).await.map_err(|error| EndpointError::refused(error.to_string()))?;
-    server.refresh_cluster_mode();
+    server.update_single_server_mode();
     Ok(())
 }
 
 /// Makes another server the leader.
-pub async fn transfer_leadership(server: &Server, _caller: &Caller, named: PeerRef<'_>) -> EndpointResult<()> {
-    let member = find(server, named)?;
+pub async fn transfer_leadership(server: &Server, _caller: &Caller, peer: PeerRef<'_>) -> EndpointResult<()> {
+    let member = find(server, peer)?;
     if member.leader {
         return Ok(());
     }
@@ -184,7 +184,7 @@ pub fn health(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ServerHea
             .collect());
     };
     let (settings, since) = (server.autopilot(), cluster.healthy_since());
-    let known = cluster.known();
+    let known = cluster.server_statuses();
     let rows = known.iter().filter_map(|(id, known)| {
         let raft_member = known.raft_member.as_ref()?;
         Some(ServerHealth {
@@ -213,7 +213,7 @@ pub async fn save_snapshot(
     _caller: &Caller,
     out: impl Write + Send + 'static,
 ) -> EndpointResult<SnapshotHeader> {
-    server.raft().snapshot_save(out).await.map_err(|error| of_snapshot(&error))
+    server.raft().snapshot_save(out).await.map_err(|error| snapshot_error(&error))
 }
 
 /// The handling of a snapshot that has data whose root keys this cluster lacks.
@@ -247,18 +247,18 @@ pub async fn restore_snapshot_with(
 
 async fn restore(server: Server, from: impl Read + Send + 'static, missing: MissingKeys) -> EndpointResult<u64> {
     server.await_command_set(server.raft().commands()).await;
-    let keys = keyring::HeldKeys::of(&server);
+    let keys = keyring::SavedKeys::capture(&server);
     let check = |restored: &State| match missing {
         MissingKeys::Refuse => keys.check_restore(&server, restored),
         MissingKeys::Force => Ok(()),
     };
-    let index = server.raft().snapshot_restore_checked(from, check).await.map_err(|error| of_snapshot(&error))?;
+    let index = server.raft().snapshot_restore_checked(from, check).await.map_err(|error| snapshot_error(&error))?;
     leader::rebuild_after_restore(&server, keys).await?;
     Ok(index)
 }
 
 /// Converts a snapshot error, with its chain of causes.
-fn of_snapshot(error: &SnapshotError) -> EndpointError {
+fn snapshot_error(error: &SnapshotError) -> EndpointError {
     let status = match error {
         SnapshotError::Foreign
         | SnapshotError::Version { .. }

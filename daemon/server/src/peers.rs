@@ -83,9 +83,9 @@ impl Peers {
 
 /// Whether probing an address says anything about the host that advertised it. A loopback address reaches this server's
 /// own host, which is right only if the whole cluster runs there.
-fn is_probe_meaningful(address: &str, own: &str) -> bool {
+fn is_probe_meaningful(address: &str, local_address: &str) -> bool {
     let is_loopback = |text: &str| text.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
-    !address.is_empty() && (!is_loopback(address) || is_loopback(own))
+    !address.is_empty() && (!is_loopback(address) || is_loopback(local_address))
 }
 
 /// Whether this server is the only one of its cluster.
@@ -100,10 +100,10 @@ pub enum ClusterMode {
 impl Server {
     /// The other servers of the raft configuration.
     pub fn peer_servers(&self) -> Vec<Peer> {
-        let own = self.raft().id();
+        let local_id = self.raft().id();
         let members = self.raft().configuration().members.into_iter();
         members
-            .filter(|member| member.id != own)
+            .filter(|member| member.id != local_id)
             .map(|member| Peer {
                 id: member.id,
                 name: member.server.name,
@@ -117,6 +117,11 @@ impl Server {
     pub fn leader(&self) -> Option<Peer> {
         let (id, server) = self.raft().leader().filter(|(id, _)| *id != self.raft().id())?;
         Some(Peer { id, name: server.name, address: server.address, leader: true })
+    }
+
+    /// Whether this server can open connections to other hosts; false for one that runs without a network.
+    pub(crate) fn can_dial_peers(&self) -> bool {
+        self.peers().dial.is_some()
     }
 
     /// A connection with the server at `HOST:PORT`.
@@ -143,23 +148,23 @@ impl Server {
         if self.peers().alone.load(Ordering::Acquire) { ClusterMode::Alone } else { ClusterMode::Others }
     }
     /// Records whether there are other servers. The leader sets this before it adds the first one.
-    pub(crate) fn set_cluster_mode(&self, company: ClusterMode) {
-        self.peers().alone.store(company == ClusterMode::Alone, Ordering::Release);
+    pub(crate) fn set_cluster_mode(&self, mode: ClusterMode) {
+        self.peers().alone.store(mode == ClusterMode::Alone, Ordering::Release);
     }
     /// Updates the cluster mode from the Raft configuration.
-    pub(crate) fn refresh_cluster_mode(&self) {
+    pub(crate) fn update_single_server_mode(&self) {
         self.set_cluster_mode(if self.peer_servers().is_empty() { ClusterMode::Alone } else { ClusterMode::Others });
     }
 
     /// Waits until everything that was acknowledged before the call is applied here.
     pub async fn catch_up(&self) -> Result<(), RpcError> {
         let (sender, receiver) = oneshot::channel();
-        let ask = {
+        let starts_request = {
             let mut reads = self.peers().reads.lock().unwrap_or_else(PoisonError::into_inner);
             reads.waiting.push(sender);
             !std::mem::replace(&mut reads.in_flight, true)
         };
-        if ask {
+        if starts_request {
             self.runtime().tasks.spawn(TaskKind::Request, serve_read_index_waiters(self.clone()));
         }
         let index = receiver.await.ok().flatten().ok_or(RpcError::NoLeader)?;
@@ -175,17 +180,17 @@ impl Server {
             return self.raft().read_barrier().await.map_err(|_| RpcError::NoLeader);
         }
         let connection = self.leader_connection()?;
-        let asked = call::<_, ReadIndexResponse>(&*connection, Method::ReadIndex, &ReadIndexRequest {});
-        Ok(within(RPC_TIMEOUT, asked).await?.index)
+        let rpc = call::<_, ReadIndexResponse>(&*connection, Method::ReadIndex, &ReadIndexRequest {});
+        Ok(with_timeout(RPC_TIMEOUT, rpc).await?.index)
     }
 
     /// Promises to bootstrap with this server and no other. Returns whether the promise is given.
-    pub(crate) fn promise(&self, id: NodeId) -> bool {
+    pub(crate) fn promise_bootstrap(&self, id: NodeId) -> bool {
         if !self.raft().configuration().members.is_empty() {
             return false;
         }
         // Use the monotonic clock: wall clocks are often stepped at first boot, which is when clusters bootstrap.
-        let now = self.steady();
+        let now = self.monotonic_now();
         let mut promised = self.peers().promised.lock().unwrap_or_else(PoisonError::into_inner);
         match *promised {
             Some((other, until)) if other != id && until > now => false,
@@ -209,7 +214,7 @@ impl Server {
     }
     pub(crate) fn set_cluster(&self, cluster: Cluster) {
         // An agent has only one gossip pool, so this is set once.
-        let _twice = self.peers().cluster.set(cluster);
+        let _already_set = self.peers().cluster.set(cluster);
     }
 
     /// The Autopilot configuration in force.
@@ -219,21 +224,21 @@ impl Server {
 
     /// Finds the other server that holds a node's control stream, if any.
     pub async fn find_server_for_node(&self, node_id: NodeId) -> Option<Peer> {
-        let (sender, mut answers) = tokio::sync::mpsc::channel(1);
+        let (sender, mut responses) = tokio::sync::mpsc::channel(1);
         for other in self.peer_servers() {
             let (server, sender) = (self.clone(), sender.clone());
             self.runtime().tasks.spawn(TaskKind::Request, async move {
                 let Ok(connection) = server.dial(&other.address) else { return };
                 let request = NodeHereRequest { node_id, ..NodeHereRequest::default() };
-                let asked = call::<_, NodeHereResponse>(&*connection, Method::NodeHere, &request);
-                if matches!(within(RPC_TIMEOUT, asked).await, Ok(answer) if answer.here) {
+                let rpc = call::<_, NodeHereResponse>(&*connection, Method::NodeHere, &request);
+                if matches!(with_timeout(RPC_TIMEOUT, rpc).await, Ok(response) if response.here) {
                     // Only the first response counts.
-                    let _late = sender.try_send(other);
+                    let _ignored = sender.try_send(other);
                 }
             });
         }
         drop(sender);
-        answers.recv().await
+        responses.recv().await
     }
 }
 
@@ -252,17 +257,17 @@ async fn serve_read_index_waiters(server: Server) {
         let index = server.read_index().await.ok();
         for waiting in waiting {
             // The read may have been cancelled.
-            let _gone = waiting.send(index);
+            let _cancelled = waiting.send(index);
         }
     }
 }
 
 /// Runs an RPC with a timeout.
-pub(crate) async fn within<T>(
+pub(crate) async fn with_timeout<T>(
     limit: Duration,
-    asked: impl Future<Output = Result<T, RpcError>>,
+    rpc: impl Future<Output = Result<T, RpcError>>,
 ) -> Result<T, RpcError> {
-    tokio::time::timeout(limit, asked).await.unwrap_or(Err(RpcError::Unreachable))
+    tokio::time::timeout(limit, rpc).await.unwrap_or(Err(RpcError::Unreachable))
 }
 
 #[cfg(test)]
@@ -276,12 +281,15 @@ mod tests {
     async fn a_bootstrap_promise_is_unaffected_by_clock_changes() {
         let (_directory, server) = testing::open(|log, _| log.bootstrap = Bootstrap::Wait).await;
         let (one, other, clock) = (NodeId([1; 16]), NodeId([2; 16]), &server.runtime().clock);
-        assert!(server.promise(one));
+        assert!(server.promise_bootstrap(one));
         clock.set(clock.now().plus(Span::from_secs(3600)));
-        assert!(server.promise(one) && !server.promise(other), "an hour ahead, but no time has passed");
+        assert!(
+            server.promise_bootstrap(one) && !server.promise_bootstrap(other),
+            "an hour ahead, but no time has passed"
+        );
         clock.set(clock.now().plus(Span::from_secs(-3600)));
         clock.advance(BOOTSTRAP_PROMISE_TTL);
-        assert!(server.promise(other), "the clock went back, but the time is over");
+        assert!(server.promise_bootstrap(other), "the clock went back, but the time is over");
     }
 
     #[test]

@@ -46,9 +46,9 @@ struct Inner {
     blocked: Blocked,
     outbox: Vec<OutboxEntry>,
     /// The last delivery to each follower worker.
-    given: BTreeMap<u64, (EvaluationId, Token)>,
+    remote_deliveries: BTreeMap<u64, (EvaluationId, Token)>,
     /// When `run_timers` wakes next, on the monotonic clock; `None` if nothing is due.
-    planned: Option<Time>,
+    next_wake: Option<Time>,
 }
 
 /// The evaluation queue, owned by the server.
@@ -72,8 +72,8 @@ impl Queue {
             broker: Broker::new(limits),
             blocked: Blocked::default(),
             outbox: Vec::new(),
-            given: BTreeMap::new(),
-            planned: None,
+            remote_deliveries: BTreeMap::new(),
+            next_wake: None,
         };
         Self {
             clock,
@@ -100,7 +100,7 @@ impl Queue {
         inner.broker.reset();
         inner.blocked = Blocked::default();
         inner.outbox.clear();
-        inner.given.clear();
+        inner.remote_deliveries.clear();
         for (node, class, index) in schedulable_nodes {
             // Nothing is blocked yet. The change is recorded for the evaluations that are added below.
             inner.blocked.unblock(*node, class, *index, self.clock.steady());
@@ -120,7 +120,7 @@ impl Queue {
         inner.broker.reset();
         inner.blocked = Blocked::default();
         inner.outbox.clear();
-        inner.given.clear();
+        inner.remote_deliveries.clear();
     }
 
     /// Pauses or resumes delivery. Evaluations in flight are not affected.
@@ -143,7 +143,7 @@ impl Queue {
     }
 
     /// Routes a committed evaluation to the broker or the blocked set, according to its status.
-    pub fn feed(&self, evaluation: Arc<Evaluation>) {
+    pub fn enqueue(&self, evaluation: Arc<Evaluation>) {
         let mut inner = self.lock();
         if inner.leading {
             self.route(&mut inner, evaluation);
@@ -166,11 +166,11 @@ impl Queue {
 
     /// Waits for the next evaluation.
     pub async fn take(&self) -> Delivery {
-        self.take_of(&[]).await
+        self.take_matching(&[]).await
     }
 
     /// Waits for the next evaluation of one of these scheduler types; of any type if `kinds` is empty.
-    pub async fn take_of(&self, kinds: &[Text]) -> Delivery {
+    pub async fn take_matching(&self, kinds: &[Text]) -> Delivery {
         loop {
             let ready = if kinds.is_empty() { self.ready.notified() } else { self.ready_filtered.notified() };
             tokio::pin!(ready);
@@ -179,7 +179,7 @@ impl Queue {
                 let mut inner = self.lock();
                 if inner.leading
                     && !inner.paused
-                    && let Some(delivery) = inner.broker.dequeue_of(kinds, self.now())
+                    && let Some(delivery) = inner.broker.dequeue_matching(kinds, self.now())
                 {
                     self.reschedule_timer(&inner);
                     return delivery;
@@ -191,19 +191,19 @@ impl Queue {
 
     /// Waits for the next evaluation for a follower worker. A worker holds one delivery at a time, so an unacknowledged
     /// earlier one was lost in transit. That one is nacked at once, without waiting for its timeout.
-    pub async fn take_for(&self, worker: u64, kinds: &[Text]) -> Delivery {
-        let before = self.lock().given.remove(&worker);
-        if let Some((id, token)) = before
+    pub async fn take_for_worker(&self, worker: u64, kinds: &[Text]) -> Delivery {
+        let previous = self.lock().remote_deliveries.remove(&worker);
+        if let Some((id, token)) = previous
             && self.nack(id, token).is_ok()
         {
             tracing::debug!(evaluation = %id, "a follower worker lost an evaluation in transit; redelivering it");
         }
-        let delivery = self.take_of(kinds).await;
+        let delivery = self.take_matching(kinds).await;
         let mut inner = self.lock();
-        if inner.given.len() >= MAX_REMOTE_WORKERS {
-            inner.given.clear();
+        if inner.remote_deliveries.len() >= MAX_REMOTE_WORKERS {
+            inner.remote_deliveries.clear();
         }
-        inner.given.insert(worker, (delivery.evaluation.id, delivery.token));
+        inner.remote_deliveries.insert(worker, (delivery.evaluation.id, delivery.token));
         delivery
     }
 
@@ -230,9 +230,9 @@ impl Queue {
     }
 
     /// Pauses the nack timer until the guard is dropped, which also covers a cancelled call.
-    pub fn pausing(&self, id: EvaluationId, token: Token) -> Result<PauseGuard<'_>, StaleDelivery> {
+    pub fn pause_guard(&self, id: EvaluationId, token: Token) -> Result<PauseGuard<'_>, StaleDelivery> {
         self.pause(id, token)?;
-        Ok(PauseGuard { queue: self, id, token, over: false })
+        Ok(PauseGuard { queue: self, id, token, resumed: false })
     }
 
     /// Restarts the nack timer.
@@ -241,14 +241,14 @@ impl Queue {
     }
 
     /// Waits for outbox entries and takes them.
-    pub async fn ended(&self) -> Vec<OutboxEntry> {
+    pub async fn take_outbox(&self) -> Vec<OutboxEntry> {
         loop {
             let notified = self.outbox.notified();
             tokio::pin!(notified);
             notified.as_mut().enable();
-            let ended = std::mem::take(&mut self.lock().outbox);
-            if !ended.is_empty() {
-                return ended;
+            let entries = std::mem::take(&mut self.lock().outbox);
+            if !entries.is_empty() {
+                return entries;
             }
             notified.await;
         }
@@ -265,8 +265,8 @@ impl Queue {
                 let now = self.now();
                 let actions = inner.broker.tick(now);
                 self.perform_broker(&mut inner, actions);
-                inner.planned = inner.broker.next_due();
-                inner.planned.map(|next| next.since(now.steady).to_std())
+                inner.next_wake = inner.broker.next_due();
+                inner.next_wake.map(|next| next.since(now.monotonic).to_std())
             };
             match next {
                 // Sleep at least a millisecond, because the system clock may be slightly behind the timer.
@@ -357,19 +357,19 @@ impl Queue {
     /// Wakes `run_timers` if something is due before its planned wake-up.
     fn reschedule_timer(&self, inner: &Inner) {
         if let Some(next) = inner.broker.next_due()
-            && inner.planned.is_none_or(|planned| next < planned)
+            && inner.next_wake.is_none_or(|next_wake| next < next_wake)
         {
             self.due.notify_one();
         }
     }
 
-    fn push_outbox(&self, inner: &mut Inner, ended: impl IntoIterator<Item = OutboxEntry>) {
-        inner.outbox.extend(ended);
+    fn push_outbox(&self, inner: &mut Inner, entries: impl IntoIterator<Item = OutboxEntry>) {
+        inner.outbox.extend(entries);
         self.outbox.notify_one();
     }
 
     fn now(&self) -> Now {
-        Now { wall: self.clock.now(), steady: self.clock.steady() }
+        Now { wall: self.clock.now(), monotonic: self.clock.steady() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -383,20 +383,20 @@ pub struct PauseGuard<'q> {
     queue: &'q Queue,
     id: EvaluationId,
     token: Token,
-    over: bool,
+    resumed: bool,
 }
 
 impl PauseGuard<'_> {
     /// Restarts the nack timer. Fails if the evaluation has been redelivered.
     pub fn end(mut self) -> Result<(), StaleDelivery> {
-        self.over = true;
+        self.resumed = true;
         self.queue.resume(self.id, self.token)
     }
 }
 
 impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
-        if !self.over {
+        if !self.resumed {
             // A stale delivery has already been redelivered.
             let _ = self.queue.resume(self.id, self.token);
         }
@@ -429,17 +429,17 @@ mod tests {
     #[tokio::test]
     async fn an_evaluation_lost_in_transit_is_redelivered_at_the_workers_next_request() {
         let (queue, id) = queue();
-        let lost = queue.take_for(5, &[]).await;
+        let lost = queue.take_for_worker(5, &[]).await;
         assert_eq!(lost.evaluation.id, id);
         let timely = tokio::time::timeout(std::time::Duration::from_secs(60), async {
             tokio::select! {
-                again = queue.take_for(5, &[]) => again,
-                () = queue.run_timers() => unreachable!("it keeps time for ever"),
+                again = queue.take_for_worker(5, &[]) => again,
+                () = queue.run_timers() => unreachable!("run_timers never returns"),
             }
         });
-        let again = timely.await.expect("it comes before the time of a delivery is over");
+        let again = timely.await.expect("it is redelivered before the nack timeout");
         assert_eq!(again.evaluation.id, id);
-        assert!(queue.acknowledge(id, lost.token).is_err(), "the first one does not count any more");
+        assert!(queue.acknowledge(id, lost.token).is_err(), "the first delivery is stale");
         queue.acknowledge(id, again.token).unwrap();
     }
 
@@ -448,12 +448,12 @@ mod tests {
         let (queue, id) = queue();
         let delivery = queue.take().await;
         let due = |queue: &Queue| queue.lock().broker.next_due();
-        let before = due(&queue);
-        let pausing = queue.pausing(id, delivery.token).unwrap();
-        assert!(before.is_some() && due(&queue).is_none());
-        drop(pausing);
+        let previous = due(&queue);
+        let pause_guard = queue.pause_guard(id, delivery.token).unwrap();
+        assert!(previous.is_some() && due(&queue).is_none());
+        drop(pause_guard);
         assert!(due(&queue).is_some());
-        queue.pausing(id, delivery.token).unwrap().end().unwrap();
+        queue.pause_guard(id, delivery.token).unwrap().end().unwrap();
         queue.acknowledge(id, delivery.token).unwrap();
     }
 }

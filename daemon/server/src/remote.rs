@@ -31,9 +31,9 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
         return Err(RpcError::NoLeader);
     }
     let term = leadership.term;
-    let token = |wire: u64| {
-        if wire >> TERM_SHIFT == term & (u64::MAX >> TERM_SHIFT) {
-            Ok(Token(wire & ((1 << TERM_SHIFT) - 1)))
+    let token = |wire_token: u64| {
+        if wire_token >> TERM_SHIFT == term & (u64::MAX >> TERM_SHIFT) {
+            Ok(Token(wire_token & ((1 << TERM_SHIFT) - 1)))
         } else {
             Err(stale(StaleDelivery))
         }
@@ -43,12 +43,12 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
             let EvaluationDequeueRequest { wait, worker, schedulers } = decode(request)?;
             let next = async {
                 match worker {
-                    0 => server.queue().take_of(&schedulers).await,
-                    worker => server.queue().take_for(worker, &schedulers).await,
+                    0 => server.queue().take_matching(&schedulers).await,
+                    worker => server.queue().take_for_worker(worker, &schedulers).await,
                 }
             };
             let taken = tokio::time::timeout(wait.to_std().min(MAX_DEQUEUE_WAIT), next).await;
-            let answer = match taken {
+            let response = match taken {
                 Ok(delivery) => {
                     // This server may have lost the leadership and won it again while the worker waited.
                     let term = server.raft().leadership().borrow().term;
@@ -60,39 +60,39 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
                 }
                 Err(_) => EvaluationDequeueResponse::default(),
             };
-            Ok(encode(&answer)?)
+            Ok(encode(&response)?)
         }
         Method::EvaluationAcknowledge => {
-            let EvaluationDoneRequest { id, token: wire } = decode(request)?;
-            server.queue().acknowledge(id, token(wire)?).map_err(stale)?;
+            let EvaluationDoneRequest { id, token: wire_token } = decode(request)?;
+            server.queue().acknowledge(id, token(wire_token)?).map_err(stale)?;
             Ok(encode(&Acknowledged::default())?)
         }
         Method::EvaluationRefuse => {
-            let EvaluationDoneRequest { id, token: wire } = decode(request)?;
-            server.queue().nack(id, token(wire)?).map_err(stale)?;
+            let EvaluationDoneRequest { id, token: wire_token } = decode(request)?;
+            server.queue().nack(id, token(wire_token)?).map_err(stale)?;
             Ok(encode(&Acknowledged::default())?)
         }
         Method::PlanSubmit => {
-            let PlanSubmitRequest { id, token: wire, plan, evaluations } = decode(request)?;
-            let token = token(wire)?;
+            let PlanSubmitRequest { id, token: wire_token, plan, evaluations } = decode(request)?;
+            let token = token(wire_token)?;
             // Pause the nack timer during the commit, but only for as long as the worker waits for it.
-            let pausing = server.queue().pausing(id, token).map_err(stale)?;
+            let pause_guard = server.queue().pause_guard(id, token).map_err(stale)?;
             let written = server.plans().write(Submission { plan, evaluations }).await;
-            pausing.end().map_err(stale)?;
-            Ok(encode(&written.map_err(of_endpoint)?)?)
+            pause_guard.end().map_err(stale)?;
+            Ok(encode(&written.map_err(to_rpc_error)?)?)
         }
         Method::EvaluationsWrite => {
-            let EvaluationsWriteRequest { evaluations, id, token: wire } = decode(request)?;
+            let EvaluationsWriteRequest { evaluations, id, token: wire_token } = decode(request)?;
             // The result of a stale delivery is outdated. A current delivery must not time out until its result is
             // committed.
-            let _pausing = match wire {
+            let _pause_guard = match wire_token {
                 0 => None,
-                wire => Some(server.queue().pausing(id, token(wire)?).map_err(stale)?),
+                wire_token => Some(server.queue().pause_guard(id, token(wire_token)?).map_err(stale)?),
             };
             if reblock_if_unchanged(server, &evaluations) {
                 return Ok(encode(&Acknowledged { index: server.state().index() })?);
             }
-            let index = server.evaluations().write(evaluations).await.map_err(of_endpoint)?;
+            let index = server.evaluations().write(evaluations).await.map_err(to_rpc_error)?;
             Ok(encode(&Acknowledged { index })?)
         }
         other => Err(RpcError::Refused(format!("{other} is not a scheduling method"))),
@@ -106,8 +106,8 @@ pub(crate) async fn keyring(server: &Server, request: &[u8]) -> Result<Vec<u8>, 
     if !request.wrapped.is_empty() && !server.leads() {
         return Err(RpcError::NoLeader);
     }
-    let answer = keyring::replication::serve(server, request).await.map_err(of_endpoint)?;
-    Ok(encode(&answer)?)
+    let response = keyring::replication::serve(server, request).await.map_err(to_rpc_error)?;
+    Ok(encode(&response)?)
 }
 
 fn stale(stale: StaleDelivery) -> RpcError {
@@ -115,7 +115,7 @@ fn stale(stale: StaleDelivery) -> RpcError {
 }
 
 /// Converts an endpoint error to an RPC error.
-pub(crate) fn of_endpoint(error: EndpointError) -> RpcError {
+pub(crate) fn to_rpc_error(error: EndpointError) -> RpcError {
     match error.status {
         429 => RpcError::Busy,
         503 => RpcError::Unreachable,

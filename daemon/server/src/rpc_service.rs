@@ -45,10 +45,10 @@ impl RpcService {
     /// Sets the handler that serves the HTTP API on tunnels. Until then, tunnels are rejected.
     pub fn serve_http(&self, serve: ServeHttp) {
         // The agent sets this once at startup.
-        let _twice = self.0.http.set(serve);
+        let _already_set = self.0.http.set(serve);
     }
 
-    async fn of_node(&self, peer: &Peer, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
+    async fn handle_node_call(&self, peer: &Peer, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
         let inner = &self.0;
         if inner.server.leads() {
             return inner.nodes.call(peer, method, request).await;
@@ -57,7 +57,7 @@ impl RpcService {
         leader.call(method, request.to_vec()).await
     }
 
-    async fn of_server(&self, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
+    async fn handle_server_call(&self, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
         let server = &self.0.server;
         match method {
             Method::RaftAppend
@@ -67,19 +67,19 @@ impl RpcService {
             | Method::RaftTransfer => remote::raft(server, method, request).await,
             Method::ServerHello => {
                 let ServerHelloRequest { id, region, bootstrap } = decode(request)?;
-                let own = &server.config().region;
-                if bootstrap && region != *own {
-                    return Err(RpcError::Refused(format!("this server is in region {own}, not {region}")));
+                let local_region = &server.config().region;
+                if bootstrap && region != *local_region {
+                    return Err(RpcError::Refused(format!("this server is in region {local_region}, not {region}")));
                 }
-                let promised = bootstrap && server.promise(id);
-                Ok(encode(&ServerHelloResponse { promised, ..self.introduce() })?)
+                let promised = bootstrap && server.promise_bootstrap(id);
+                Ok(encode(&ServerHelloResponse { promised, ..self.hello_response() })?)
             }
             Method::ReadIndex => {
                 let index = server.raft().read_barrier().await.map_err(|_| RpcError::NoLeader)?;
                 Ok(encode(&ReadIndexResponse { index })?)
             }
             Method::NodeHere => Ok(encode(&probe::serve(server, decode(request)?).await?)?),
-            Method::NodeSilent => Ok(encode(&keepalive::take(server, &decode(request)?)?)?),
+            Method::NodeSilent => Ok(encode(&keepalive::handle_report(server, &decode(request)?)?)?),
             Method::EvaluationDequeue
             | Method::EvaluationAcknowledge
             | Method::EvaluationRefuse
@@ -101,7 +101,7 @@ impl RpcService {
                     server.catch_up().await?;
                 }
                 self.authenticate(request.node_id, SecretId(request.secret.0))?;
-                Ok(encode(&identity::sign(server, request).await.map_err(remote::of_endpoint)?)?)
+                Ok(encode(&identity::sign(server, request).await.map_err(remote::to_rpc_error)?)?)
             }
             Method::SigningKeyEnsure => {
                 server.signing_key_demand().set();
@@ -123,7 +123,7 @@ impl RpcService {
         }
     }
 
-    fn introduce(&self) -> ServerHelloResponse {
+    fn hello_response(&self) -> ServerHelloResponse {
         let server = &self.0.server;
         let configuration = server.raft().configuration();
         let address = |member: &nomadd_raft::Member| ServerAddress {
@@ -159,9 +159,9 @@ impl Service for RpcService {
             | Method::NodeUpdateAllocations
             | Method::NodeEvents
             | Method::VolumeClaim
-            | Method::VolumeRelease => self.of_node(peer, method, request).await,
+            | Method::VolumeRelease => self.handle_node_call(peer, method, request).await,
             // Boxed, so that this large future does not add to the memory of every node call.
-            _ => Box::pin(self.of_server(method, request)).await,
+            _ => Box::pin(self.handle_server_call(method, request)).await,
         }
     }
 
@@ -181,7 +181,7 @@ impl Service for RpcService {
                 server.catch_up().await?;
                 self.authenticate(node_id, SecretId(secret.0))?;
                 let subscription =
-                    watch::Subscription::for_node(server.clone(), node_id, key).map_err(remote::of_endpoint)?;
+                    watch::Subscription::for_node(server.clone(), node_id, key).map_err(remote::to_rpc_error)?;
                 server.runtime().tasks.spawn(TaskKind::ClientStream, watch::push(subscription, updates));
                 Ok(())
             }
@@ -202,17 +202,17 @@ impl Service for RpcService {
                 self.authenticate(node_id, SecretId(secret.0))?;
                 let link = peer.link.clone();
                 let number = server.streams().open(node_id, updates.clone(), link.clone());
-                let server_of_task = server.clone();
+                let task_server = server.clone();
                 server.runtime().tasks.spawn(TaskKind::ClientStream, async move {
-                    let looking = async {
-                        keepalive::probe_reachability(&server_of_task, node_id).await;
+                    let probing = async {
+                        keepalive::probe_reachability(&task_server, node_id).await;
                         std::future::pending().await
                     };
                     tokio::select! {
                         () = updates.closed() => {}
-                        () = looking => {}
+                        () = probing => {}
                     }
-                    keepalive::ended(&server_of_task, node_id, number, link).await;
+                    keepalive::handle_stream_end(&task_server, node_id, number, link).await;
                 });
                 Ok(())
             }
@@ -237,7 +237,7 @@ impl Service for RpcService {
             }
             TunnelHello::Reverse { id, node_id, secret } => {
                 self.authenticate(node_id, SecretId(secret.0))?;
-                server.streams().arrived(node_id, id, stream)
+                server.streams().accept_tunnel(node_id, id, stream)
             }
         }
     }

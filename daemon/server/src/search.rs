@@ -72,7 +72,7 @@ pub fn prefix_where(
     let contexts = contexts(&request.context)?;
     let mut response = SearchResponse::default();
     for context in contexts {
-        let (matches, truncated) = of_context(state, Scope { context, namespace, visible }, &request.prefix);
+        let (matches, truncated) = search_context(state, Scope { context, namespace, visible }, &request.prefix);
         response.matches.insert(context.to_owned(), Some(matches).filter(|matches| !matches.is_empty()));
         response.truncations.insert(context.to_owned(), truncated);
     }
@@ -97,41 +97,43 @@ fn contexts(context: &str) -> EndpointResult<Vec<&'static str>> {
     }
 }
 
-fn of_context(state: &State, scope: Scope<'_>, prefix: &str) -> (Vec<String>, bool) {
-    let here = |of: &str| scope.has(of, "");
+fn search_context(state: &State, scope: Scope<'_>, prefix: &str) -> (Vec<String>, bool) {
+    let is_in_scope = |object_namespace: &str| scope.has(object_namespace, "");
     let is_named = |name: &&String| name.starts_with(prefix) && scope.has("", name);
     match scope.context {
         "jobs" if scope.namespace != "*" => {
-            let found = state.jobs_by_prefix(scope.namespace, prefix).filter(|job| here(&job.namespace));
-            take(found.map(|job| job.id.to_string()))
+            let found = state.jobs_by_prefix(scope.namespace, prefix).filter(|job| is_in_scope(&job.namespace));
+            take_limited(found.map(|job| job.id.to_string()))
         }
         "jobs" => {
-            let found = state.jobs().filter(|job| job.id.starts_with(prefix) && here(&job.namespace));
-            take(found.map(|job| job.id.to_string()))
+            let found = state.jobs().filter(|job| job.id.starts_with(prefix) && is_in_scope(&job.namespace));
+            take_limited(found.map(|job| job.id.to_string()))
         }
-        "node_pools" => take(state.node_pools().map(|pool| &pool.name).filter(is_named).cloned()),
-        "namespaces" => take(state.namespaces().map(|found| &found.name).filter(is_named).cloned()),
+        "node_pools" => take_limited(state.node_pools().map(|pool| &pool.name).filter(is_named).cloned()),
+        "namespaces" => take_limited(state.namespaces().map(|found| &found.name).filter(is_named).cloned()),
         "plugins" | "volumes" | "host_volumes" | "vars" => {
-            take(storage(state, scope).map(|found| found.id).filter(|id| id.starts_with(prefix)))
+            take_limited(storage(state, scope).map(|found| found.id).filter(|id| id.starts_with(prefix)))
         }
         _ if !is_hexadecimal(prefix) => (Vec::new(), false),
         "allocs" => {
-            let found = state.allocations_by_prefix(prefix).filter(|found| here(&found.namespace));
-            take(found.map(|found| found.id.to_string()))
+            let found = state.allocations_by_prefix(prefix).filter(|found| is_in_scope(&found.namespace));
+            take_limited(found.map(|found| found.id.to_string()))
         }
-        "nodes" => take(state.nodes_by_prefix(prefix).filter(|_| here("")).map(|found| found.id.to_string())),
+        "nodes" => {
+            take_limited(state.nodes_by_prefix(prefix).filter(|_| is_in_scope("")).map(|found| found.id.to_string()))
+        }
         "evals" => {
-            let found = state.evaluations_by_prefix(prefix).filter(|found| here(&found.namespace));
-            take(found.map(|found| found.id.to_string()))
+            let found = state.evaluations_by_prefix(prefix).filter(|found| is_in_scope(&found.namespace));
+            take_limited(found.map(|found| found.id.to_string()))
         }
         "deployment" => {
-            let found = state.deployments_by_prefix(prefix).filter(|found| here(&found.namespace));
-            take(found.map(|found| found.id.to_string()))
+            let found = state.deployments_by_prefix(prefix).filter(|found| is_in_scope(&found.namespace));
+            take_limited(found.map(|found| found.id.to_string()))
         }
         "scaling_policy" => {
-            let groups = state.jobs().filter(|job| here(&job.namespace)).flat_map(|job| &job.task_groups);
+            let groups = state.jobs().filter(|job| is_in_scope(&job.namespace)).flat_map(|job| &job.task_groups);
             let ids = groups.filter_map(|group| group.scaling.as_ref()).map(|policy| policy.id.to_string());
-            take(ids.filter(|id| id.starts_with(prefix)))
+            take_limited(ids.filter(|id| id.starts_with(prefix)))
         }
         _ => (Vec::new(), false),
     }
@@ -147,8 +149,11 @@ struct Named {
 
 /// The objects of the contexts `plugins`, `volumes`, `host_volumes` and `vars`.
 fn storage<'a>(state: &'a State, scope: Scope<'a>) -> impl Iterator<Item = Named> + use<'a> {
-    let named =
-        |id: &str, name: &str, of: &str| Named { id: id.to_owned(), name: name.to_owned(), namespace: of.to_owned() };
+    let named = |id: &str, name: &str, object_namespace: &str| Named {
+        id: id.to_owned(),
+        name: name.to_owned(),
+        namespace: object_namespace.to_owned(),
+    };
     let all: Box<dyn Iterator<Item = Named>> = match scope.context {
         "plugins" => Box::new(state.csi_plugins().into_keys().map(move |id| named(&id, &id, ""))),
         "volumes" => Box::new(
@@ -164,7 +169,7 @@ fn storage<'a>(state: &'a State, scope: Scope<'a>) -> impl Iterator<Item = Named
     all.filter(move |found| scope.has(&found.namespace, &found.id))
 }
 
-fn take(found: impl Iterator<Item = String>) -> (Vec<String>, bool) {
+fn take_limited(found: impl Iterator<Item = String>) -> (Vec<String>, bool) {
     let mut found: Vec<_> = found.take(LIMIT + 1).collect();
     let truncated = found.len() > LIMIT;
     found.truncate(LIMIT);

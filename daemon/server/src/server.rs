@@ -1,6 +1,8 @@
 //! The server handle, shared by the endpoints, the leader's loops and the HTTP layer.
 //!
 //! It owns the write batches, the evaluation queue, node liveness and the keystore.
+//!
+//! A command set is a numbered version of the Raft commands; see `leader::feature_gate`.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -21,7 +23,7 @@ use crate::jobs::Dispatches;
 use crate::keyring::signing_key::Demand;
 use crate::keyring::{self, Keystore, KeystoreError};
 use crate::leader;
-use crate::liveness::{Liveness, Outage};
+use crate::liveness::{Liveness, OutageTracker};
 use crate::nodes::event_batch::NodeEventBatch;
 use crate::nodes::inbox::{self, Inboxes};
 use crate::nodes::keepalive;
@@ -65,7 +67,7 @@ struct ServerInner {
     node_events: Batch<NodeEventBatch>,
     dispatches: Batch<Dispatches>,
     liveness: Mutex<Liveness>,
-    outage: Mutex<Outage>,
+    outage_tracker: Mutex<OutageTracker>,
     /// Wakes the heartbeat loop.
     liveness_wake: Notify,
     keystore: Keystore,
@@ -106,7 +108,7 @@ impl Server {
             node_events,
             dispatches,
             liveness: Mutex::default(),
-            outage: Mutex::default(),
+            outage_tracker: Mutex::default(),
             liveness_wake: Notify::new(),
             keystore,
             signing_key_demand: Demand::default(),
@@ -133,7 +135,7 @@ impl Server {
         server.start_loop("event-buffer", events::follow);
         server.start_loop("node-inboxes", inbox::fill);
         runtime.tasks.spawn_critical(TaskKind::LeaderDuty, "leadership", leader::follow_leadership(server.clone()));
-        if server.config().dial.is_some() {
+        if server.can_dial_peers() {
             server.start_loop("silent-nodes", keepalive::watch);
             server.start_loop("root-key-replication", keyring::replication::run);
             runtime.tasks.spawn_critical(
@@ -213,7 +215,7 @@ impl Server {
     }
 
     /// The monotonic time, for timers.
-    pub(crate) fn steady(&self) -> Time {
+    pub(crate) fn monotonic_now(&self) -> Time {
         self.0.runtime.clock.steady()
     }
 
@@ -237,9 +239,9 @@ impl Server {
     /// with the reason.
     pub(crate) async fn await_command_set(&self, needed: CommandSet) {
         let is_pending = || {
-            let (state, own) = (self.state(), self.0.raft.commands());
-            state.command_set() < own
-                && (state.cluster_id().is_none() || (state.command_set() < needed && needed <= own))
+            let (state, local_set) = (self.state(), self.0.raft.commands());
+            state.command_set() < local_set
+                && (state.cluster_id().is_none() || (state.command_set() < needed && needed <= local_set))
                 && self.0.outdated_servers.load().is_empty()
                 && self.leads()
         };
@@ -311,29 +313,29 @@ impl Server {
     pub(crate) fn liveness(&self) -> MutexGuard<'_, Liveness> {
         self.0.liveness.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    pub(crate) fn outage(&self) -> MutexGuard<'_, Outage> {
-        self.0.outage.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn outage_tracker(&self) -> MutexGuard<'_, OutageTracker> {
+        self.0.outage_tracker.lock().unwrap_or_else(PoisonError::into_inner)
     }
     /// Records that the cluster has a leader.
     pub(crate) fn record_leader(&self) {
-        let (index, now) = (self.state().index(), self.steady());
-        self.outage().led(index, now);
+        let (index, now) = (self.state().index(), self.monotonic_now());
+        self.outage_tracker().record_leader_seen(index, now);
     }
-    /// The modify index up to which a silent node may still be returning from an outage; see `liveness::Outage`.
-    pub(crate) fn awaited(&self) -> u64 {
-        self.outage().awaited(self.0.config.heartbeats.failover_ttl, self.steady())
+    /// The modify index up to which a silent node may still be returning from an outage; see `liveness::OutageTracker`.
+    pub(crate) fn outage_grace_index(&self) -> u64 {
+        self.outage_tracker().outage_grace_index(self.0.config.heartbeats.failover_ttl, self.monotonic_now())
     }
     pub(crate) fn liveness_wake(&self) -> &Notify {
         &self.0.liveness_wake
     }
     pub(crate) fn restore_liveness(&self) {
-        let (state, now) = (self.state(), self.steady());
+        let (state, now) = (self.state(), self.monotonic_now());
         self.liveness().restore(&state, &self.0.config.heartbeats, now);
     }
     /// Records a node's heartbeat and returns its next TTL.
-    pub(crate) fn heard(&self, id: NodeId) -> nomadd_model::Duration {
+    pub(crate) fn record_heartbeat(&self, id: NodeId) -> nomadd_model::Duration {
         let jitter = (self.0.runtime.seeds.seed() >> 11) as f64 / (1_u64 << 53) as f64;
-        self.liveness().heard(id, &self.0.config.heartbeats, jitter, self.steady())
+        self.liveness().record_heartbeat(id, &self.0.config.heartbeats, jitter, self.monotonic_now())
     }
     /// Notifies the leader's loops that the state was replaced.
     pub(crate) fn notify_state_replaced(&self) {
@@ -342,7 +344,7 @@ impl Server {
     pub(crate) fn plan_retry_lock(&self) -> &RwLock<()> {
         &self.0.plan_retry_lock
     }
-    pub(crate) fn replaced(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_state_replaced(&self) -> watch::Receiver<u64> {
         self.0.replaced.subscribe()
     }
     /// The tasks of the current leadership.

@@ -50,7 +50,7 @@ struct Open {
 
 struct Lost {
     end: LinkEnd,
-    heard: Instant,
+    last_heard: Instant,
     ended: Instant,
     last_reported: Option<Instant>,
 }
@@ -117,12 +117,12 @@ impl Streams {
     }
 
     /// Records that a node's connection has ended after its stream.
-    pub(crate) fn lose(&self, node: NodeId, end: LinkEnd, quiet: Duration) {
+    pub(crate) fn record_disconnect(&self, node: NodeId, end: LinkEnd, quiet: Duration) {
         let mut inner = self.lock();
         if !inner.nodes.contains_key(&node) {
             let ended = Instant::now();
-            let heard = ended.checked_sub(quiet).unwrap_or(ended);
-            inner.lost.insert(node, Lost { end, heard, ended, last_reported: None });
+            let last_heard = ended.checked_sub(quiet).unwrap_or(ended);
+            inner.lost.insert(node, Lost { end, last_heard, ended, last_reported: None });
         }
     }
 
@@ -150,35 +150,35 @@ impl Streams {
     }
 
     /// Returns up to `limit` silent nodes that are due to be reported.
-    pub(crate) fn missed(&self, limit: usize) -> Vec<SilentNode> {
+    pub(crate) fn take_silent_nodes(&self, limit: usize) -> Vec<SilentNode> {
         let now = Instant::now();
         let mut inner = self.lock();
         let Inner { nodes, lost, stalled_until, .. } = &mut *inner;
-        let hearing = stalled_until.map_or(Duration::MAX, |until| now.duration_since(until));
-        let again = |last_reported: Option<Instant>| {
+        let since_stall = stalled_until.map_or(Duration::MAX, |until| now.duration_since(until));
+        let is_report_due = |last_reported: Option<Instant>| {
             last_reported.is_none_or(|last_reported| now.duration_since(last_reported) >= REPORT_INTERVAL)
         };
         lost.retain(|_, lost| now.duration_since(lost.ended) < LOST_RETENTION);
         let open = nodes.iter_mut().filter_map(|(node, open)| {
             let quiet = open.link.quiet();
             let missed = SilentNode { node: *node, quiet, end: open.link.end() };
-            (quiet.min(hearing) >= KEEPALIVE_TIMEOUT && again(open.last_reported))
+            (quiet.min(since_stall) >= KEEPALIVE_TIMEOUT && is_report_due(open.last_reported))
                 .then_some((missed, &mut open.last_reported))
         });
         let ended = lost.iter_mut().filter_map(|(node, lost)| {
-            let waits = lost.end == LinkEnd::Closed && now.duration_since(lost.ended) < REOPEN_TIMEOUT;
-            let missed = SilentNode { node: *node, quiet: now.duration_since(lost.heard), end: Some(lost.end) };
-            (!waits && again(lost.last_reported)).then_some((missed, &mut lost.last_reported))
+            let may_reopen = lost.end == LinkEnd::Closed && now.duration_since(lost.ended) < REOPEN_TIMEOUT;
+            let missed = SilentNode { node: *node, quiet: now.duration_since(lost.last_heard), end: Some(lost.end) };
+            (!may_reopen && is_report_due(lost.last_reported)).then_some((missed, &mut lost.last_reported))
         });
         let mut missed: Vec<_> = open.chain(ended).collect();
         // Unreported nodes come first, then those reported longest ago, so that none is starved.
         missed.sort_by_key(|(_, last_reported)| **last_reported);
         missed.truncate(limit);
-        let tell = |(missed, last_reported): (SilentNode, &mut Option<Instant>)| {
+        let mark_reported = |(missed, last_reported): (SilentNode, &mut Option<Instant>)| {
             *last_reported = Some(now);
             missed
         };
-        missed.into_iter().map(tell).collect()
+        missed.into_iter().map(mark_reported).collect()
     }
 
     /// Whether the node is connected here.
@@ -191,12 +191,12 @@ impl Streams {
         self.lock().nodes.get(&node).map(|open| open.link.quiet())
     }
     /// Whether a node is connected here and sends keepalives.
-    pub(crate) fn hears(&self, node: NodeId) -> bool {
+    pub(crate) fn is_live(&self, node: NodeId) -> bool {
         self.quiet(node).is_some_and(|quiet| quiet < KEEPALIVE_TIMEOUT)
     }
 
     /// The nodes that are connected here and send keepalives.
-    pub(crate) fn heard(&self) -> Vec<NodeId> {
+    pub(crate) fn live_nodes(&self) -> Vec<NodeId> {
         self.lock()
             .nodes
             .iter()
@@ -219,19 +219,19 @@ impl Streams {
             inner.pending_tunnels.insert(id, (node, sender));
             orders
         };
-        let _ordered = PendingTunnel { streams: self, id };
-        let waited = async {
+        let _pending = PendingTunnel { streams: self, id };
+        let opened = async {
             orders.send(order).await.map_err(|_| RpcError::Unreachable)?;
             receiver.await.map_err(|_| RpcError::Unreachable)
         };
-        tokio::time::timeout(TUNNEL_OPEN_TIMEOUT, waited).await.unwrap_or(Err(RpcError::Unreachable))
+        tokio::time::timeout(TUNNEL_OPEN_TIMEOUT, opened).await.unwrap_or(Err(RpcError::Unreachable))
     }
 
     /// Accepts a tunnel that a node opened on request.
-    pub(crate) fn arrived(&self, node: NodeId, id: [u8; 16], tunnel: Tunnel) -> Result<(), RpcError> {
+    pub(crate) fn accept_tunnel(&self, node: NodeId, id: [u8; 16], tunnel: Tunnel) -> Result<(), RpcError> {
         let unknown = || RpcError::Refused("this tunnel was not requested, or the request has timed out".to_owned());
         let mut inner = self.lock();
-        if inner.pending_tunnels.get(&id).is_none_or(|(of, _)| *of != node) {
+        if inner.pending_tunnels.get(&id).is_none_or(|(owner, _)| *owner != node) {
             return Err(unknown());
         }
         let (_, waiting) = inner.pending_tunnels.remove(&id).ok_or_else(unknown)?;
@@ -262,11 +262,11 @@ mod tests {
         let order: NodeOrder = nomadd_rpc::decode(&orders.recv().await.unwrap()).unwrap();
         assert_eq!(order, NodeOrder::OpenTunnel { id: [1; 16] });
         let tunnel = || Box::new(tokio::io::duplex(16).0) as Tunnel;
-        assert!(streams.arrived(NODE, [2; 16], tunnel()).is_err(), "not ordered");
-        assert!(streams.arrived(NodeId([4; 16]), [1; 16], tunnel()).is_err(), "another node's");
-        streams.arrived(NODE, [1; 16], tunnel()).unwrap();
+        assert!(streams.accept_tunnel(NODE, [2; 16], tunnel()).is_err(), "not requested");
+        assert!(streams.accept_tunnel(NodeId([4; 16]), [1; 16], tunnel()).is_err(), "another node's");
+        streams.accept_tunnel(NODE, [1; 16], tunnel()).unwrap();
         ordering.await.unwrap().unwrap();
-        assert!(streams.arrived(NODE, [1; 16], tunnel()).is_err(), "only once");
+        assert!(streams.accept_tunnel(NODE, [1; 16], tunnel()).is_err(), "only once");
         assert!(streams.close(NODE, number) && !streams.is_connected(NODE));
     }
 
@@ -295,24 +295,24 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_silent_connection_is_reported_and_a_closed_one_if_it_is_not_reopened() {
         let streams = Streams::default();
-        let missed = || streams.missed(8).into_iter().map(|missed| missed.end).collect::<Vec<_>>();
+        let reports = || streams.take_silent_nodes(8).into_iter().map(|missed| missed.end).collect::<Vec<_>>();
         let number = streams.open(NODE, mpsc::channel(1).0, link());
-        assert_eq!(missed(), []);
-        assert!(streams.hears(NODE) && streams.close(NODE, number));
-        streams.lose(NODE, LinkEnd::Silent, KEEPALIVE_TIMEOUT);
-        assert_eq!(missed(), [Some(LinkEnd::Silent)]);
-        assert_eq!(missed(), [], "not all the time");
+        assert_eq!(reports(), []);
+        assert!(streams.is_live(NODE) && streams.close(NODE, number));
+        streams.record_disconnect(NODE, LinkEnd::Silent, KEEPALIVE_TIMEOUT);
+        assert_eq!(reports(), [Some(LinkEnd::Silent)]);
+        assert_eq!(reports(), [], "reports are rate limited");
         tokio::time::advance(REPORT_INTERVAL).await;
-        assert_eq!(missed(), [Some(LinkEnd::Silent)]);
+        assert_eq!(reports(), [Some(LinkEnd::Silent)]);
         let number = streams.open(NODE, mpsc::channel(1).0, link());
         tokio::time::advance(REPORT_INTERVAL).await;
-        assert_eq!(missed(), [], "it is back");
+        assert_eq!(reports(), [], "it is back");
         streams.close(NODE, number);
-        streams.lose(NODE, LinkEnd::Closed, Duration::ZERO);
-        assert_eq!(missed(), []);
+        streams.record_disconnect(NODE, LinkEnd::Closed, Duration::ZERO);
+        assert_eq!(reports(), []);
         tokio::time::advance(REOPEN_TIMEOUT).await;
-        assert_eq!(missed(), [Some(LinkEnd::Closed)]);
+        assert_eq!(reports(), [Some(LinkEnd::Closed)]);
         tokio::time::advance(LOST_RETENTION).await;
-        assert_eq!(missed(), []);
+        assert_eq!(reports(), []);
     }
 }

@@ -43,7 +43,7 @@ pub(crate) struct Coordinator {
 }
 
 /// The result of work that involves plugins. Its error says whether it is retryable.
-type Attempt<T> = Result<T, VolumeError>;
+type VolumeResult<T> = Result<T, VolumeError>;
 
 impl From<VolumeError> for EndpointError {
     fn from(error: VolumeError) -> Self {
@@ -65,7 +65,7 @@ fn permanent(message: impl ToString) -> VolumeError {
 
 /// Commits a command and returns its index. A Raft failure is retryable; a rejection is retryable only if it is
 /// temporary.
-async fn commit(server: &Server, command: Command) -> Attempt<u64> {
+async fn commit(server: &Server, command: Command) -> VolumeResult<u64> {
     let committed = server.propose(command).await.map_err(retryable)?;
     match committed.response.refused() {
         None => Ok(committed.index),
@@ -75,7 +75,7 @@ async fn commit(server: &Server, command: Command) -> Attempt<u64> {
 }
 
 /// A stored volume as plugins need it.
-fn with_secrets(server: &Server, state: &State, stored: &StoredCsiVolume) -> Attempt<CSIVolume> {
+fn with_secrets(server: &Server, state: &State, stored: &StoredCsiVolume) -> VolumeResult<CSIVolume> {
     let owner = Owner::CsiVolume { namespace: &stored.volume.namespace, id: &stored.volume.id };
     let secrets = keyring::decrypt(server, state, owner, stored.secrets.as_ref()).map_err(retryable)?;
     Ok(CSIVolume { secrets, ..stored.volume.clone() })

@@ -128,9 +128,9 @@ impl Subscription {
             DataKey::KvTree { prefix } => {
                 value.entries = kv::list(server, state, prefix, |key| allows(&|acl| acl.allows_kv(key, Level::Read)))?;
             }
-            DataKey::Token { secret } => value.grant = Some(Arc::new(resolve::of_secret(server, state, secret))),
+            DataKey::Token { secret } => value.grant = Some(Arc::new(resolve::grant_for_secret(server, state, secret))),
             DataKey::Workload { allocation, task } if server.config().acl.enabled => {
-                value.grant = Some(Arc::new(resolve::of_workload(state, *allocation, task)));
+                value.grant = Some(Arc::new(resolve::grant_for_workload(state, *allocation, task)));
             }
             DataKey::Workload { .. } => value.grant = Some(Arc::new(Grant { management: true, ..Grant::default() })),
             key => value = state.data(key).unwrap_or_default(),

@@ -28,7 +28,7 @@ use crate::applier::{Submission, split};
 use crate::batch::Batched;
 use crate::broker::Delivery;
 use crate::error::{EndpointError, EndpointResult};
-use crate::peers::within;
+use crate::peers::with_timeout;
 use crate::server::Server;
 
 /// The timeout of a worker's RPC to the leader.
@@ -86,13 +86,13 @@ async fn run_leader_worker(server: Server, slot: usize) {
     let mut config = server.workers().subscribe();
     loop {
         let kinds = pool::wait_until_active(&mut config, slot).await;
-        let waited = std::time::Instant::now();
+        let started = std::time::Instant::now();
         let delivery = tokio::select! {
             biased;
             () = pool::changed(&mut config) => continue,
-            delivery = server.queue().take_of(&kinds) => delivery,
+            delivery = server.queue().take_matching(&kinds) => delivery,
         };
-        metrics::histogram!("nomad.nomad.worker.dequeue_eval").record(waited.elapsed().as_secs_f64() * 1e3);
+        metrics::histogram!("nomad.nomad.worker.dequeue_eval").record(started.elapsed().as_secs_f64() * 1e3);
         let id = delivery.evaluation.id;
         let written = match process(&server, &PlanTarget::Local, &mut scheduler, &delivery).await {
             Ok(evaluations) if evaluations.is_empty() || reblock_if_unchanged(&server, &evaluations) => {
@@ -109,8 +109,8 @@ async fn run_leader_worker(server: Server, slot: usize) {
         };
         match written {
             Ok(written) => {
-                let server_of_task = server.clone();
-                let finish = finish(server_of_task, delivery, written);
+                let task_server = server.clone();
+                let finish = finish(task_server, delivery, written);
                 server.leader_tasks().spawn(TaskKind::LeaderDuty, finish);
             }
             Err(error) => {
@@ -138,20 +138,20 @@ async fn run_follower_worker(server: Server, slot: usize) {
     let mut config = server.workers().subscribe();
     loop {
         let kinds = pool::wait_until_active(&mut config, slot).await;
-        let waits = { leadership.borrow_and_update().leading || server.leader().is_none() };
-        if waits {
+        let is_idle = { leadership.borrow_and_update().leading || server.leader().is_none() };
+        if is_idle {
             is_current = false;
             // A membership change does not signal a leadership change, so check again after a while.
             let _either = timeout(IDLE_INTERVAL, leadership.changed()).await;
             continue;
         }
         // Catch up before dequeuing: on a lagging server the evaluation would wait, and block all others of its job.
-        let helped = match is_current {
+        let result = match is_current {
             true => process_for_leader(&server, worker, kinds, &mut scheduler).await,
             false => server.catch_up().await,
         };
-        is_current = helped.is_ok();
-        if let Err(error) = helped {
+        is_current = result.is_ok();
+        if let Err(error) = result {
             tracing::debug!(%error, "follower worker failed to process an evaluation");
             tokio::time::sleep(RETRY_INTERVAL + server.runtime().seeds.jitter(RETRY_INTERVAL)).await;
         }
@@ -167,8 +167,8 @@ async fn process_for_leader(
 ) -> Result<(), RpcError> {
     let leader = server.leader_connection()?;
     let request = EvaluationDequeueRequest { wait: Span::from_secs(2), worker, schedulers };
-    let asked = call::<_, EvaluationDequeueResponse>(&*leader, Method::EvaluationDequeue, &request);
-    let EvaluationDequeueResponse { evaluation, token, now } = within(RPC_TIMEOUT, asked).await?;
+    let rpc = call::<_, EvaluationDequeueResponse>(&*leader, Method::EvaluationDequeue, &request);
+    let EvaluationDequeueResponse { evaluation, token, now } = with_timeout(RPC_TIMEOUT, rpc).await?;
     let Some(evaluation) = evaluation else { return Ok(()) };
     let id = evaluation.id;
     let target =
@@ -180,13 +180,13 @@ async fn process_for_leader(
         Ok(evaluations) if evaluations.is_empty() => Ok(()),
         Ok(evaluations) => {
             let request = EvaluationsWriteRequest { evaluations, id, token };
-            let asked = call::<_, Acknowledged>(&*leader, Method::EvaluationsWrite, &request);
-            within(RPC_TIMEOUT, asked).await.map(|_| ())
+            let rpc = call::<_, Acknowledged>(&*leader, Method::EvaluationsWrite, &request);
+            with_timeout(RPC_TIMEOUT, rpc).await.map(|_| ())
         }
         Err(error) => Err(RpcError::Refused(error.message)),
     };
     let method = if written.is_ok() { Method::EvaluationAcknowledge } else { Method::EvaluationRefuse };
-    let reported = within(RPC_TIMEOUT, call::<_, Acknowledged>(&*leader, method, &done)).await;
+    let reported = with_timeout(RPC_TIMEOUT, call::<_, Acknowledged>(&*leader, method, &done)).await;
     written.and(reported.map(|_| ()))
 }
 
@@ -202,8 +202,8 @@ enum PlanTarget {
 }
 
 /// How far the leader's clock is ahead of this server's; zero if the leader did not send its time.
-fn clock_offset(leader: Time, own: Time) -> Span {
-    if leader == Time::default() { Span::default() } else { leader.since(own) }
+fn clock_offset(leader: Time, local: Time) -> Span {
+    if leader == Time::default() { Span::default() } else { leader.since(local) }
 }
 
 /// Acknowledges an evaluation once its outcome is durable.
@@ -228,17 +228,17 @@ async fn finish(server: Server, delivery: Delivery, written: oneshot::Receiver<E
 pub(crate) fn reblock_if_unchanged(server: &Server, found: &[Evaluation]) -> bool {
     let [found] = found else { return false };
     let state = server.state();
-    let waits = state.evaluation(found.id).is_some_and(|known| is_blocked_unchanged(known, found));
-    if waits {
+    let is_unchanged = state.evaluation(found.id).is_some_and(|known| is_blocked_unchanged(known, found));
+    if is_unchanged {
         // Set the index as if it were committed, so that the next worker's state is at least as new as this server's.
-        server.queue().feed(Arc::new(Evaluation { modify_index: state.index(), ..found.clone() }));
+        server.queue().enqueue(Arc::new(Evaluation { modify_index: state.index(), ..found.clone() }));
     }
-    waits
+    is_unchanged
 }
 
 fn is_blocked_unchanged(known: &Evaluation, found: &Evaluation) -> bool {
-    let both_wait = [known, found].iter().all(|one| one.status == EvaluationStatus::Blocked);
-    both_wait && placement_failures(known).eq(placement_failures(found))
+    let both_blocked = [known, found].iter().all(|one| one.status == EvaluationStatus::Blocked);
+    both_blocked && placement_failures(known).eq(placement_failures(found))
 }
 
 /// For each group, the number of failed placements and their reasons.
@@ -258,16 +258,16 @@ async fn process(
 ) -> EndpointResult<Vec<Evaluation>> {
     let evaluation = &delivery.evaluation;
     let limit = nomadd_scheduler::attempts(evaluation.kind.parse().unwrap_or_default());
-    let (mut failed, mut wanted) = (0, evaluation.modify_index.max(evaluation.snapshot_index));
+    let (mut failed, mut min_index) = (0, evaluation.modify_index.max(evaluation.snapshot_index));
     loop {
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         // Hold no state snapshot during the commit: it would keep replaced objects in memory, and this worker would
         // have to free them.
-        let found = server.raft().wait_for(wanted).await.evaluation(evaluation.id).cloned();
+        let found = server.raft().wait_for(min_index).await.evaluation(evaluation.id).cloned();
         if found.is_none_or(|found| found.status.is_terminal()) {
             return Ok(Vec::new());
         }
-        metrics::histogram!("nomad.nomad.worker.wait_for_index").record(begun.elapsed().as_secs_f64() * 1e3);
+        metrics::histogram!("nomad.nomad.worker.wait_for_index").record(started.elapsed().as_secs_f64() * 1e3);
         // Workers agree on the best nodes, and can repeatedly take the last capacity from each other. A worker whose
         // plan was rejected without progress therefore retries under an exclusive lock.
         let _retry_guard = if failed == 0 {
@@ -277,16 +277,16 @@ async fn process(
         };
         let outcome = schedule(server, target, scheduler, evaluation).await?;
         let updated = outcome.evaluation;
-        let (later, mut written): (Vec<_>, Vec<_>) =
+        let (delayed, mut updates): (Vec<_>, Vec<_>) =
             outcome.created.into_iter().partition(|created| created.wait_until.0 != 0);
         let Some(mut plan) = outcome.plan else {
-            written.extend(later);
-            written.insert(0, updated);
-            return Ok(written);
+            updates.extend(delayed);
+            updates.insert(0, updated);
+            return Ok(updates);
         };
         // An `all_at_once` plan cannot be split.
         let mut rest = if plan.all_at_once { None } else { split(&mut plan) };
-        let mut result = submit(server, target, delivery, Submission { plan, evaluations: later }).await?;
+        let mut result = submit(server, target, delivery, Submission { plan, evaluations: delayed }).await?;
         let mut placed = result.placed;
         while result.refresh_index == 0
             && let Some(mut plan) = rest.take()
@@ -298,8 +298,8 @@ async fn process(
             placed += result.placed;
         }
         if result.refresh_index == 0 {
-            written.insert(0, updated);
-            return Ok(written);
+            updates.insert(0, updated);
+            return Ok(updates);
         }
         metrics::counter!("nomad.nomad.plan.node_rejected").increment(result.rejected_nodes.len() as u64);
         failed = if placed > 0 { 0 } else { failed + 1 };
@@ -310,7 +310,7 @@ async fn process(
             created.insert(0, failed);
             return Ok(created);
         }
-        wanted = wanted.max(result.refresh_index).max(result.index);
+        min_index = min_index.max(result.refresh_index).max(result.index);
     }
 }
 
@@ -338,42 +338,43 @@ async fn schedule(
     scheduler: &mut Scheduler,
     evaluation: &Arc<Evaluation>,
 ) -> EndpointResult<Outcome> {
-    let (context, state, evaluation_of_run) = (context(server, target), server.state(), Arc::clone(evaluation));
-    let mut taken = std::mem::take(scheduler);
-    let begun = tokio::time::Instant::now();
+    let (context, state, task_evaluation) = (context(server, target), server.state(), Arc::clone(evaluation));
+    let mut owned_scheduler = std::mem::take(scheduler);
+    let started = tokio::time::Instant::now();
     let idle = nomadd_scheduler::is_idle(&state, &evaluation.namespace, &evaluation.job_id);
     let compute = move || {
-        let outcome = taken.process(&state, &evaluation_of_run, &context);
-        (outcome, taken)
+        let outcome = owned_scheduler.process(&state, &task_evaluation, &context);
+        (outcome, owned_scheduler)
     };
     let computed = match idle {
         true => std::panic::catch_unwind(AssertUnwindSafe(compute)).map_err(|_| nomadd_runtime::pool::Unfinished),
         false => server.runtime().pool.run(compute).await,
     };
-    let (mut outcome, taken) = computed.map_err(|unfinished| EndpointError::refused(unfinished.to_string()))?;
-    *scheduler = taken;
-    let took = begun.elapsed();
-    set_allocation_time(&mut outcome, took);
-    let millis = took.as_secs_f64() * 1e3;
+    let (mut outcome, owned_scheduler) =
+        computed.map_err(|unfinished| EndpointError::refused(unfinished.to_string()))?;
+    *scheduler = owned_scheduler;
+    let elapsed = started.elapsed();
+    set_allocation_time(&mut outcome, elapsed);
+    let millis = elapsed.as_secs_f64() * 1e3;
     metrics::histogram!(format!("nomad.nomad.worker.invoke_scheduler.{}", evaluation.kind)).record(millis);
     Ok(outcome)
 }
 
 /// Sets `allocation_time` in every metric to the run's duration divided by its allocations. The scheduler itself has no
 /// clock.
-fn set_allocation_time(outcome: &mut Outcome, took: Duration) {
+fn set_allocation_time(outcome: &mut Outcome, elapsed: Duration) {
     let failed = outcome.evaluation.failed_tg_allocs.len();
     let batches = outcome.plan.as_ref().map_or(&[][..], |plan| &plan.placements);
     let count = failed + batches.iter().map(|batch| batch.placements.len()).sum::<usize>();
-    let each = took / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
-    let each = Span(i64::try_from(each.as_nanos()).unwrap_or(i64::MAX));
-    let tell = |metric: &mut Arc<AllocationMetric>| Arc::make_mut(metric).allocation_time = each;
+    let per_allocation = elapsed / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
+    let per_allocation = Span(i64::try_from(per_allocation.as_nanos()).unwrap_or(i64::MAX));
+    let set_time = |metric: &mut Arc<AllocationMetric>| Arc::make_mut(metric).allocation_time = per_allocation;
     for batch in outcome.plan.iter_mut().flat_map(|plan| &mut plan.placements) {
-        batch.metrics.iter_mut().for_each(tell);
-        batch.placements.iter_mut().filter_map(|placement| placement.metrics.as_mut()).for_each(tell);
+        batch.metrics.iter_mut().for_each(set_time);
+        batch.placements.iter_mut().filter_map(|placement| placement.metrics.as_mut()).for_each(set_time);
     }
     for evaluation in std::iter::once(&mut outcome.evaluation).chain(&mut outcome.created) {
-        evaluation.failed_tg_allocs.values_mut().for_each(tell);
+        evaluation.failed_tg_allocs.values_mut().for_each(set_time);
     }
 }
 
@@ -387,16 +388,16 @@ async fn submit(
     if let PlanTarget::Leader { connection, token, .. } = target {
         let Submission { plan, evaluations } = submission;
         let request = PlanSubmitRequest { id: delivery.evaluation.id, token: *token, plan, evaluations };
-        let asked = call::<_, PlanResult>(&**connection, Method::PlanSubmit, &request);
-        return within(RPC_TIMEOUT, asked).await.map_err(|error| EndpointError::refused(error.to_string()));
+        let rpc = call::<_, PlanResult>(&**connection, Method::PlanSubmit, &request);
+        return with_timeout(RPC_TIMEOUT, rpc).await.map_err(|error| EndpointError::refused(error.to_string()));
     }
     let (queue, id) = (server.queue(), delivery.evaluation.id);
     let stale = |stale: crate::broker::StaleDelivery| EndpointError::refused(stale.to_string());
-    let pausing = queue.pausing(id, delivery.token).map_err(stale)?;
-    let begun = std::time::Instant::now();
+    let pause_guard = queue.pause_guard(id, delivery.token).map_err(stale)?;
+    let started = std::time::Instant::now();
     let result = server.plans().write(submission).await;
-    metrics::histogram!("nomad.nomad.plan.submit").record(begun.elapsed().as_secs_f64() * 1e3);
-    pausing.end().map_err(stale)?;
+    metrics::histogram!("nomad.nomad.plan.submit").record(started.elapsed().as_secs_f64() * 1e3);
+    pause_guard.end().map_err(stale)?;
     result
 }
 
@@ -409,23 +410,24 @@ mod tests {
     #[test]
     fn a_follower_worker_uses_the_leaders_clock() {
         let [five, ten] = [300, 600].map(|seconds| Time(seconds * 1_000_000_000));
-        for (leader, own) in [(ten, five), (five, ten)] {
-            assert_eq!(own.plus(clock_offset(leader, own)), leader);
+        for (leader, local) in [(ten, five), (five, ten)] {
+            assert_eq!(local.plus(clock_offset(leader, local)), leader);
         }
-        assert_eq!(clock_offset(Time::default(), five), Span::default(), "an earlier release does not say");
+        assert_eq!(clock_offset(Time::default(), five), Span::default(), "an earlier release sends no time");
     }
 
     #[test]
     fn a_reblocked_evaluation_is_written_only_if_it_changed() {
-        let waits = |dimension: &str, nodes, coalesced_failures| {
+        let blocked_on = |dimension: &str, nodes, coalesced_failures| {
             let dimension_exhausted = [(dimension.to_owned(), nodes)].into();
             let metric = AllocationMetric { dimension_exhausted, coalesced_failures, ..AllocationMetric::default() };
             let failed_tg_allocs = [("g".into(), Arc::new(metric))].into();
             Evaluation { status: EvaluationStatus::Blocked, failed_tg_allocs, ..Evaluation::default() }
         };
-        let known = waits("memory", 500, 9);
+        let known = blocked_on("memory", 500, 9);
         let placed = Evaluation { status: EvaluationStatus::Complete, ..Evaluation::default() };
-        let (alike, fewer, other) = (waits("memory", 499, 9), waits("memory", 500, 4), waits("cpu", 500, 9));
+        let (alike, fewer, other) =
+            (blocked_on("memory", 499, 9), blocked_on("memory", 500, 4), blocked_on("cpu", 500, 9));
         for (found, is_known) in [(alike, true), (fewer, false), (other, false), (placed, false)] {
             assert_eq!(is_blocked_unchanged(&known, &found), is_known, "{found:?}");
         }

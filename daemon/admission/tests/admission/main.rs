@@ -52,9 +52,9 @@ fn admit_in(
     existing: Option<&Job>,
     job: &Value,
 ) -> Result<Admitted, AdmissionError> {
-    let written: spec::Job = serde_json::from_value(job.clone()).unwrap();
+    let submitted: spec::Job = serde_json::from_value(job.clone()).unwrap();
     admit(
-        written,
+        submitted,
         &AdmissionContext {
             region: "global",
             namespace: "default",
@@ -84,26 +84,26 @@ fn exchange(path: &str) -> Option<(Value, String)> {
         return None;
     };
     let request: String = text.lines().filter_map(|line| line.strip_prefix("> ")).collect::<Vec<_>>().join("\n");
-    let answer = text.split_once("\nHTTP/1.1").unwrap().1.split_once("\n\n").unwrap().1;
-    Some((serde_json::from_str(&request).unwrap_or_default(), answer.to_owned()))
+    let response = text.split_once("\nHTTP/1.1").unwrap().1.split_once("\n\n").unwrap().1;
+    Some((serde_json::from_str(&request).unwrap_or_default(), response.to_owned()))
 }
 
 #[test]
 fn recorded_refusals_have_the_recorded_texts() {
     for path in ["jobs/register-invalid.http", "plan/plan-type-change.http"] {
-        let Some((request, answer)) = exchange(path) else { return };
+        let Some((request, response)) = exchange(path) else { return };
         let mut job = request["Job"].clone();
         // Remove the recorded job's template, which is validated separately here and would add an error.
         if let Some(task) = job.pointer_mut("/TaskGroups/0/Tasks/0") {
             task["Templates"] = Value::Null;
         }
-        assert_eq!(error(&job), answer, "{path}");
+        assert_eq!(error(&job), response, "{path}");
     }
-    let Some((request, answer)) = exchange("jobs/validate-invalid.http") else { return };
-    let answer: Value = serde_json::from_str(&answer).unwrap();
+    let Some((request, response)) = exchange("jobs/validate-invalid.http") else { return };
+    let response: Value = serde_json::from_str(&response).unwrap();
     let refused = admitted(&request["Job"]).unwrap_err();
-    assert_eq!(refused.to_string(), answer["Error"]);
-    assert_eq!(json!(refused.errors), answer["ValidationErrors"]);
+    assert_eq!(refused.to_string(), response["Error"]);
+    assert_eq!(json!(refused.errors), response["ValidationErrors"]);
 }
 
 #[test]
@@ -133,11 +133,11 @@ fn every_corpus_job_is_admitted_or_rejected_with_messages() {
         return;
     }
     let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
-    let mut taken = 0;
+    let mut accepted = 0;
     for golden in read("manifest.json").as_array().unwrap().iter().filter_map(|entry| entry["golden"].as_str()) {
         match admitted(&read(golden)) {
             Ok(admitted) => {
-                taken += 1;
+                accepted += 1;
                 assert_eq!(
                     self::admitted(&serde_json::to_value(&admitted.job).unwrap()).unwrap().job,
                     admitted.job,
@@ -147,7 +147,7 @@ fn every_corpus_job_is_admitted_or_rejected_with_messages() {
             Err(refused) => assert!(refused.errors.iter().all(|error| error.len() > 8), "{golden}: {refused}"),
         }
     }
-    assert!(taken >= 40, "only {taken} jobs are taken");
+    assert!(accepted >= 40, "only {accepted} jobs are taken");
 }
 
 /// Replaces every number or every string of a job with an extreme value.
@@ -185,8 +185,8 @@ fn extreme_values_never_panic() {
         )
         .unwrap();
         for to in [json!(i64::MAX), json!(i64::MIN), json!(-1), json!(0), json!(1), json!(""), json!("\u{0}/..${")] {
-            let Ok(written) = serde_json::from_value::<spec::Job>(extreme(&golden, &to)) else { continue };
-            let job = serde_json::to_value(&written).unwrap();
+            let Ok(submitted) = serde_json::from_value::<spec::Job>(extreme(&golden, &to)) else { continue };
+            let job = serde_json::to_value(&submitted).unwrap();
             if let Err(refused) = admit_in(&cluster, &NoDrivers, Some(&plain), &job) {
                 assert!(!refused.errors.is_empty());
             }

@@ -39,8 +39,8 @@ fn unknown_places_and_forbidden_drivers_are_named() {
         admitted(&elsewhere).unwrap_err().errors,
         ["No path to region \"south\": this server is in region \"global\""]
     );
-    let taken = admitted(&with(|job| job["Namespace"] = json!("team-b"))).unwrap();
-    assert_eq!(&*taken.job.node_pool, "gpu", "the namespace's default node pool");
+    let accepted = admitted(&with(|job| job["Namespace"] = json!("team-b"))).unwrap();
+    assert_eq!(&*accepted.job.node_pool, "gpu", "the namespace's default node pool");
 }
 
 #[test]
@@ -180,8 +180,8 @@ fn a_groups_http_check_may_name_its_task_and_have_an_address_in_its_query() {
                 json!([{"Name": "s", "PortLabel": "http", "TaskName": "t", "Checks": [check]}]);
         })
     };
-    let taken = admitted(&checked("/health?of=http://db/")).unwrap().job;
-    assert_eq!(taken.task_groups[0].services[0].checks[0].task_name, "t");
+    let accepted = admitted(&checked("/health?of=http://db/")).unwrap().job;
+    assert_eq!(accepted.task_groups[0].services[0].checks[0].task_name, "t");
     assert!(error(&checked("http://db/health")).contains("relative http path required"));
 }
 
@@ -247,21 +247,21 @@ fn a_container_whose_port_is_another_one_inside_needs_the_bridge_too() {
             job["TaskGroups"][0]["Networks"] = json!([{ kind: [port] }]);
             job["TaskGroups"][0]["Tasks"][0] = json!({"Name": "t", "Driver": driver, "Config": config});
         });
-        let taken = admitted(&job).unwrap().job;
-        let mut constraints = taken.task_groups[0].constraints.iter();
+        let accepted = admitted(&job).unwrap().job;
+        let mut constraints = accepted.task_groups[0].constraints.iter();
         constraints.any(|constraint| constraint.l_target.contains("plugins.cni.version.portmap"))
     };
-    let drawn = || json!({"Label": "http", "To": 80});
+    let dynamic_port = || json!({"Label": "http", "To": 80});
     let listed = || json!({"image": "x", "ports": ["http"]});
-    assert!(needs_bridge("docker", listed(), drawn()));
+    assert!(needs_bridge("docker", listed(), dynamic_port()));
     assert!(needs_bridge("podman", json!({"image": "x", "port_map": [{"http": 80}]}), json!({"Label": "http"})));
     assert!(needs_bridge("docker", json!({"image": "x", "network_mode": "bridge"}), json!({"Label": "http"})));
     assert!(needs_bridge("docker", json!({"image": "x", "cap_add": ["net_admin"]}), json!({"Label": "http"})));
-    assert!(!needs_bridge("docker", json!({"image": "x"}), drawn()), "the port is not the container's");
+    assert!(!needs_bridge("docker", json!({"image": "x"}), dynamic_port()), "the port is not the container's");
     assert!(!needs_bridge("docker", listed(), json!({"Label": "http", "Value": 80, "To": 80})));
     assert!(!needs_bridge("docker", listed(), json!({"Label": "http"})));
-    assert!(!needs_bridge("docker", json!({"image": "x", "ports": ["http"], "network_mode": "host"}), drawn()));
-    assert!(!needs_bridge("raw_exec", json!({"command": "x", "ports": ["http"]}), drawn()));
+    assert!(!needs_bridge("docker", json!({"image": "x", "ports": ["http"], "network_mode": "host"}), dynamic_port()));
+    assert!(!needs_bridge("raw_exec", json!({"command": "x", "ports": ["http"]}), dynamic_port()));
 }
 
 #[test]
@@ -286,29 +286,30 @@ fn invalid_networks_are_rejected_and_unused_keys_draw_warnings() {
 
 #[test]
 fn driver_errors_reject_the_job() {
-    struct Picky;
-    impl Drivers for Picky {
+    struct RequiresCommand;
+    impl Drivers for RequiresCommand {
         fn check(&self, driver: &str, config: &Map<String, Value>) -> Vec<String> {
             if config.contains_key("command") { Vec::new() } else { vec![format!("{driver}: command is missing")] }
         }
     }
-    let text = admit_in(&cluster(), &Picky, None, &job()).unwrap_err().to_string();
+    let text = admit_in(&cluster(), &RequiresCommand, None, &job()).unwrap_err().to_string();
     assert!(text.contains("Task t validation failed: 1 error occurred:\n\t* raw_exec: command is missing"), "{text}");
 }
 
 #[test]
 fn memory_beyond_the_reservation_needs_the_clusters_consent() {
-    let greedy = with(|job| job["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({"MemoryMB": 20, "MemoryMaxMB": 40}));
-    let warnings = admitted(&greedy).unwrap().warnings;
+    let oversubscribed =
+        with(|job| job["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({"MemoryMB": 20, "MemoryMaxMB": 40}));
+    let warnings = admitted(&oversubscribed).unwrap().warnings;
     assert_eq!(
         warnings,
         [
             "Memory oversubscription is not enabled; Task \"g.t\" memory_max value will be ignored. Update the Scheduler Configuration to allow oversubscription."
         ]
     );
-    let mut generous = cluster();
-    generous.scheduler.memory_oversubscription_enabled = true;
-    assert_eq!(admit_in(&generous, &NoDrivers, None, &greedy).unwrap().warnings, Vec::<String>::new());
+    let mut permissive = cluster();
+    permissive.scheduler.memory_oversubscription_enabled = true;
+    assert_eq!(admit_in(&permissive, &NoDrivers, None, &oversubscribed).unwrap().warnings, Vec::<String>::new());
 }
 
 #[test]
@@ -321,7 +322,7 @@ fn a_job_read_from_nomad_does_not_wait_for_consul() {
         });
         serde_json::to_value(&admitted(&job).unwrap().job.task_groups[0].constraints).unwrap()
     };
-    assert_eq!(kept(json!([{"Name": "s"}])), json!([consul(">= 1.18.0")]), "the author's own stands");
+    assert_eq!(kept(json!([{"Name": "s"}])), json!([consul(">= 1.18.0")]), "the job author's constraint is kept");
     assert_eq!(kept(json!([])), json!([consul(">= 1.8.0"), consul(">= 1.18.0")]));
 }
 
@@ -352,9 +353,9 @@ fn a_host_volume_may_set_an_access_mode() {
 #[test]
 fn signals_imply_that_the_node_knows_them() {
     let job = with(|job| job["TaskGroups"][0]["Tasks"][0]["KillSignal"] = json!("SIGINT"));
-    let taken = admitted(&job).unwrap().job;
+    let accepted = admitted(&job).unwrap().job;
     assert_eq!(
-        serde_json::to_value(&taken.task_groups[0].constraints).unwrap(),
+        serde_json::to_value(&accepted.task_groups[0].constraints).unwrap(),
         json!([{"LTarget": "${attr.os.signals}", "Operand": "set_contains", "RTarget": "SIGINT"}])
     );
 }
@@ -369,7 +370,7 @@ fn regular_expressions_have_a_limit_for_all_groups_together() {
         let group = job["TaskGroups"][0].clone();
         (job["Constraints"], job["TaskGroups"]) = (json!([pattern(5_001)]), json!([group, group]));
     });
-    assert!(error(&of_two_groups).contains("have 10002 bytes"));
+    assert!(error(&of_two_groups).contains("total 10002 bytes"));
 }
 
 #[test]
@@ -425,17 +426,18 @@ fn the_inputs_and_identities_of_a_task_are_checked() {
 
 #[test]
 fn a_vault_block_implies_an_identity_and_no_author_chooses_a_parent() {
-    let taken = admitted(&with(|job| {
+    let accepted = admitted(&with(|job| {
         job["ParentID"] = json!("other");
         job["TaskGroups"][0]["Tasks"][0]["Vault"] = json!({"Policies": ["old"]});
     }))
     .unwrap();
-    assert_eq!(taken.job.task_groups[0].tasks[0].identities[0].name, "vault_default");
-    assert!(taken.job.parent_id.is_empty() && taken.warnings[0].contains("policies"), "{:?}", taken.warnings);
+    assert_eq!(accepted.job.task_groups[0].tasks[0].identities[0].name, "vault_default");
+    assert!(accepted.job.parent_id.is_empty() && accepted.warnings[0].contains("policies"), "{:?}", accepted.warnings);
 }
 
 #[test]
 fn disk_in_a_task_is_accepted_with_a_warning() {
-    let taken = admitted(&with(|job| job["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({"DiskMB": 100}))).unwrap();
-    assert!(taken.warnings[0].contains("ephemeral_disk"), "{:?}", taken.warnings);
+    let accepted =
+        admitted(&with(|job| job["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({"DiskMB": 100}))).unwrap();
+    assert!(accepted.warnings[0].contains("ephemeral_disk"), "{:?}", accepted.warnings);
 }

@@ -88,18 +88,18 @@ mod tests {
     #[test]
     fn a_sign_in_resumes_only_in_time_and_for_the_caller_that_began_it() {
         let binding = Binding { key: b"key", method: "sso", client_nonce: "mine", redirect_uri: "http://localhost/cb" };
-        let begun = Session::begin(binding, Time(1)).unwrap();
-        let resumed = Session::resume(binding, &begun.state, Time(2)).unwrap();
-        assert_eq!((&resumed.nonce, &resumed.pkce_verifier), (&begun.nonce, &begun.pkce_verifier));
-        assert!(Session::resume(binding, &begun.state, Time(1).plus(LIFETIME)).is_err());
-        assert!(Session::resume(binding, &format!("9{}", begun.state), Time(2)).is_err());
+        let started = Session::begin(binding, Time(1)).unwrap();
+        let resumed = Session::resume(binding, &started.state, Time(2)).unwrap();
+        assert_eq!((&resumed.nonce, &resumed.pkce_verifier), (&started.nonce, &started.pkce_verifier));
+        assert!(Session::resume(binding, &started.state, Time(1).plus(LIFETIME)).is_err());
+        assert!(Session::resume(binding, &format!("9{}", started.state), Time(2)).is_err());
         for other in [
             Binding { key: b"other", ..binding },
             Binding { method: "other", ..binding },
             Binding { client_nonce: "other", ..binding },
             Binding { redirect_uri: "other", ..binding },
         ] {
-            assert!(Session::resume(other, &begun.state, Time(2)).is_err());
+            assert!(Session::resume(other, &started.state, Time(2)).is_err());
         }
     }
 }

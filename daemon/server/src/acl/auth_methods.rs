@@ -94,9 +94,9 @@ fn check(method: &AclAuthMethod, limits: &AclConfig) -> Problems {
         problems.push("invalid config: missing auth method Config");
         return problems;
     };
-    let mut of_config = Problems::default();
-    check_config(&method.kind, config, &mut of_config);
-    for problem in of_config.0 {
+    let mut config_problems = Problems::default();
+    check_config(&method.kind, config, &mut config_problems);
+    for problem in config_problems.0 {
         problems.push(format!("invalid config: {problem}"));
     }
     let is_mapped =

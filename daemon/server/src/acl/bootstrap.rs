@@ -21,8 +21,8 @@ pub async fn bootstrap(server: &Server, request: BootstrapRequest) -> EndpointRe
     let reset_index = state.acl_bootstrap_index();
     if reset_index != 0 {
         let path = reset_file(server);
-        let written = server.runtime().pool.run(move || read_reset_index(&path)).await;
-        let refusal = match written.map_err(|error| EndpointError::refused(error.to_string()))? {
+        let file_index = server.runtime().pool.run(move || read_reset_index(&path)).await;
+        let refusal = match file_index.map_err(|error| EndpointError::refused(error.to_string()))? {
             Some(Ok(index)) if index == reset_index => None,
             Some(Ok(index)) => {
                 Some(format!("Invalid bootstrap reset index (specified {index}, reset index: {reset_index})"))
@@ -35,7 +35,7 @@ pub async fn bootstrap(server: &Server, request: BootstrapRequest) -> EndpointRe
         refusal.map_or(Ok(()), |message| Err(EndpointError::bad_request(message)))?;
     }
     let (name, kind) = ("Bootstrap Token".to_owned(), AclToken::MANAGEMENT.into());
-    let mut token = tokens::with_hash(AclToken { name, kind, global: true, ..tokens::fresh(server.now())? });
+    let mut token = tokens::with_hash(AclToken { name, kind, global: true, ..tokens::new_token(server.now())? });
     let secret = request.bootstrap_secret;
     if !secret.is_empty() {
         if !is_uuid(&secret) {

@@ -123,7 +123,7 @@ async fn issue(
         global: method.token_locality == "global",
         expiration_ttl: method.max_token_ttl,
         expiration_time: Some(now.plus(method.max_token_ttl.0)),
-        ..tokens::fresh(now)?
+        ..tokens::new_token(now)?
     };
     tokens::store(server, with_role_names(&state, &token), None).await
 }

@@ -13,7 +13,7 @@ const LIFETIME: Duration = Duration::from_secs(600);
 pub async fn create_one_time_token(server: &Server, accessor: &str) -> EndpointResult<(u64, OneTimeToken)> {
     let (_guard, state) = begin_write(server).await?;
     let token = state.acl_token(accessor).ok_or_else(|| denied(TokenRefusal::NotFound.message()))?;
-    let made = OneTimeToken {
+    let one_time_token = OneTimeToken {
         accessor_id: token.accessor_id.clone(),
         expires_at: server.now().plus(LIFETIME),
         one_time_secret_id: Redacted(random_id()?.to_string()),
@@ -23,10 +23,10 @@ pub async fn create_one_time_token(server: &Server, accessor: &str) -> EndpointR
     let earlier = earlier.map(|other| other.one_time_secret_id.clone()).collect();
     let commands = vec![
         Command::AclDelete(AclDelete { one_time_tokens: earlier, ..AclDelete::default() }),
-        Command::AclUpsert(AclUpsert { one_time_tokens: vec![made.clone()], ..AclUpsert::default() }),
+        Command::AclUpsert(AclUpsert { one_time_tokens: vec![one_time_token.clone()], ..AclUpsert::default() }),
     ];
     let index = server.commit(Command::Batch(commands)).await?.index;
-    Ok((index, OneTimeToken { create_index: index, modify_index: index, ..made }))
+    Ok((index, OneTimeToken { create_index: index, modify_index: index, ..one_time_token }))
 }
 
 /// Deletes a one-time token and returns the token that it refers to.

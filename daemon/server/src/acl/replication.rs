@@ -12,7 +12,7 @@ use nomadd_state::{AclDelete, AclUpsert, Command, State, Table, WatchKey};
 use tokio::sync::mpsc;
 
 use super::{begin_write, require_enabled, upstream};
-use crate::remote::of_endpoint;
+use crate::remote::to_rpc_error;
 use crate::server::Server;
 
 const TABLES: [Table; 5] =
@@ -33,7 +33,7 @@ pub(crate) async fn serve(
     request: AclReplicateRequest,
     updates: mpsc::Sender<Vec<u8>>,
 ) -> Result<(), RpcError> {
-    require_enabled(server).map_err(of_endpoint)?;
+    require_enabled(server).map_err(to_rpc_error)?;
     server.catch_up().await?;
     if !server.resolve_token(&request.token).management {
         return Err(RpcError::Refused(
@@ -84,7 +84,7 @@ async fn copy(server: &Server, backoff: &mut Backoff) -> Result<(), RpcError> {
     let sources = sources.filter(|sources| !sources.is_empty()).ok_or(RpcError::Unreachable)?;
     let source = &sources[(server.runtime().seeds.seed() % sources.len() as u64) as usize];
     let request = AclReplicateRequest { token: server.config().acl.replication_token.clone() };
-    let mut replaced = server.replaced();
+    let mut replaced = server.watch_state_replaced();
     let connection =
         server.config().dial.as_ref().ok_or(RpcError::Unreachable)?.dial_region(&source.rpc, &source.region);
     let mut updates = connection.subscribe(Method::AclReplicate, encode(&request)?).await?;
@@ -95,9 +95,9 @@ async fn copy(server: &Server, backoff: &mut Backoff) -> Result<(), RpcError> {
             _ = replaced.changed() => None,
         };
         let Some(replica) = replica.transpose()? else { break };
-        let (_guard, state) = begin_write(server).await.map_err(of_endpoint)?;
+        let (_guard, state) = begin_write(server).await.map_err(to_rpc_error)?;
         for command in difference(&state, &replica) {
-            server.commit(command).await.map_err(of_endpoint)?;
+            server.commit(command).await.map_err(to_rpc_error)?;
         }
         backoff.reset();
     }

@@ -24,16 +24,16 @@ impl Server {
     /// Returns the current grant of a secret. An empty secret is the anonymous token, which may do everything while
     /// ACLs are disabled. Any other secret is checked even then, because the Task API always requires one.
     pub fn resolve_token(&self, secret: &str) -> Arc<Grant> {
-        Arc::new(of_secret(self, &self.state(), secret))
+        Arc::new(grant_for_secret(self, &self.state(), secret))
     }
 }
 
-pub(crate) fn of_secret(server: &Server, state: &State, secret: &str) -> Grant {
+pub(crate) fn grant_for_secret(server: &Server, state: &State, secret: &str) -> Grant {
     let grant = if secret.is_empty() {
         let policies = state.acl_policy(ANONYMOUS).cloned().into_iter().collect();
         Grant { accessor_id: ANONYMOUS.into(), management: !server.config().acl.enabled, policies, ..Grant::default() }
     } else if let Some(token) = state.acl_token_by_secret(secret) {
-        of_token(state, token)
+        grant_for_token(state, token)
     } else if let Some(credential) = secret.strip_prefix(NODE_PREFIX) {
         let node = parse_node(credential).filter(|(id, secret)| state.node_secret(*id) == Some(*secret));
         node.map_or(Grant::refused(TokenRefusal::NotFound), |(id, _)| Grant { node: Some(id), ..Grant::default() })
@@ -41,7 +41,7 @@ pub(crate) fn of_secret(server: &Server, state: &State, secret: &str) -> Grant {
         Grant::refused(TokenRefusal::NotFound)
     } else if let Some(claims) = identity::verify(state, secret) {
         let expires_at = claims.exp.map(|seconds| Time(seconds.saturating_mul(1_000_000_000)));
-        Grant { expires_at, ..of_workload(state, claims.nomad_allocation_id, &claims.nomad_task) }
+        Grant { expires_at, ..grant_for_workload(state, claims.nomad_allocation_id, &claims.nomad_task) }
     } else {
         Grant::refused(TokenRefusal::Invalid)
     };
@@ -49,7 +49,7 @@ pub(crate) fn of_secret(server: &Server, state: &State, secret: &str) -> Grant {
 }
 
 /// The grant of a task. It lasts until the client reports the allocation's end, so that poststop tasks still have it.
-pub(crate) fn of_workload(state: &State, allocation: AllocationId, task: &str) -> Grant {
+pub(crate) fn grant_for_workload(state: &State, allocation: AllocationId, task: &str) -> Grant {
     let live = state.allocation(allocation).filter(|found| !found.client_status.is_terminal());
     match live.and_then(|allocation| workload(state, allocation, task)) {
         Some(workload) => with_attached_policies(state, workload),
@@ -71,7 +71,7 @@ pub(crate) fn workload(state: &State, allocation: &Allocation, task: &str) -> Op
 
 /// The rules of the holder of a secret, or the 403 for it.
 pub(crate) fn rules_of_secret(server: &Server, state: &State, secret: &str) -> EndpointResult<Arc<Acl>> {
-    let grant = of_secret(server, state, if server.config().acl.enabled { secret } else { "" });
+    let grant = grant_for_secret(server, state, if server.config().acl.enabled { secret } else { "" });
     match grant.refusal {
         Some(refusal) => Err(EndpointError::new(403, refusal.message())),
         None => Ok(server.acl().rules.get(&grant)),
@@ -114,7 +114,7 @@ fn with_attached_policies(state: &State, workload: Workload) -> Grant {
     Grant { policies: attached.cloned().collect(), workload: Some(workload), ..Grant::default() }
 }
 
-fn of_token(state: &State, token: &AclToken) -> Grant {
+fn grant_for_token(state: &State, token: &AclToken) -> Grant {
     let roles: Vec<_> = token.roles.iter().filter_map(|link| state.acl_role(link.id)).collect();
     let names = token.policies.iter().chain(roles.iter().flat_map(|role| role.policies.iter().map(|link| &link.name)));
     let policies: BTreeMap<_, _> = names.filter_map(|name| Some((name, state.acl_policy(name)?))).collect();

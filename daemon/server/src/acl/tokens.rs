@@ -21,11 +21,11 @@ pub async fn put_token(server: &Server, mut token: AclToken) -> EndpointResult<(
     if token.global || existing.is_some_and(|old| old.global) {
         require_authority(server)?;
     }
-    let mut problems = check_shape(&token);
+    let mut problems = check_fields(&token);
     match existing {
         Some(old) => keep_fixed_fields(&mut token, old, &mut problems),
         None => {
-            give_ids(&mut token, &state, &mut problems)?;
+            assign_ids(&mut token, &state, &mut problems)?;
             set_expiry(&mut token, &server.config().acl, server.now(), &mut problems);
         }
     }
@@ -56,7 +56,7 @@ pub fn with_role_names(state: &State, token: &AclToken) -> AclToken {
 }
 
 /// A token with a new accessor and secret, and nothing else.
-pub(super) fn fresh(now: Time) -> EndpointResult<AclToken> {
+pub(super) fn new_token(now: Time) -> EndpointResult<AclToken> {
     let (accessor_id, secret_id) = (random_id()?.to_string().into(), Redacted(random_id()?.to_string()));
     Ok(AclToken { accessor_id, secret_id, create_time: now, ..AclToken::default() })
 }
@@ -75,7 +75,7 @@ pub(super) async fn store(
     Ok((index, AclToken { create_index: create_index.unwrap_or(index), modify_index: index, ..token }))
 }
 
-fn check_shape(token: &AclToken) -> Problems {
+fn check_fields(token: &AclToken) -> Problems {
     let mut problems = Problems::default();
     problems.push_if(token.name.len() > MAX_TOKEN_NAME_BYTES, "token name too long");
     let has_links = !token.policies.is_empty() || !token.roles.is_empty();
@@ -106,10 +106,10 @@ fn keep_fixed_fields(token: &mut AclToken, old: &AclToken, problems: &mut Proble
     token.expiration_time = old.expiration_time;
 }
 
-fn give_ids(token: &mut AclToken, state: &State, problems: &mut Problems) -> EndpointResult<()> {
+fn assign_ids(token: &mut AclToken, state: &State, problems: &mut Problems) -> EndpointResult<()> {
     match (token.accessor_id.is_empty(), token.secret_id.is_empty()) {
         (true, true) => {
-            let fresh = fresh(Time::default())?;
+            let fresh = new_token(Time::default())?;
             (token.accessor_id, token.secret_id) = (fresh.accessor_id, fresh.secret_id);
         }
         (false, true) => return Err(EndpointError::not_found(format!("cannot find token {}", token.accessor_id))),
@@ -140,14 +140,14 @@ fn set_expiry(token: &mut AclToken, config: &AclConfig, now: Time, problems: &mu
     }
     let given = token.expiration_time.filter(|time| *time != Time::default());
     token.expiration_time = given.or_else(|| (ttl.0 > 0).then(|| now.plus(ttl)));
-    let Some(life) = token.expiration_time.map(|time| time.since(now)) else { return };
+    let Some(lifetime) = token.expiration_time.map(|time| time.since(now)) else { return };
     let (min, max) = (config.min_token_ttl, config.max_token_ttl);
-    if life < Duration::default() {
+    if lifetime < Duration::default() {
         problems.push("expiration time cannot be before create time");
-    } else if life > max {
-        problems.push(format!("expiration time cannot be more than {max} in the future (was {life})"));
-    } else if life < min {
-        problems.push(format!("expiration time cannot be less than {min} in the future (was {life})"));
+    } else if lifetime > max {
+        problems.push(format!("expiration time cannot be more than {max} in the future (was {lifetime})"));
+    } else if lifetime < min {
+        problems.push(format!("expiration time cannot be less than {min} in the future (was {lifetime})"));
     }
 }
 

@@ -24,7 +24,7 @@ fn at(seconds: i64) -> Time {
 }
 
 fn clocks(seconds: i64) -> Now {
-    Now { wall: at(seconds), steady: at(seconds) }
+    Now { wall: at(seconds), monotonic: at(seconds) }
 }
 
 fn take(broker: &mut Broker, now: i64) -> Option<(u8, Token)> {
@@ -48,12 +48,12 @@ fn higher_priority_comes_first_and_then_the_older() {
 #[test]
 fn new_and_unblocked_evaluations_alternate() {
     let mut broker = Broker::new(Limits::default());
-    let woken = |number, job, priority| {
+    let unblocked = |number, job, priority| {
         let status = EvaluationStatus::Blocked;
         Evaluation { status, ..evaluation(number, job, priority) }
     };
-    add(&mut broker, woken(1, "a", 50), 1);
-    add(&mut broker, woken(2, "b", 70), 1);
+    add(&mut broker, unblocked(1, "a", 50), 1);
+    add(&mut broker, unblocked(2, "b", 70), 1);
     add(&mut broker, evaluation(3, "c", 50), 1);
     // A user stops a blocked job.
     add(&mut broker, evaluation(4, "a", 50), 1);
@@ -128,14 +128,14 @@ fn a_delayed_evaluation_is_ready_at_its_time() {
 #[test]
 fn a_clock_that_is_set_back_makes_nothing_wait_longer() {
     let mut broker = Broker::new(Limits::default());
-    let for_later = |number, job| {
+    let delayed = |number, job| {
         let (create_time, wait_until) = (at(7200).unix_nanos(), at(7300));
         Arc::new(Evaluation { create_time, wait_until, ..evaluation(number, job, 50) })
     };
-    let back_by_an_hour = |seconds: i64| Now { wall: at(seconds - 3600), steady: at(seconds) };
-    broker.enqueue(for_later(1, "a"), clocks(7200));
+    let back_by_an_hour = |seconds: i64| Now { wall: at(seconds - 3600), monotonic: at(seconds) };
+    broker.enqueue(delayed(1, "a"), clocks(7200));
     // A new leader enqueues it without knowing how long it has waited.
-    broker.enqueue(for_later(2, "b"), back_by_an_hour(7250));
+    broker.enqueue(delayed(2, "b"), back_by_an_hour(7250));
     assert_eq!(broker.tick(back_by_an_hour(7299)), []);
     assert_eq!(broker.tick(back_by_an_hour(7300)), [Action::Wake]);
     let (first, token) = take(&mut broker, 7300).unwrap();
@@ -171,7 +171,7 @@ fn a_nacked_evaluation_is_redelivered_and_fails_at_the_delivery_limit() {
     add(&mut broker, evaluation(2, "a", 50), 0);
     let (_, token) = take(&mut broker, 0).unwrap();
     assert_eq!(broker.nack(id(1), token, clocks(0)).unwrap(), []);
-    assert_eq!(take(&mut broker, 0), None, "its place is kept while it waits");
+    assert_eq!(take(&mut broker, 0), None, "it keeps the job's slot during the backoff");
     assert_eq!(broker.tick(clocks(1)), [Action::Wake]);
     let (_, token) = take(&mut broker, 1).unwrap();
     assert_eq!(broker.nack(id(1), token, clocks(1)).unwrap(), []);

@@ -11,26 +11,26 @@ use super::*;
 
 fn evaluation(number: u8, job: &str, namespace: &str) -> Event {
     let id = EvaluationId([number; 16]);
-    let noun = Evaluation { id, job_id: job.into(), namespace: namespace.into(), ..Evaluation::default() };
+    let object = Evaluation { id, job_id: job.into(), namespace: namespace.into(), ..Evaluation::default() };
     Event {
         kind: EventKind::EvaluationUpdated,
         subject: Subject::Evaluation(id),
-        payload: Some(Payload::Evaluation(Arc::new(noun))),
+        payload: Some(Payload::Evaluation(Arc::new(object))),
     }
 }
 
 fn node(number: u8) -> Event {
     let id = NodeId([number; 16]);
-    let noun = Node { id, ..Node::default() };
+    let object = Node { id, ..Node::default() };
     Event {
         kind: EventKind::NodeRegistration,
         subject: Subject::Node(id),
-        payload: Some(Payload::Node(Arc::new(noun))),
+        payload: Some(Payload::Node(Arc::new(object))),
     }
 }
 
 /// The number of node events that fit into the buffer.
-fn most() -> u64 {
+fn buffer_capacity() -> u64 {
     (MAX_BUFFER_BYTES / weight(&node(1))) as u64
 }
 
@@ -88,8 +88,8 @@ fn a_line_has_the_fields_that_clients_of_nomad_read() {
 #[test]
 fn a_subscriber_resumes_at_its_index_or_at_the_oldest_buffered_event() {
     let events = Events::default();
-    (1..=most() + 10).for_each(|index| events.push(index, [node(1)].into()));
-    let last = most() + 10;
+    (1..=buffer_capacity() + 10).for_each(|index| events.push(index, [node(1)].into()));
+    let last = buffer_capacity() + 10;
     assert_eq!(indexes(&events, &[], "*", last - 1), [last - 1, last]);
     assert_eq!(indexes(&events, &[], "*", 3).first(), Some(&11));
     assert_eq!(indexes(&events, &[], "*", last + 5), [] as [u64; 0]);
@@ -101,11 +101,11 @@ fn a_slow_subscriber_gets_an_error_and_is_dropped() {
     events.push(1, [node(1)].into());
     let mut slow = events.subscribe(Filter::new([], "*"), 0);
     assert!(next(&mut slow).unwrap().is_ok());
-    (2..=most() + 2).for_each(|index| events.push(index, [node(1)].into()));
+    (2..=buffer_capacity() + 2).for_each(|index| events.push(index, [node(1)].into()));
     assert_eq!(next(&mut slow), Some(Err(SubscriptionError::TooSlow { after: 1 })));
-    let mut there = events.subscribe(Filter::new([], "*"), u64::MAX);
+    let mut caught_up = events.subscribe(Filter::new([], "*"), u64::MAX);
     events.forget();
-    assert!(next(&mut there).unwrap().is_err(), "a gap is never passed in silence");
+    assert!(next(&mut caught_up).unwrap().is_err(), "a gap is always reported");
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn a_replaced_state_ends_the_subscriptions_before_it_and_none_after_it() {
 #[test]
 fn the_buffer_is_bounded_by_what_its_events_weigh() {
     let events = Events::default();
-    let many: Arc<[Event]> = (0..most() / 8).map(|_| node(1)).collect();
+    let many: Arc<[Event]> = (0..buffer_capacity() / 8).map(|_| node(1)).collect();
     (1..=100).for_each(|index| events.push(index, Arc::clone(&many)));
     let buffer = events.buffer();
     assert!(buffer.weight <= MAX_BUFFER_BYTES && buffer.batches.len() == 8, "{}", buffer.weight);
@@ -164,10 +164,10 @@ fn json_is_cached_only_for_the_newest_batches() {
         events.push(index, [node(1)].into());
         assert!(next(&mut listening).unwrap().is_ok());
     }
-    let written = || events.buffer().batches.iter().filter(|batch| batch.written.get().is_some()).count();
-    assert_eq!(written(), JSON_CACHE_BATCHES);
-    assert_eq!(indexes(&events, &[], "*", 0), all, "who resumes gets everything");
-    assert_eq!(written(), JSON_CACHE_BATCHES);
+    let cached_count = || events.buffer().batches.iter().filter(|batch| batch.json_cache.get().is_some()).count();
+    assert_eq!(cached_count(), JSON_CACHE_BATCHES);
+    assert_eq!(indexes(&events, &[], "*", 0), all, "a resuming subscriber gets all events");
+    assert_eq!(cached_count(), JSON_CACHE_BATCHES);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn the_json_of_an_event_is_made_once_for_all() {
     let events = Events::default();
     events.push(1, [node(1)].into());
     let batch = events.buffer().batches[0].clone();
-    assert!(batch.written.get().is_none(), "not before somebody wants it");
+    assert!(batch.json_cache.get().is_none(), "JSON is serialised on demand");
     let first = batch.json(0).as_ptr();
     assert_eq!(indexes(&events, &[], "*", 0), [1]);
     assert_eq!(batch.json(0).as_ptr(), first);

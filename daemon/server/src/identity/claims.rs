@@ -78,11 +78,11 @@ pub(super) fn of(config: &Config, state: &State, allocation: &Allocation, task: 
     let chosen = identity.and_then(|identity| identity.extra_claims.as_deref()).unwrap_or_default();
     let optional =
         namespace.into_iter().flat_map(|found| &found.optional_extra_claims).filter(|(key, _)| chosen.contains(key));
-    let of_vault = vault.and_then(|vault| config.identity.vaults.get(cluster(vault)));
+    let vault_identity = vault.and_then(|vault| config.identity.vaults.get(cluster(vault)));
     // Later entries win, so a job's choice cannot replace what an operator requires.
     let templates = optional
         .chain(namespace.into_iter().flat_map(|found| &found.required_extra_claims))
-        .chain(of_vault.into_iter().flat_map(|found| &found.extra_claims));
+        .chain(vault_identity.into_iter().flat_map(|found| &found.extra_claims));
     let node = state.node(allocation.node_id).map(AsRef::as_ref);
     let fill = |template: &String| {
         let lookup =
@@ -116,7 +116,7 @@ fn cluster(vault: &Vault) -> &str {
 
 /// The value of a `${…}` in an extra claim.
 fn variable(name: &str, job: &Job, workload: &Workload, node: Option<&Node>, vault: Option<&Vault>) -> Option<String> {
-    let of_vault = |field: fn(&Vault) -> &str| vault.map_or("", field).to_owned();
+    let vault_field = |field: fn(&Vault) -> &str| vault.map_or("", field).to_owned();
     Some(match name {
         "job.region" => job.region.to_string(),
         "job.namespace" => job.namespace.to_string(),
@@ -129,9 +129,9 @@ fn variable(name: &str, job: &Job, workload: &Workload, node: Option<&Node>, vau
         "node.datacenter" => node?.datacenter.to_string(),
         "node.pool" => node?.node_pool.to_string(),
         "node.class" => node?.node_class.to_string(),
-        "vault.cluster" => of_vault(cluster),
-        "vault.namespace" => of_vault(|vault| &vault.namespace),
-        "vault.role" => of_vault(|vault| &vault.role),
+        "vault.cluster" => vault_field(cluster),
+        "vault.namespace" => vault_field(|vault| &vault.namespace),
+        "vault.role" => vault_field(|vault| &vault.role),
         other => job.meta.get(other.strip_prefix("job.meta.")?).cloned().unwrap_or_default(),
     })
 }

@@ -46,13 +46,13 @@ impl Drivers for Check<'_> {
 pub(super) fn admit(
     server: &Server,
     state: &State,
-    written: spec::Job,
+    submitted: spec::Job,
     namespace: &str,
 ) -> Result<Admitted, AdmissionError> {
     let config = server.config();
     let namespace = if namespace.is_empty() { "default" } else { namespace };
-    let of_job = written.namespace.as_deref().filter(|name| !name.is_empty()).unwrap_or(namespace);
-    let existing = written.id.as_deref().and_then(|id| state.job(of_job, id));
+    let job_namespace = submitted.namespace.as_deref().filter(|name| !name.is_empty()).unwrap_or(namespace);
+    let existing = submitted.id.as_deref().and_then(|id| state.job(job_namespace, id));
     let context = AdmissionContext {
         region: &config.region,
         namespace,
@@ -67,9 +67,9 @@ pub(super) fn admit(
         existing: existing.map(AsRef::as_ref),
         now: server.now(),
     };
-    let mut admitted = nomadd_admission::admit(written, &context)?;
+    let mut admitted = nomadd_admission::admit(submitted, &context)?;
     let cycle = state.dependency_cycle(&admitted.job).map(|cycle| Err(cycle.to_string()));
-    match cycle.unwrap_or_else(|| periodic::review(&admitted.job, context.existing, context.now)) {
+    match cycle.unwrap_or_else(|| periodic::check_schedule(&admitted.job, context.existing, context.now)) {
         Ok(warnings) => admitted.warnings.extend(warnings),
         Err(error) => return Err(AdmissionError { errors: vec![error], warnings: admitted.warnings }),
     }

@@ -26,15 +26,15 @@ pub(super) fn warnings(state: &State, job: &Job) -> Vec<String> {
         }
         let missing = format!("no node has {text}, by which the job is constrained or spread");
         match state.nodes().take(MAX_SUGGESTION_NODES).find_map(|node| target.suggest_name(node)) {
-            Some(meant) => Some(format!("{missing}; did you mean {meant}?")),
+            Some(suggestion) => Some(format!("{missing}; did you mean {suggestion}?")),
             None => (target == Target::Nothing || is_expected && is_operator_defined(text)).then_some(missing),
         }
     };
-    named(job).into_iter().take(MAX_ATTRIBUTES).filter_map(warning).collect()
+    referenced_attributes(job).into_iter().take(MAX_ATTRIBUTES).filter_map(warning).collect()
 }
 
 /// The attributes in a job's constraints, affinities and spreads, each with whether some use requires nodes to have it.
-fn named(job: &Job) -> BTreeMap<&str, bool> {
+fn referenced_attributes(job: &Job) -> BTreeMap<&str, bool> {
     let groups = || job.task_groups.iter();
     let tasks = || groups().flat_map(|group| &group.tasks);
     let constraints = job.constraints.iter().chain(groups().flat_map(|group| &group.constraints));

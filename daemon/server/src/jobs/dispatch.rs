@@ -1,4 +1,6 @@
 //! Dispatches of parameterized jobs. The request is checked here; `apply` builds the child and checks the idempotency token.
+//!
+//! A `CommandSet` is a version of the Raft commands, enabled once all servers support it (`leader::feature_gate`).
 
 mod validate;
 
@@ -37,7 +39,7 @@ pub async fn dispatch(
         };
         match response {
             Response::Child { index, id, create_index, evaluation_id, outcome: _ } => {
-                return Ok((index, answer(&id, create_index, evaluation_id)));
+                return Ok((index, dispatch_response(&id, create_index, evaluation_id)));
             }
             Response::Refused(Refused::JobModified { .. } | Refused::JobExists | Refused::NotFound { .. }) => {}
             Response::Refused(refused) => return Err(refused.into()),
@@ -47,7 +49,7 @@ pub async fn dispatch(
     Err(EndpointError::new(503, format!("job {:?} kept changing during the dispatch: try again", request.job_id)))
 }
 
-fn answer(id: &str, create_index: u64, eval_id: EvaluationId) -> JobDispatchResponse {
+fn dispatch_response(id: &str, create_index: u64, eval_id: EvaluationId) -> JobDispatchResponse {
     JobDispatchResponse {
         dispatched_job_id: id.to_owned(),
         eval_create_index: if eval_id.is_some() { create_index } else { 0 },

@@ -28,9 +28,9 @@ pub async fn plan(
         preserve_resources,
         region: _,
     } = request;
-    let written = job.ok_or_else(|| EndpointError::bad_request("Job must be specified"))?;
+    let submitted = job.ok_or_else(|| EndpointError::bad_request("Job must be specified"))?;
     let state = server.state();
-    let mut admitted = admit::admit(server, &state, written, &namespace)
+    let mut admitted = admit::admit(server, &state, submitted, &namespace)
         .map_err(|refused| EndpointError::refused(refused.to_string()))?;
     let existing = state.job(&admitted.job.namespace, &admitted.job.id).cloned();
     let job_modify_index = existing.as_ref().map_or(0, |job| job.job_modify_index);
@@ -60,16 +60,16 @@ pub async fn plan(
     let (outcome, diff, dependencies) = runtime
         .pool
         .run(move || {
-            let tried = state_with_job(&state, context.now, &register);
-            let evaluation = tried.evaluation(evaluation.id).cloned().unwrap_or_else(|| Arc::new(evaluation));
-            let outcome = nomadd_scheduler::process(&tried, &evaluation, &context);
+            let trial_state = state_with_job(&state, context.now, &register);
+            let evaluation = trial_state.evaluation(evaluation.id).cloned().unwrap_or_else(|| Arc::new(evaluation));
+            let outcome = nomadd_scheduler::process(&trial_state, &evaluation, &context);
             let diff = wants_diff.then(|| {
                 let mut diff = diff::diff(existing.as_deref(), Some(&register.job), diff::Detail::Context);
                 diff::annotate(&mut diff, outcome.annotations.as_ref());
                 diff
             });
-            let registered = tried.job(&register.job.namespace, &register.job.id);
-            (outcome, diff, registered.map(|job| nomadd_scheduler::dependencies(&tried, job)).unwrap_or_default())
+            let registered = trial_state.job(&register.job.namespace, &register.job.id);
+            (outcome, diff, registered.map(|job| nomadd_scheduler::dependencies(&trial_state, job)).unwrap_or_default())
         })
         .await
         .map_err(|unfinished| EndpointError::refused(unfinished.to_string()))?;
@@ -97,8 +97,8 @@ fn next_launch(periodic: &PeriodicConfig, now: Time) -> EndpointResult<Time> {
 
 /// The state as if the job were registered.
 fn state_with_job(state: &State, now: Time, register: &JobRegister) -> State {
-    let mut tried = state.clone();
-    let next = tried.index() + 1;
-    tried.apply(next, now, Command::JobRegister(register.clone()));
-    tried
+    let mut trial_state = state.clone();
+    let next = trial_state.index() + 1;
+    trial_state.apply(next, now, Command::JobRegister(register.clone()));
+    trial_state
 }

@@ -123,8 +123,8 @@ pub fn scale_status(state: &State, namespace: &str, id: &str) -> Option<JobScale
         ..Default::default()
     };
     for group in &job.task_groups {
-        let of_group = TaskGroupScaleStatus { desired: group.count, ..Default::default() };
-        status.task_groups.insert(group.name.to_string(), of_group);
+        let group_status = TaskGroupScaleStatus { desired: group.count, ..Default::default() };
+        status.task_groups.insert(group.name.to_string(), group_status);
     }
     for allocation in state.allocations_by_job(namespace, id) {
         let live = allocation.desired_status == DesiredStatus::Run && !allocation.client_status.is_terminal();
@@ -134,8 +134,8 @@ pub fn scale_status(state: &State, namespace: &str, id: &str) -> Option<JobScale
         }
         group.placed += 1;
         group.running += i64::from(allocation.client_status == nomadd_model::ClientStatus::Running);
-        let of_deployment = deployment.is_some_and(|deployment| deployment.id == allocation.deployment_id);
-        match allocation.deployment_status.as_ref().and_then(|status| status.healthy).filter(|_| of_deployment) {
+        let is_in_deployment = deployment.is_some_and(|deployment| deployment.id == allocation.deployment_id);
+        match allocation.deployment_status.as_ref().and_then(|status| status.healthy).filter(|_| is_in_deployment) {
             Some(true) => group.healthy += 1,
             Some(false) => group.unhealthy += 1,
             None => {}

@@ -122,17 +122,17 @@ pub(super) fn ciphertexts(state: &State) -> impl Iterator<Item = (Owner<'_>, u64
 }
 
 /// Whether a key decrypts the data that is stored under this ID, if there is any.
-pub(super) fn fits(state: &State, id: KeyId, key: &PrivateKey) -> bool {
+pub(super) fn decrypts_stored_data(state: &State, id: KeyId, key: &PrivateKey) -> bool {
     let sample = ciphertexts(state).find(|(_, _, sealed)| sealed.key_id == id);
     sample.is_none_or(|(owner, _, sealed)| unseal(key, owner, &sealed.data.0).is_some())
 }
 
 /// Whether the voters that have the key, including this server, form a quorum.
 fn is_replicated(server: &Server, key: &RootKey) -> bool {
-    let own = server.raft().id();
+    let local_id = server.raft().id();
     let voters: Vec<_> = server.raft().configuration().members.into_iter().filter(|member| member.voter).collect();
     let has_key = |id: String| key.wrappings.iter().any(|wrapping| *wrapping.server_id() == *id);
-    voters.iter().filter(|member| member.id == own || has_key(member.id.to_string())).count() * 2 > voters.len()
+    voters.iter().filter(|member| member.id == local_id || has_key(member.id.to_string())).count() * 2 > voters.len()
 }
 
 fn aead(key: &PrivateKey) -> Option<LessSafeKey> {

@@ -92,8 +92,8 @@ impl Keystore {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 let mut bytes = MAGIC.to_vec();
                 bytes.resize(MAGIC.len() + KEY, 0);
-                let made = bytes.get_mut(MAGIC.len()..).map(|key| random.fill(key));
-                if !matches!(made, Some(Ok(()))) {
+                let filled = bytes.get_mut(MAGIC.len()..).map(|key| random.fill(key));
+                if !matches!(filled, Some(Ok(()))) {
                     return Err(KeystoreError::Random { path });
                 }
                 write_atomic(&path, &bytes, 0o600, Durability::Synced).map_err(io("write"))?;
@@ -143,7 +143,7 @@ mod tests {
         let wrapping = keystore.wrap(&ID, b"secret".to_vec()).unwrap();
         let again = Keystore::open(here.path(), "a".into()).unwrap();
         assert_eq!(again.open_wrapping(&ID, &wrapping).as_deref(), Some(&b"secret"[..]));
-        assert_eq!(again.open_wrapping(&KeyId([6; 16]), &wrapping), None, "a wrapping is of one key");
+        assert_eq!(again.open_wrapping(&KeyId([6; 16]), &wrapping), None, "a wrapping is bound to its key ID");
         let other = Keystore::open(there.path(), "a".into()).unwrap();
         assert_eq!(other.open_wrapping(&ID, &wrapping), None);
     }

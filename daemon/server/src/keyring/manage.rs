@@ -4,7 +4,9 @@ use nomadd_model::{Bytes, ExportedRootKey, KeyId, Redacted, RootKeyMeta};
 use nomadd_state::{Command, RootKey, RootKeyDelete, RootKeyUpsert};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
-use super::{ACTIVE, INACTIVE, PrivateKey, PrivateParts, REKEYING, generate, open, users, with_own_wrapping};
+use super::{
+    ACTIVE, INACTIVE, PrivateKey, PrivateParts, REKEYING, ciphertext_counts, generate, open, with_own_wrapping,
+};
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
@@ -46,12 +48,12 @@ pub async fn delete(server: &Server, _caller: &Caller, id: KeyId) -> EndpointRes
     if key.meta.state == ACTIVE {
         return Err(EndpointError::bad_request("active root key cannot be deleted - call rotate first"));
     }
-    if let Some(count) = users(&state).get(&id) {
+    if let Some(count) = ciphertext_counts(&state).get(&id) {
         return Err(EndpointError::bad_request(format!(
             "root key {id} still encrypts {count} variables, volume secrets or KV entries: run `nomadctl operator root keyring rotate -full`, and delete it when it is inactive"
         )));
     }
-    let holders = super::signing_key::holders(&state, key);
+    let holders = super::signing_key::count_signed_allocations(&state, key);
     if holders > 0 {
         return Err(EndpointError::bad_request(format!(
             "root key {id} may have signed the identities of {holders} running allocations: replace those that \
@@ -64,7 +66,7 @@ pub async fn delete(server: &Server, _caller: &Caller, id: KeyId) -> EndpointRes
 /// Every key that this server can open, in the clear. It is an error if a key that encrypts data would be left out.
 pub fn export(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ExportedRootKey>> {
     let state = server.state();
-    let in_use = users(&state);
+    let in_use = ciphertext_counts(&state);
     let mut exported = Vec::new();
     for key in state.root_keys() {
         let id = key.meta.key_id;
@@ -106,7 +108,7 @@ pub async fn import(server: &Server, _caller: &Caller, exported: Vec<ExportedRoo
                 return Err(invalid("differs from this cluster's key of that ID"));
             }
             Some(known) if open(server.keystore(), known).is_ok() => continue,
-            Some(_) if !super::cipher::fits(&state, id, &private) => {
+            Some(_) if !super::cipher::decrypts_stored_data(&state, id, &private) => {
                 return Err(invalid("does not decrypt the data that is stored under its ID"));
             }
             Some(known) => RootKey::clone(known),

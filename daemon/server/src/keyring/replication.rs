@@ -16,7 +16,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::{PrivateKey, open};
 use crate::error::{EndpointError, EndpointResult};
-use crate::peers::within;
+use crate::peers::with_timeout;
 use crate::server::Server;
 
 /// The context string of the key derivation.
@@ -80,35 +80,35 @@ fn salt(server: NodeId, theirs: &[u8], ours: &[u8]) -> Vec<u8> {
 
 /// Returns encrypted keys or, on the leader, commits the other server's wrappings.
 pub(crate) async fn serve(server: &Server, request: KeyringWrapRequest) -> EndpointResult<KeyringWrapResponse> {
-    let KeyringWrapRequest { server: asking, public_key, wrapped } = request;
-    if !server.raft().configuration().members.iter().any(|member| member.id.0 == asking) {
+    let KeyringWrapRequest { server: requester, public_key, wrapped } = request;
+    if !server.raft().configuration().members.iter().any(|member| member.id.0 == requester) {
         return Err(failed("the requesting server is not a member of this cluster"));
     }
     let state = server.state();
     if !wrapped.is_empty() {
         // Serialise these writes, because each replaces the whole list of a key's wrappings.
-        let _turn = server.peers().keyring.lock().await;
+        let _guard = server.peers().keyring.lock().await;
         for WrappedKey { id, wrapped } in wrapped {
             let Some((nonce, ciphertext)) = wrapped.0.split_at_checked(NONCE_LEN) else { continue };
             let state = server.state();
             let Some(key) = state.root_key(id) else { continue };
             let mut key = RootKey::clone(key);
-            let owner = nomadd_raft::ServerId(asking).to_string();
+            let owner = nomadd_raft::ServerId(requester).to_string();
             key.wrappings.retain(|wrapping| *wrapping.server_id() != *owner);
             key.wrappings.push(Wrapping::new(owner.as_str().into(), nonce.to_vec(), ciphertext.to_vec()));
             server.commit(Command::RootKeyUpsert(RootKeyUpsert { key })).await?;
         }
         return Ok(KeyringWrapResponse::default());
     }
-    let side = KeyAgreement::new()?;
-    let public = side.public.clone();
-    let agreed = side.agree(&public_key.0, &salt(asking, &public_key.0, &public))?;
+    let agreement = KeyAgreement::new()?;
+    let public = agreement.public.clone();
+    let shared_key = agreement.agree(&public_key.0, &salt(requester, &public_key.0, &public))?;
     let mut keys = Vec::new();
     for key in state.root_keys() {
         // Skip a key that this server cannot decrypt; `operator root keyring list` reports it.
         let Ok(PrivateKey { parts }) = open(server.keystore(), key) else { continue };
         let plain = rmp_serde::to_vec_named(&parts).map_err(|error| failed(&error.to_string()))?;
-        keys.push(seal(&agreed, key.meta.key_id, plain)?);
+        keys.push(seal(&shared_key, key.meta.key_id, plain)?);
     }
     Ok(KeyringWrapResponse { keys, public_key: Bytes(public) })
 }
@@ -141,22 +141,22 @@ pub(crate) async fn run(server: Server) {
 
 async fn fetch_keys(server: &Server, address: &str) -> Result<(), RpcError> {
     let refused = |error: EndpointError| RpcError::Refused(error.message);
-    let (other, own) = (server.dial(address)?, server.raft().id().0);
-    let side = KeyAgreement::new().map_err(refused)?;
-    let public = side.public.clone();
+    let (other, local_id) = (server.dial(address)?, server.raft().id().0);
+    let agreement = KeyAgreement::new().map_err(refused)?;
+    let public = agreement.public.clone();
     let request =
-        KeyringWrapRequest { server: own, public_key: Bytes(public.clone()), ..KeyringWrapRequest::default() };
-    let asked = call::<_, KeyringWrapResponse>(&*other, Method::KeyringWrap, &request);
-    let KeyringWrapResponse { keys, public_key } = within(RPC_TIMEOUT, asked).await?;
-    let agreed = side.agree(&public_key.0, &salt(own, &public, &public_key.0)).map_err(refused)?;
+        KeyringWrapRequest { server: local_id, public_key: Bytes(public.clone()), ..KeyringWrapRequest::default() };
+    let rpc = call::<_, KeyringWrapResponse>(&*other, Method::KeyringWrap, &request);
+    let KeyringWrapResponse { keys, public_key } = with_timeout(RPC_TIMEOUT, rpc).await?;
+    let shared_key = agreement.agree(&public_key.0, &salt(local_id, &public, &public_key.0)).map_err(refused)?;
     let mut wrapped = Vec::new();
     for key in keys {
-        let (id, plain) = unseal(&agreed, key).map_err(refused)?;
-        let already = {
+        let (id, plain) = unseal(&shared_key, key).map_err(refused)?;
+        let has_key = {
             let state = server.state();
             state.root_key(id).is_some_and(|key| open(server.keystore(), key).is_ok())
         };
-        if already {
+        if has_key {
             continue;
         }
         if let Some(wrapping) = server.keystore().wrap(&id, plain) {
@@ -168,12 +168,12 @@ async fn fetch_keys(server: &Server, address: &str) -> Result<(), RpcError> {
         return Ok(());
     }
     let count = wrapped.len();
-    let request = KeyringWrapRequest { server: own, wrapped, ..KeyringWrapRequest::default() };
+    let request = KeyringWrapRequest { server: local_id, wrapped, ..KeyringWrapRequest::default() };
     if server.leads() {
         serve(server, request).await.map_err(refused)?;
     } else {
         let leader = server.leader_connection()?;
-        within(RPC_TIMEOUT, call::<_, KeyringWrapResponse>(&*leader, Method::KeyringWrap, &request)).await?;
+        with_timeout(RPC_TIMEOUT, call::<_, KeyringWrapResponse>(&*leader, Method::KeyringWrap, &request)).await?;
     }
     tracing::info!(count, "replicated root keys from another server");
     Ok(())
@@ -186,13 +186,13 @@ mod tests {
     #[test]
     fn both_sides_derive_the_same_key_and_a_third_party_cannot_decrypt() {
         let (id, server) = (KeyId([4; 16]), NodeId([9; 16]));
-        let (asking, leader, outsider) =
+        let (requester, leader, outsider) =
             (KeyAgreement::new().unwrap(), KeyAgreement::new().unwrap(), KeyAgreement::new().unwrap());
-        let (theirs, ours) = (asking.public.clone(), leader.public.clone());
+        let (theirs, ours) = (requester.public.clone(), leader.public.clone());
         let salt = salt(server, &theirs, &ours);
         let sealed = seal(&leader.agree(&theirs, &salt).unwrap(), id, b"secret".to_vec()).unwrap();
         let other = outsider.agree(&ours, &salt).unwrap();
         assert!(unseal(&other, sealed.clone()).is_err());
-        assert_eq!(unseal(&asking.agree(&ours, &salt).unwrap(), sealed).unwrap(), (id, b"secret".to_vec()));
+        assert_eq!(unseal(&requester.agree(&ours, &salt).unwrap(), sealed).unwrap(), (id, b"secret".to_vec()));
     }
 }

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use nomadd_model::KeyId;
 use nomadd_state::{RootKey, State};
 
-use super::{INACTIVE, PrivateKey, active, manage, open, users, with_own_wrapping};
+use super::{INACTIVE, PrivateKey, active, ciphertext_counts, manage, open, with_own_wrapping};
 use crate::error::EndpointResult;
 use crate::server::Server;
 
 /// The keys that this server could open before a restore.
-pub(crate) struct HeldKeys(BTreeMap<KeyId, (Arc<RootKey>, PrivateKey)>);
+pub(crate) struct SavedKeys(BTreeMap<KeyId, (Arc<RootKey>, PrivateKey)>);
 
-impl HeldKeys {
-    pub(crate) fn of(server: &Server) -> Self {
+impl SavedKeys {
+    pub(crate) fn capture(server: &Server) -> Self {
         let opened =
             |key: &Arc<RootKey>| Some((key.meta.key_id, (Arc::clone(key), open(server.keystore(), key).ok()?)));
         Self(server.state().root_keys().filter_map(opened).collect())
@@ -24,7 +24,7 @@ impl HeldKeys {
     /// Checks that all encrypted data of a snapshot would be readable after its restore.
     pub(crate) fn check_restore(&self, server: &Server, restored: &State) -> Result<(), String> {
         let opens = |id: KeyId| restored.root_key(id).is_some_and(|key| open(server.keystore(), key).is_ok());
-        let mut missing = users(restored);
+        let mut missing = ciphertext_counts(restored);
         missing.retain(|id, _| !self.0.contains_key(id) && !opens(*id));
         if missing.is_empty() {
             return Ok(());
@@ -39,18 +39,18 @@ impl HeldKeys {
 }
 
 /// Writes the keys from before a restore into the restored state.
-pub(crate) async fn carry_over(server: &Server, held: HeldKeys) -> EndpointResult<()> {
+pub(crate) async fn reapply_saved_keys(server: &Server, saved: SavedKeys) -> EndpointResult<()> {
     let _lock = server.peers().keyring.lock().await;
     let state = server.state();
-    let is_usable = |key: &RootKey| held.0.contains_key(&key.meta.key_id) || open(server.keystore(), key).is_ok();
+    let is_usable = |key: &RootKey| saved.0.contains_key(&key.meta.key_id) || open(server.keystore(), key).is_ok();
     let keeps_active = active(&state).is_some_and(is_usable);
     let mut keys = Vec::new();
-    for (id, (before, private)) in &held.0 {
+    for (id, (saved_key, private)) in &saved.0 {
         match state.root_key(*id) {
             Some(restored) if open(server.keystore(), restored).is_ok() => {}
             Some(restored) => keys.push(with_own_wrapping(server, RootKey::clone(restored), private)?),
             None => {
-                let mut key = RootKey::clone(before);
+                let mut key = RootKey::clone(saved_key);
                 if keeps_active {
                     key.meta.state = INACTIVE.to_owned();
                 }

@@ -2,6 +2,8 @@
 //!
 //! Generating one is slow, so the leader does it in the background, and only in a cluster that uses identities. After a rotation
 //! the previous key signs until the new one is ready.
+//!
+//! A `CommandSet` is a version of the Raft commands, enabled once all servers support it (`leader::feature_gate`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +19,7 @@ use tokio::sync::Notify;
 use super::cipher::{seal, unseal};
 use super::{Owner, active, manage, open};
 use crate::error::{EndpointError, EndpointResult};
-use crate::peers::within;
+use crate::peers::with_timeout;
 use crate::server::Server;
 
 /// How long a caller waits for the first key; less than the deadline of an RPC.
@@ -89,8 +91,8 @@ async fn demand(server: &Server) -> EndpointResult<()> {
         server.signing_key_demand().set();
         return Ok(());
     }
-    let asked = async { call(&*server.leader_connection()?, Method::SigningKeyEnsure, &Acknowledged::default()).await };
-    within(RETRY_INTERVAL, asked).await.map(|_: Acknowledged| ()).map_err(|error| not_ready(&error.to_string()))
+    let rpc = async { call(&*server.leader_connection()?, Method::SigningKeyEnsure, &Acknowledged::default()).await };
+    with_timeout(RETRY_INTERVAL, rpc).await.map(|_: Acknowledged| ()).map_err(|error| not_ready(&error.to_string()))
 }
 
 fn not_ready(reason: &str) -> EndpointError {
@@ -139,7 +141,7 @@ async fn add(server: &Server) -> EndpointResult<()> {
 
 /// How many live allocations may hold an identity that a key signed: those with identities that started before a newer
 /// key took over.
-pub(super) fn holders(state: &State, key: &RootKey) -> usize {
+pub(super) fn count_signed_allocations(state: &State, key: &RootKey) -> usize {
     if key.rsa_public_key.0.is_empty() {
         return 0;
     }

@@ -51,12 +51,12 @@ const ROLLING_THROTTLE_PER_ALLOCATION: Duration = Duration(25_000);
 const MAX_THROTTLE: Duration = Duration::from_secs(1);
 
 /// Returns the actions on a deployment, the index of the newest health change that they cover, and when to check again.
-/// Progress could not be reported before `led_since`, so each group gets a full progress deadline from then on.
+/// Progress could not be reported before `leader_since`, so each group gets a full progress deadline from then on.
 fn decide(
     state: &State,
     deployment: &Deployment,
     seen: SeenIndex,
-    led_since: Time,
+    leader_since: Time,
     now: Time,
 ) -> (Vec<Decision>, SeenIndex, Option<Time>) {
     if !deployment.status.is_active() || deployment.status == DeploymentStatus::Paused {
@@ -65,83 +65,88 @@ fn decide(
     let job = state.job(&deployment.namespace, &deployment.job_id);
     // System jobs are never rescheduled, so their first unhealthy allocation decides.
     let is_system = job.is_some_and(|job| job.kind == JobType::System);
-    let (mut newest, mut healthy_since, mut replace) = (seen, false, Vec::new());
+    let (mut newest, mut has_newly_healthy, mut replace) = (seen, false, Vec::new());
     let mut live: BTreeMap<&Text, i64> = BTreeMap::new();
     // Groups with an allocation that is not healthy. The group's counters cannot show this, because they still include
     // replaced allocations.
-    let mut waiting: BTreeSet<&Text> = BTreeSet::new();
+    let mut pending_groups: BTreeSet<&Text> = BTreeSet::new();
     // Groups with an allocation that a connected client reports unhealthy, which no disconnect can explain.
-    let mut broken: BTreeSet<&Text> = BTreeSet::new();
+    let mut unhealthy_groups: BTreeSet<&Text> = BTreeSet::new();
     for allocation in state.allocations_by_deployment(deployment.id) {
         let is_live = matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Running)
             && !allocation.desired_status.is_terminal();
         *live.entry(&allocation.task_group).or_default() += i64::from(is_live);
-        let is_over = allocation.desired_status.is_terminal() || has_successor(allocation);
-        if !is_over && !is_healthy(allocation) {
-            waiting.insert(&allocation.task_group);
+        let is_superseded = allocation.desired_status.is_terminal() || has_successor(allocation);
+        if !is_superseded && !is_healthy(allocation) {
+            pending_groups.insert(&allocation.task_group);
         }
         let Some(status) = &allocation.deployment_status else { continue };
         let Some(healthy) = status.healthy else { continue };
         if status.modify_index > seen {
             newest = newest.max(status.modify_index);
-            healthy_since |= healthy;
+            has_newly_healthy |= healthy;
         }
-        if healthy || is_over {
+        if healthy || is_superseded {
             continue;
         }
         if allocation.client_status != ClientStatus::Unknown {
-            broken.insert(&allocation.task_group);
+            unhealthy_groups.insert(&allocation.task_group);
         }
         let group = deployment.task_groups.get(&allocation.task_group);
-        let by_deadline = group.is_some_and(|group| group.progress_deadline.0 > 0);
+        let has_progress_deadline = group.is_some_and(|group| group.progress_deadline.0 > 0);
         let failed = allocation.client_status == ClientStatus::Failed;
-        let again = reschedule::eligible(state, allocation, reschedule::failed_at(allocation));
-        if !by_deadline || is_system || (failed && !again) {
+        let can_reschedule = reschedule::eligible(state, allocation, reschedule::failed_at(allocation));
+        if !has_progress_deadline || is_system || (failed && !can_reschedule) {
             return (vec![Decision::Fail("Failed due to unhealthy allocations")], newest, None);
         }
-        if again && allocation.desired_transition.reschedule != Some(true) {
+        if can_reschedule && allocation.desired_transition.reschedule != Some(true) {
             replace.push(allocation.id);
         }
     }
     let mut next: Option<Time> = None;
     let latest_deadline = deployment.task_groups.values().map(|group| group.require_progress_by).max();
     // An evaluation is needed only if more allocations must be placed, or the last one became healthy.
-    let (mut some_follow, mut all_done) = (false, true);
+    let (mut needs_placements, mut all_done) = (false, true);
     let has_dependencies = job.is_some_and(|job| nomadd_state::has_dependencies(job));
-    let waits = has_dependencies.then(|| state.waiting_evaluations(&deployment.namespace, &deployment.job_id));
-    let held_back: BTreeSet<&Text> = waits.into_iter().flatten().flat_map(|found| &found.waiting_groups).collect();
+    let waiting_evaluations =
+        has_dependencies.then(|| state.waiting_evaluations(&deployment.namespace, &deployment.job_id));
+    let dependency_blocked: BTreeSet<&Text> =
+        waiting_evaluations.into_iter().flatten().flat_map(|found| &found.waiting_groups).collect();
     for (name, group) in &deployment.task_groups {
         let canarying = is_canarying(Some(deployment), name);
         let wanted = if canarying { group.desired_canaries } else { group.desired_total.max(group.desired_canaries) };
         // Healthy canaries may wait for promotion indefinitely, so a canary's replacement can start long after the
         // deadline.
-        let unfinished = if canarying { &broken } else { &waiting };
+        let unfinished = if canarying { &unhealthy_groups } else { &pending_groups };
         let done = group.healthy_allocs >= wanted && !unfinished.contains(name);
         all_done &= done && !canarying;
-        some_follow |= live.get(name).is_none_or(|live| *live < wanted);
+        needs_placements |= live.get(name).is_none_or(|live| *live < wanted);
         // Apply restarts the deadline of a group when its dependencies hold again.
-        if done || group.require_progress_by.0 == 0 || (held_back.contains(name) && !waiting.contains(name)) {
+        if done
+            || group.require_progress_by.0 == 0
+            || (dependency_blocked.contains(name) && !pending_groups.contains(name))
+        {
             continue;
         }
         // A group that was already complete has an old deadline, so a replacement there gets the latest deadline of any
         // group.
         let was_complete = group.healthy_allocs >= wanted;
-        let by = latest_deadline.filter(|_| was_complete).unwrap_or(group.require_progress_by);
-        let mut by = by.max(led_since.plus(group.progress_deadline));
-        if by <= now && !broken.contains(name) {
-            by = by.max(in_contact_since(state, deployment, name, now).plus(group.progress_deadline));
+        let deadline = latest_deadline.filter(|_| was_complete).unwrap_or(group.require_progress_by);
+        let mut deadline = deadline.max(leader_since.plus(group.progress_deadline));
+        if deadline <= now && !unhealthy_groups.contains(name) {
+            deadline = deadline.max(in_contact_since(state, deployment, name, now).plus(group.progress_deadline));
         }
-        if by <= now {
+        if deadline <= now {
             return (vec![Decision::Fail("Failed due to progress deadline")], newest, None);
         }
-        next = Some(next.map_or(by, |next| next.min(by)));
+        next = Some(next.map_or(deadline, |next| next.min(deadline)));
     }
     let mut decisions = Vec::new();
     if !replace.is_empty() {
         decisions.push(Decision::Replace(replace));
     } else if is_ready_for_auto_promotion(state, deployment) {
         decisions.push(Decision::Promote);
-    } else if healthy_since && (some_follow || all_done) {
+    } else if has_newly_healthy && (needs_placements || all_done) {
         decisions.push(Decision::Evaluate);
     }
     (decisions, newest, next)
@@ -158,19 +163,19 @@ fn is_ready_for_auto_promotion(state: &State, deployment: &Deployment) -> bool {
 /// The last time that an allocation of a group disconnected, reconnected or was lost; `now` while one is within its
 /// `lost_after`. The scheduler replaces no others during that time, so it does not count against the progress deadline.
 fn in_contact_since(state: &State, deployment: &Deployment, group: &Text, now: Time) -> Time {
-    let of_job = state.allocations_by_job(&deployment.namespace, &deployment.job_id);
-    let changes = of_job.filter(|found| found.task_group == *group).filter_map(|found| {
-        let noted = found.alloc_states.last()?.time;
-        let is_awaited = needs_reconnect(found) && !is_terminal(found) && !has_successor(found);
-        let lost_after = disconnect_rules(state, found).lost_after.filter(|_| is_awaited);
-        Some(noted.plus(lost_after.unwrap_or_default()).min(now))
+    let allocations = state.allocations_by_job(&deployment.namespace, &deployment.job_id);
+    let changes = allocations.filter(|found| found.task_group == *group).filter_map(|found| {
+        let changed_at = found.alloc_states.last()?.time;
+        let awaits_reconnect = needs_reconnect(found) && !is_terminal(found) && !has_successor(found);
+        let lost_after = disconnect_rules(state, found).lost_after.filter(|_| awaits_reconnect);
+        Some(changed_at.plus(lost_after.unwrap_or_default()).min(now))
     });
     changes.max().unwrap_or_default()
 }
 
 /// The state of the watcher loop.
 #[derive(Debug, Default)]
-struct Watched {
+struct WatcherState {
     seen: BTreeMap<DeploymentId, SeenIndex>,
     /// When each deployment was last examined, on the monotonic clock.
     examined: BTreeMap<DeploymentId, Time>,
@@ -179,7 +184,7 @@ struct Watched {
     order: BTreeSet<(Time, DeploymentId)>,
 }
 
-impl Watched {
+impl WatcherState {
     fn set_due(&mut self, id: DeploymentId, due: Option<Time>) {
         if let Some(old) = self.due.remove(&id) {
             self.order.remove(&(old, id));
@@ -201,19 +206,19 @@ impl Watched {
 
 /// Watches all active deployments. Never returns.
 pub(super) async fn watch(server: Server) {
-    let mut led_since = server.steady();
+    let mut leader_since = server.monotonic_now();
     loop {
         let mut events = server.raft().events();
-        let mut replaced = server.replaced();
-        let mut watched = Watched::default();
+        let mut replaced = server.watch_state_replaced();
+        let mut watcher = WatcherState::default();
         let mut dirty: BTreeSet<DeploymentId> =
             server.state().deployments().filter(|found| found.status.is_active()).map(|found| found.id).collect();
         loop {
             for id in std::mem::take(&mut dirty) {
-                examine(&server, &mut watched, led_since, id).await;
+                examine(&server, &mut watcher, leader_since, id).await;
             }
-            let now = server.steady();
-            let wait = watched.order.first().map_or(Duration::from_secs(3600), |(due, _)| due.since(now));
+            let now = server.monotonic_now();
+            let wait = watcher.order.first().map_or(Duration::from_secs(3600), |(due, _)| due.since(now));
             tokio::select! {
                 batch = events.recv() => match batch {
                     Ok(batch) => {
@@ -226,13 +231,13 @@ pub(super) async fn watch(server: Server) {
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
                 _ = replaced.changed() => {
-                    led_since = server.steady();
+                    leader_since = server.monotonic_now();
                     break;
                 }
                 () = tokio::time::sleep(wait.to_std().max(std::time::Duration::from_millis(1))) => {}
             }
-            let now = server.steady();
-            while let Some(id) = watched.pop_due(now) {
+            let now = server.monotonic_now();
+            while let Some(id) = watcher.pop_due(now) {
                 dirty.insert(id);
             }
         }
@@ -264,31 +269,32 @@ fn throttle(deployment: &Deployment) -> Duration {
     let groups = || deployment.task_groups.values().filter(|group| group.desired_total > 0);
     let is_rolling = groups().any(|group| group.placed_allocs < group.desired_total);
     let is_finished = groups().next().is_some() && groups().all(|group| group.healthy_allocs >= group.desired_total);
-    let each = if is_rolling || is_finished { ROLLING_THROTTLE_PER_ALLOCATION } else { THROTTLE_PER_ALLOCATION };
-    Duration(each.0.saturating_mul(placed)).min(MAX_THROTTLE)
+    let per_allocation =
+        if is_rolling || is_finished { ROLLING_THROTTLE_PER_ALLOCATION } else { THROTTLE_PER_ALLOCATION };
+    Duration(per_allocation.0.saturating_mul(placed)).min(MAX_THROTTLE)
 }
 
-/// Examines a deployment and commits the decisions. `led_since` is on the monotonic clock.
-async fn examine(server: &Server, watched: &mut Watched, led_since: Time, id: DeploymentId) {
-    let now = server.steady();
+/// Examines a deployment and commits the decisions. `leader_since` is on the monotonic clock.
+async fn examine(server: &Server, watcher: &mut WatcherState, leader_since: Time, id: DeploymentId) {
+    let now = server.monotonic_now();
     let state = server.state();
-    watched.set_due(id, None);
+    watcher.set_due(id, None);
     let Some(deployment) = state.deployment(id).filter(|deployment| deployment.status.is_active()) else {
-        watched.seen.remove(&id);
-        watched.examined.remove(&id);
+        watcher.seen.remove(&id);
+        watcher.examined.remove(&id);
         return;
     };
     if let Some(until) =
-        watched.examined.get(&id).map(|last| last.plus(throttle(deployment))).filter(|until| *until > now)
+        watcher.examined.get(&id).map(|last| last.plus(throttle(deployment))).filter(|until| *until > now)
     {
-        watched.set_due(id, Some(until));
+        watcher.set_due(id, Some(until));
         return;
     }
-    watched.examined.insert(id, now);
-    let seen = watched.seen.get(&id).copied().unwrap_or_default();
+    watcher.examined.insert(id, now);
+    let seen = watcher.seen.get(&id).copied().unwrap_or_default();
     let wall = server.now();
-    let (decisions, newest, next) = decide(&state, deployment, seen, wall.plus(led_since.since(now)), wall);
-    watched.set_due(id, next.map(|due| wake_time(server, due)));
+    let (decisions, newest, next) = decide(&state, deployment, seen, wall.plus(leader_since.since(now)), wall);
+    watcher.set_due(id, next.map(|due| wake_time(server, due)));
     let evaluated = |decision| {
         let fails = matches!(decision, Decision::Fail(_));
         let reverts = fails && auto_revert::is_wanted_by_failed_group(&state, deployment);
@@ -299,16 +305,16 @@ async fn examine(server: &Server, watched: &mut Watched, led_since: Time, id: De
     // Holding the snapshot during the commits would keep replaced objects in memory.
     drop(state);
     for (decision, evaluation, rollback) in decisions {
-        if let Err(error) = act(server, id, decision, evaluation, rollback).await {
+        if let Err(error) = commit_decision(server, id, decision, evaluation, rollback).await {
             tracing::warn!(deployment = %id, %error, "failed to update a deployment; retrying");
-            watched.set_due(id, Some(server.steady().plus(Duration::from_secs(1))));
+            watcher.set_due(id, Some(server.monotonic_now().plus(Duration::from_secs(1))));
             return;
         }
     }
-    watched.seen.insert(id, newest);
+    watcher.seen.insert(id, newest);
 }
 
-async fn act(
+async fn commit_decision(
     server: &Server,
     id: DeploymentId,
     decision: Decision,
@@ -349,9 +355,9 @@ async fn act(
 /// An evaluation of the job of a deployment.
 pub(crate) fn evaluation_of(server: &Server, state: &State, deployment: &Deployment) -> Option<Evaluation> {
     let job = state.job(&deployment.namespace, &deployment.job_id)?;
-    let made = evaluation::of_job(job, Trigger::DeploymentWatcher, evaluation::id(&server.runtime().seeds));
-    let priority = if deployment.eval_priority > 0 { deployment.eval_priority } else { made.priority };
-    Some(Evaluation { deployment_id: deployment.id, priority, ..made })
+    let eval = evaluation::of_job(job, Trigger::DeploymentWatcher, evaluation::id(&server.runtime().seeds));
+    let priority = if deployment.eval_priority > 0 { deployment.eval_priority } else { eval.priority };
+    Some(Evaluation { deployment_id: deployment.id, priority, ..eval })
 }
 
 #[cfg(test)]

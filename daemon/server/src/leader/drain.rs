@@ -50,7 +50,7 @@ pub(crate) struct Decision {
     /// These allocations are marked for migration.
     pub(crate) migrate: BTreeSet<AllocationId>,
     /// The drains of these nodes then complete.
-    pub(crate) over: Vec<(NodeId, Completion)>,
+    pub(crate) completed: Vec<(NodeId, Completion)>,
     /// The next drain deadline.
     pub(crate) next: Option<Time>,
 }
@@ -65,15 +65,15 @@ pub(crate) fn decide(state: &State, drained: &BTreeSet<NodeId>, now: Time) -> De
             let limit = (ending == Completion::Deadline)
                 .then(|| strategy.force_deadline.max(strategy.started_at).plus(UNMOUNT_GRACE));
             if has_mounted_volumes(state, node) && limit.is_none_or(|limit| now < limit) {
-                let users =
-                    left(state, node, strategy).filter(|found| !state.job_of(found).is_some_and(|job| is_plugin(job)));
+                let users = unmarked_allocations(state, node, strategy)
+                    .filter(|found| !state.job_of(found).is_some_and(|job| is_plugin(job)));
                 decision.migrate.extend(users.map(|allocation| allocation.id));
                 let due = limit.or((strategy.deadline.0 > 0).then_some(strategy.force_deadline));
                 decision.next = decision.next.into_iter().chain(due).min();
                 continue;
             }
-            decision.migrate.extend(left(state, node, strategy).map(|allocation| allocation.id));
-            decision.over.push((node.id, ending));
+            decision.migrate.extend(unmarked_allocations(state, node, strategy).map(|allocation| allocation.id));
+            decision.completed.push((node.id, ending));
             continue;
         }
         if strategy.deadline.0 > 0 {
@@ -94,11 +94,11 @@ pub(crate) fn decide(state: &State, drained: &BTreeSet<NodeId>, now: Time) -> De
 
 /// The reason why a node's drain is complete, if it is.
 fn ending(state: &State, node: &Node, strategy: &DrainStrategy, now: Time) -> Option<Completion> {
-    let late = match strategy.deadline.0 {
+    let is_past_deadline = match strategy.deadline.0 {
         0 => false,
         deadline => deadline < 0 || strategy.force_deadline <= now,
     };
-    if late {
+    if is_past_deadline {
         return Some(Completion::Deadline);
     }
     let mut waited_for = state.allocations_by_node(node.id).filter(|allocation| !stops_last(state, allocation));
@@ -144,7 +144,11 @@ fn has_mounted_volumes(state: &State, node: &Node) -> bool {
 }
 
 /// The live allocations of a node that are not yet marked for migration.
-fn left<'a>(state: &'a State, node: &Node, strategy: &'a DrainStrategy) -> impl Iterator<Item = &'a Allocation> {
+fn unmarked_allocations<'a>(
+    state: &'a State,
+    node: &Node,
+    strategy: &'a DrainStrategy,
+) -> impl Iterator<Item = &'a Allocation> {
     state.allocations_by_node(node.id).map(AsRef::as_ref).filter(move |allocation| {
         let ignored =
             strategy.ignore_system_jobs && state.job_of(allocation).is_some_and(|job| job.kind == JobType::System);
@@ -157,30 +161,32 @@ fn left<'a>(state: &'a State, node: &Node, strategy: &'a DrainStrategy) -> impl 
 /// healthy allocation would let the rollout and the drain proceed together, and exceed the limit.
 fn select_migrations(state: &State, job: &Job, group: &TaskGroup, migrate: &mut BTreeSet<AllocationId>) {
     let Some(block) = &group.migrate else { return };
-    let is_updated = has_active_rollout(state, job, group);
+    let is_rolling_out = has_active_rollout(state, job, group);
     let (mut healthy, mut candidates) = (0_i64, Vec::new());
     for allocation in state.allocations_by_job(&job.namespace, &job.id) {
-        let here = allocation.task_group == group.name && !is_terminal(allocation);
-        if !here || is_marked(allocation) || migrate.contains(&allocation.id) {
+        let is_live_in_group = allocation.task_group == group.name && !is_terminal(allocation);
+        if !is_live_in_group || is_marked(allocation) || migrate.contains(&allocation.id) {
             continue;
         }
         // As in Nomad, an unhealthy allocation counts too, so that it does not block the drain for ever. A disconnected
         // allocation that has a successor is not counted twice.
-        let counts = !has_successor(allocation);
-        let judged = counts && allocation.deployment_status.as_ref().is_some_and(|status| status.healthy.is_some());
+        let is_counted = !has_successor(allocation);
+        let has_health_status =
+            is_counted && allocation.deployment_status.as_ref().is_some_and(|status| status.healthy.is_some());
         // A disconnected allocation is unavailable until it runs again. Without `lost_after` that may never happen, so
         // the drain does not wait for it. Migrating it costs no availability, so it goes first.
         let is_restarting = allocation.client_status == ClientStatus::Pending && needs_reconnect(allocation);
-        let is_heard = allocation.client_status != ClientStatus::Unknown && !is_restarting;
-        let may_stay_away = || disconnect_rules(state, allocation).lost_after.is_none();
+        let is_connected = allocation.client_status != ClientStatus::Unknown && !is_restarting;
+        let has_no_lost_after = || disconnect_rules(state, allocation).lost_after.is_none();
         let host = state.node(allocation.node_id);
         let is_drained = host.is_some_and(|node| node.drain_strategy.is_some());
         // As in rollouts, an allocation on a host that is shutting down counts as unavailable.
-        let host_stops = host.is_some_and(|node| node.status == NodeStatus::Initializing);
-        healthy += i64::from(judged && (is_drained || !host_stops && (is_heard || may_stay_away())));
+        let is_host_stopping = host.is_some_and(|node| node.status == NodeStatus::Initializing);
+        healthy +=
+            i64::from(has_health_status && (is_drained || !is_host_stopping && (is_connected || has_no_lost_after())));
         if is_drained {
-            candidates.push((judged && is_heard, allocation.id));
-        } else if is_updated && counts && !allocation.is_of(job) {
+            candidates.push((has_health_status && is_connected, allocation.id));
+        } else if is_rolling_out && is_counted && !allocation.is_of(job) {
             return;
         }
     }
@@ -195,15 +201,15 @@ fn select_migrations(state: &State, job: &Job, group: &TaskGroup, migrate: &mut 
 /// be blocked indefinitely.
 fn has_active_rollout(state: &State, job: &Job, group: &TaskGroup) -> bool {
     state.latest_deployment(&job.namespace, &job.id).is_some_and(|found| {
-        let part = found.task_groups.get(&group.name);
-        let goes_on = part.is_some_and(|part| {
-            let has_deadline = part.require_progress_by.0 > 0;
-            has_deadline && (part.desired_canaries == 0 || part.promoted)
+        let group_state = found.task_groups.get(&group.name);
+        let is_progressing = group_state.is_some_and(|group_state| {
+            let has_deadline = group_state.require_progress_by.0 > 0;
+            has_deadline && (group_state.desired_canaries == 0 || group_state.promoted)
         });
-        let waits = || {
+        let awaits_dependency = || {
             state.waiting_evaluations(&job.namespace, &job.id).any(|found| found.waiting_groups.contains(&group.name))
         };
-        found.is_of(job) && goes_on && !waits() && found.status == DeploymentStatus::Running
+        found.is_of(job) && is_progressing && !awaits_dependency() && found.status == DeploymentStatus::Running
     })
 }
 
@@ -213,13 +219,13 @@ fn is_marked(allocation: &Allocation) -> bool {
 
 /// The state of the drainer loop.
 #[derive(Debug, Default)]
-struct Watched {
+struct DrainerState {
     drained: BTreeSet<NodeId>,
     /// The time of the next pass, on the monotonic clock.
     due: Option<Time>,
 }
 
-impl Watched {
+impl DrainerState {
     fn new(state: &State, now: Time) -> Self {
         let drained = state.nodes().filter(|node| node.drain_strategy.is_some()).map(|node| node.id).collect();
         Self { drained, due: Some(now) }
@@ -229,7 +235,7 @@ impl Watched {
         self.due = Some(self.due.map_or(time, |due| due.min(time)));
     }
 
-    fn note(&mut self, state: &State, events: &[Event], now: Time) {
+    fn apply_events(&mut self, state: &State, events: &[Event], now: Time) {
         for event in events {
             match &event.subject {
                 Subject::Node(id) => {
@@ -262,19 +268,19 @@ impl Watched {
 pub(super) async fn watch(server: Server) {
     loop {
         let mut events = server.raft().events();
-        let mut replaced = server.replaced();
-        let mut watched = Watched::new(&server.state(), server.steady());
+        let mut replaced = server.watch_state_replaced();
+        let mut drainer = DrainerState::new(&server.state(), server.monotonic_now());
         loop {
-            if watched.due.is_some_and(|due| due <= server.steady()) {
-                watched.due = examine(&server, &watched.drained).await;
+            if drainer.due.is_some_and(|due| due <= server.monotonic_now()) {
+                drainer.due = examine(&server, &drainer.drained).await;
             }
-            let wait = watched.due.map_or(Duration::from_secs(3600), |due| due.since(server.steady()));
+            let wait = drainer.due.map_or(Duration::from_secs(3600), |due| due.since(server.monotonic_now()));
             tokio::select! {
                 batch = events.recv() => match batch {
                     Ok(batch) => {
-                        watched.note(&server.state(), &batch.events, server.steady());
+                        drainer.apply_events(&server.state(), &batch.events, server.monotonic_now());
                         while let Ok(batch) = events.try_recv() {
-                            watched.note(&server.state(), &batch.events, server.steady());
+                            drainer.apply_events(&server.state(), &batch.events, server.monotonic_now());
                         }
                     }
                     Err(broadcast::error::RecvError::Lagged(_)) => break,
@@ -295,22 +301,22 @@ async fn examine(server: &Server, drained: &BTreeSet<NodeId>) -> Option<Time> {
     let (state, now) = (server.state(), server.now());
     let decision = decide(&state, drained, now);
     let next = decision.next.unwrap_or(now.plus(MAX_SLEEP));
-    match act(server, &state, decision, now).await {
+    match commit_decision(server, &state, decision, now).await {
         Ok(()) => Some(wake_time(server, next)),
         Err(error) => {
             tracing::warn!(%error, "failed to commit a drain step; retrying");
-            Some(server.steady().plus(RETRY_INTERVAL))
+            Some(server.monotonic_now().plus(RETRY_INTERVAL))
         }
     }
 }
 
-async fn act(server: &Server, state: &State, decision: Decision, now: Time) -> EndpointResult<()> {
-    let Decision { migrate, over, next: _ } = decision;
+async fn commit_decision(server: &Server, state: &State, decision: Decision, now: Time) -> EndpointResult<()> {
+    let Decision { migrate, completed, next: _ } = decision;
     let marked: Vec<_> = migrate.into_iter().collect();
     for chunk in marked.chunks(CHUNK) {
         server.commit(Command::AllocationDesiredTransition(migration_command(server, state, chunk))).await?;
     }
-    for (id, ending) in over {
+    for (id, ending) in completed {
         let Some(node) = state.node(id) else { continue };
         let details = (ending == Completion::Deadline).then(|| ("deadline_reached".to_owned(), "true".to_owned()));
         let event = NodeEvent {

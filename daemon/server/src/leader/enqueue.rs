@@ -13,13 +13,13 @@ use crate::queue::Paused;
 use crate::server::Server;
 
 /// Fills the queue from the state, then follows the events. Never returns.
-pub(super) async fn feed(server: Server) {
-    // Subscribe first. A change applied in between is fed twice, which is harmless.
+pub(super) async fn watch(server: Server) {
+    // Subscribe first. A change applied in between is enqueued twice, which is harmless.
     let mut events = server.raft().events();
     restore(&server);
     loop {
         match events.recv().await {
-            Ok(batch) => take(&server, batch.index, &batch.events),
+            Ok(batch) => apply_events(&server, batch.index, &batch.events),
             Err(broadcast::error::RecvError::Lagged(missed)) => {
                 tracing::debug!(missed, "rescanning all open evaluations and nodes");
                 catch_up(&server);
@@ -29,12 +29,15 @@ pub(super) async fn feed(server: Server) {
     }
 }
 
-/// Feeds all open evaluations. Those already in the queue stay as they are, in particular those in flight. A stale one
+/// Enqueues all open evaluations. Those already in the queue stay as they are, in particular those in flight. A stale one
 /// is detected by the worker that gets it.
 fn catch_up(server: &Server) {
     let state = server.state();
     unblock_all(server, &state);
-    state.evaluations().filter(|found| is_open(found.status)).for_each(|found| server.queue().feed(Arc::clone(found)));
+    state
+        .evaluations()
+        .filter(|found| is_open(found.status))
+        .for_each(|found| server.queue().enqueue(Arc::clone(found)));
 }
 
 fn is_open(status: EvaluationStatus) -> bool {
@@ -67,8 +70,8 @@ fn schedulable_nodes(state: &State) -> Vec<(NodeId, Text, u64)> {
     // A new volume or a released claim may unblock a placement on any node.
     let volumes = [Table::CsiVolumes, Table::HostVolumes, Table::StickyClaims].map(|table| state.table_index(table));
     let volumes = volumes.into_iter().max().unwrap_or_default();
-    let helpful = state.nodes().filter(|node| is_schedulable(node) || freed.contains_key(&node.id));
-    helpful
+    let candidates = state.nodes().filter(|node| is_schedulable(node) || freed.contains_key(&node.id));
+    candidates
         .map(|node| {
             let freed = freed.get(&node.id).copied().unwrap_or_default();
             (node.id, node.computed_class.clone(), node.modify_index.max(freed).max(volumes))
@@ -80,7 +83,7 @@ fn is_schedulable(node: &Node) -> bool {
     node.status == NodeStatus::Ready && node.scheduling_eligibility == Eligibility::Eligible && !node.drain
 }
 
-fn take(server: &Server, index: u64, events: &[Event]) {
+fn apply_events(server: &Server, index: u64, events: &[Event]) {
     let state = server.state();
     let mut nodes: BTreeSet<NodeId> = BTreeSet::new();
     let mut freed: BTreeSet<NodeId> = BTreeSet::new();
@@ -89,7 +92,7 @@ fn take(server: &Server, index: u64, events: &[Event]) {
         match &event.subject {
             Subject::Evaluation(id) => {
                 if let Some(evaluation) = state.evaluation(*id) {
-                    server.queue().feed(Arc::clone(evaluation));
+                    server.queue().enqueue(Arc::clone(evaluation));
                 }
             }
             Subject::Node(id) => {

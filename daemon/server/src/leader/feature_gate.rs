@@ -1,5 +1,7 @@
 //! Enables a newer Raft command set once every server can apply it, which completes a rolling upgrade.
 //!
+//! A command set is a numbered version of the Raft commands; a release that adds commands adds a set.
+//!
 //! Each server is queried with `ServerHello`, and an unreachable one counts as not upgraded. Until all are upgraded,
 //! `Server::commit` rejects commands of the newer set with an error that names the outdated servers.
 
@@ -10,7 +12,7 @@ use nomadd_rpc::{Method, RpcError, ServerHelloRequest, ServerHelloResponse};
 use nomadd_state::{Command, CommandSet, CommandSetRaise};
 
 use crate::autopilot::{GossipStatus, ServerStatus};
-use crate::peers::within;
+use crate::peers::with_timeout;
 use crate::server::Server;
 
 /// How often the servers are queried while one of them is outdated.
@@ -19,11 +21,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the cluster's command set as high as all servers allow. Never returns.
-pub(super) async fn raise(server: Server) {
-    let mut replaced = server.replaced();
+pub(super) async fn upgrade_command_set(server: Server) {
+    let mut replaced = server.watch_state_replaced();
     loop {
-        let own = server.raft().commands();
-        if server.state().command_set() >= own {
+        let local_set = server.raft().commands();
+        if server.state().command_set() >= local_set {
             server.set_outdated_servers(Vec::new());
             // Only a restore can lower the set, because the snapshot may come from an older release.
             if replaced.changed().await.is_err() {
@@ -31,27 +33,27 @@ pub(super) async fn raise(server: Server) {
             }
             continue;
         }
-        if !try_raise(&server).await {
+        if !try_upgrade_command_set(&server).await {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Raises the set if every server can apply this server's; returns whether the cluster uses it now.
-pub(super) async fn try_raise(server: &Server) -> bool {
-    let own = server.raft().commands();
-    if server.state().command_set() >= own {
+pub(super) async fn try_upgrade_command_set(server: &Server) -> bool {
+    let local_set = server.raft().commands();
+    if server.state().command_set() >= local_set {
         return true;
     }
-    let behind = outdated_servers(server, own).await;
-    let all = behind.is_empty();
-    server.set_outdated_servers(behind);
-    if !all {
+    let outdated = outdated_servers(server, local_set).await;
+    let all_upgraded = outdated.is_empty();
+    server.set_outdated_servers(outdated);
+    if !all_upgraded {
         return false;
     }
-    let raised = server.raft().propose(Command::CommandSetRaise(CommandSetRaise { set: own.number() })).await;
+    let raised = server.raft().propose(Command::CommandSetRaise(CommandSetRaise { set: local_set.number() })).await;
     match &raised {
-        Ok(_) => tracing::info!(set = %own, "all servers support this Raft command set; enabled it"),
+        Ok(_) => tracing::info!(set = %local_set, "all servers support this Raft command set; enabled it"),
         Err(error) => tracing::warn!(%error, "failed to enable the newer Raft command set; retrying"),
     }
     raised.is_ok()
@@ -59,32 +61,33 @@ pub(super) async fn try_raise(server: &Server) -> bool {
 
 /// Describes each server that cannot apply a command set.
 async fn outdated_servers(server: &Server, set: CommandSet) -> Vec<String> {
-    let mut behind = Vec::new();
+    let mut outdated = Vec::new();
     for other in server.peer_servers() {
-        match known(server, &other.address).await {
-            Ok(known) if known >= set => {}
-            Ok(known) => behind.push(format!("{} supports command sets up to {known}", other.name)),
-            Err(error) => behind.push(format!("{} does not respond: {error}", other.name)),
+        match supported_command_set(server, &other.address).await {
+            Ok(supported) if supported >= set => {}
+            Ok(supported) => outdated.push(format!("{} supports command sets up to {supported}", other.name)),
+            Err(error) => outdated.push(format!("{} does not respond: {error}", other.name)),
         }
     }
     // A down server that Autopilot removed may return with its old release.
-    let servers = server.cluster().map(|cluster| cluster.known()).unwrap_or_default();
-    behind.extend(servers.into_values().filter(is_removed_and_down).map(|away| {
-        let name = away.server.name;
+    let servers = server.cluster().map(|cluster| cluster.server_statuses()).unwrap_or_default();
+    outdated.extend(servers.into_values().filter(is_removed_and_down).map(|status| {
+        let name = status.server.name;
         format!("{name} is down (if it is permanently gone: nomadctl server force-leave {name})")
     }));
-    behind
+    outdated
 }
 
 /// Whether a server is down and no longer in the Raft configuration.
-fn is_removed_and_down(known: &ServerStatus) -> bool {
-    known.raft_member.is_none() && known.presence == Some(GossipStatus::Failed)
+fn is_removed_and_down(status: &ServerStatus) -> bool {
+    status.raft_member.is_none() && status.presence == Some(GossipStatus::Failed)
 }
 
-async fn known(server: &Server, address: &str) -> Result<CommandSet, RpcError> {
+async fn supported_command_set(server: &Server, address: &str) -> Result<CommandSet, RpcError> {
     let connection = server.dial(address)?;
     let region = server.config().region.clone();
     let request = ServerHelloRequest { id: server.raft().id().0, region, bootstrap: false };
-    let answer: ServerHelloResponse = within(RPC_TIMEOUT, call(&*connection, Method::ServerHello, &request)).await?;
-    Ok(CommandSet::of(answer.commands))
+    let response: ServerHelloResponse =
+        with_timeout(RPC_TIMEOUT, call(&*connection, Method::ServerHello, &request)).await?;
+    Ok(CommandSet::of(response.commands))
 }

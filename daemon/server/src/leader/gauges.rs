@@ -17,7 +17,7 @@ pub(super) async fn emit(server: Server) {
 /// Sets all leader-only gauges.
 pub(super) fn set(server: &Server) {
     let stats = server.queue().stats();
-    let awaited = server.liveness().active();
+    let active_heartbeats = server.liveness().active();
     for (name, value) in [
         ("nomad.nomad.broker.total_ready", stats.broker.ready),
         ("nomad.nomad.broker.total_unacked", stats.broker.in_flight),
@@ -27,7 +27,7 @@ pub(super) fn set(server: &Server) {
         ("nomad.nomad.blocked_evals.total_blocked", stats.blocked.blocked),
         ("nomad.nomad.blocked_evals.total_escaped", stats.blocked.escaped),
         ("nomad.nomad.plan.queue_depth", server.plans().depth()),
-        ("nomad.nomad.heartbeat.active", awaited),
+        ("nomad.nomad.heartbeat.active", active_heartbeats),
     ] {
         metrics::gauge!(name).set(value as f64);
     }

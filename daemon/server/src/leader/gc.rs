@@ -57,22 +57,22 @@ impl Cutoffs {
 }
 
 /// Collects garbage periodically. Never returns.
-pub(super) async fn repeat(server: Server) {
+pub(super) async fn run_periodically(server: Server) {
     let config = server.config().gc;
-    let (mut jobs_due, mut rest_due) = (config.job_interval, config.interval);
+    let (mut jobs_due, mut others_due) = (config.job_interval, config.interval);
     loop {
-        let wait = jobs_due.min(rest_due).max(Duration::from_millis(100));
+        let wait = jobs_due.min(others_due).max(Duration::from_millis(100));
         tokio::time::sleep(wait.to_std()).await;
         jobs_due = Duration(jobs_due.0 - wait.0);
-        rest_due = Duration(rest_due.0 - wait.0);
-        let (jobs, rest) = (jobs_due.0 <= 0, rest_due.0 <= 0);
+        others_due = Duration(others_due.0 - wait.0);
+        let (jobs, others) = (jobs_due.0 <= 0, others_due.0 <= 0);
         if jobs {
             jobs_due = config.job_interval;
         }
-        if rest {
-            rest_due = config.interval;
+        if others {
+            others_due = config.interval;
         }
-        if let Err(error) = collect_some(&server, AgePolicy::Configured, jobs, rest).await {
+        if let Err(error) = collect_some(&server, AgePolicy::Configured, jobs, others).await {
             tracing::warn!(%error, "garbage collection failed; retrying at the next interval");
         }
     }
@@ -83,17 +83,17 @@ pub(crate) async fn collect(server: &Server, ages: AgePolicy) -> EndpointResult<
     collect_some(server, ages, true, true).await
 }
 
-async fn collect_some(server: &Server, ages: AgePolicy, jobs: bool, rest: bool) -> EndpointResult<()> {
+async fn collect_some(server: &Server, ages: AgePolicy, jobs: bool, others: bool) -> EndpointResult<()> {
     let cutoffs = Cutoffs::new(&server.config().gc, ages, server.runtime().clock.now());
     type Find = fn(&State, &Cutoffs) -> Vec<Command>;
     type Recheck = fn(&State, Command) -> Command;
-    let as_found: Recheck = |_, command| command;
+    let no_recheck: Recheck = |_, command| command;
     // Jobs come first, because their evaluations are deleted with them. Nodes come last, because they must be empty.
     let steps: [(bool, Find, Recheck); 4] = [
         (jobs, jobs::find, jobs::retain_deleted_jobs),
-        (rest, evaluations::find, as_found),
-        (rest, deployments::find, as_found),
-        (rest, nodes::find, as_found),
+        (others, evaluations::find, no_recheck),
+        (others, deployments::find, no_recheck),
+        (others, nodes::find, no_recheck),
     ];
     for (_, find, recheck) in steps.into_iter().filter(|(wanted, ..)| *wanted) {
         let state = server.state();
@@ -114,7 +114,7 @@ async fn collect_some(server: &Server, ages: AgePolicy, jobs: bool, rest: bool) 
             }
         }
     }
-    if rest {
+    if others {
         let age = if ages == AgePolicy::Any { 0 } else { server.config().acl.token_gc_age.0 };
         let (cutoff, is_authoritative) = (Time(cutoffs.now.0.saturating_sub(age)), acl::upstream(server).is_none());
         for command in acl::expiry::find(&server.state(), cutoff, cutoffs.now, is_authoritative) {

@@ -36,12 +36,12 @@ pub(super) async fn watch(server: Server) {
     server.restore_liveness();
     let mut lost = LostServers::default();
     loop {
-        let now = server.steady();
+        let now = server.monotonic_now();
         let contact = lost.check(&server, now);
         for id in step(&server, contact, now) {
             if let Err(error) = mark_unresponsive(&server, id).await {
                 tracing::warn!(node = %id, %error, "failed to update the status of an unresponsive node; retrying");
-                server.liveness().extend_deadline(id, server.config().heartbeats.grace, server.steady());
+                server.liveness().extend_deadline(id, server.config().heartbeats.grace, server.monotonic_now());
             }
         }
         wait(&server).await;
@@ -64,17 +64,17 @@ pub(super) async fn evaluate_down_nodes(server: Server) {
 
 /// Sleeps until the next deadline. If this process was stalled, all deadlines are extended by that time.
 async fn wait(server: &Server) {
-    let before = server.steady();
+    let before = server.monotonic_now();
     let wait = {
         let mut liveness = server.liveness();
-        let most = if liveness.suspects().is_empty() { MAX_SLEEP } else { SUSPECT_POLL_INTERVAL };
-        liveness.next_due().map_or(most, |due| due.since(before)).clamp(Duration::from_millis(1), most)
+        let max_sleep = if liveness.suspects().is_empty() { MAX_SLEEP } else { SUSPECT_POLL_INTERVAL };
+        liveness.next_due().map_or(max_sleep, |due| due.since(before)).clamp(Duration::from_millis(1), max_sleep)
     };
     let _either = tokio::time::timeout(wait.to_std(), server.liveness_wake().notified()).await;
-    let beyond = Duration(server.steady().since(before).0.saturating_sub(wait.0));
-    if beyond > STALL_THRESHOLD {
-        tracing::warn!(by = %beyond, "this server was stalled; extending heartbeat deadlines by the same time");
-        server.liveness().shift(beyond);
+    let overslept = Duration(server.monotonic_now().since(before).0.saturating_sub(wait.0));
+    if overslept > STALL_THRESHOLD {
+        tracing::warn!(by = %overslept, "this server was stalled; extending heartbeat deadlines by the same time");
+        server.liveness().postpone_deadlines(overslept);
     }
 }
 
@@ -92,28 +92,28 @@ fn step(server: &Server, contact: Contact, now: Time) -> Vec<NodeId> {
     }
     let due_probes = suspects.due_probes(MAX_CONCURRENT_PROBES, now);
     // Down nodes stay in the state for a day, so only those that went down recently are counted.
-    let lately = server.now().unix_nanos() / 1_000_000_000 - 60;
-    let is_there = |node: &&Arc<Node>| node.status != NodeStatus::Down || node.status_updated_at >= lately;
-    let there = state.nodes().filter(is_there).count();
-    let gone = suspects.take_dead(there, contact, heartbeats.grace, now);
+    let recent_cutoff = server.now().unix_nanos() / 1_000_000_000 - 60;
+    let is_counted = |node: &&Arc<Node>| node.status != NodeStatus::Down || node.status_updated_at >= recent_cutoff;
+    let cluster_size = state.nodes().filter(is_counted).count();
+    let dead = suspects.take_dead(cluster_size, contact, heartbeats.grace, now);
     // They are committed one at a time. A node that sends a heartbeat from now on is skipped.
-    gone.iter().for_each(|id| liveness.forget(*id));
+    dead.iter().for_each(|id| liveness.forget(*id));
     drop(liveness);
     for id in due_probes {
-        let server_of_task = server.clone();
+        let task_server = server.clone();
         server.leader_tasks().spawn(TaskKind::LeaderDuty, async move {
-            let server = server_of_task;
+            let server = task_server;
             let verdict = probe::probe_node(&server, id).await;
             let (state, now) = (server.state(), server.now());
             let heartbeats = &server.config().heartbeats;
             let grace_period =
                 state.node(id).map_or(heartbeats.grace, |node| liveness::grace_period(node, heartbeats, now));
             tracing::debug!(node = %id, ?verdict, "probed a suspect node");
-            server.liveness().suspects().record_probe(id, verdict, grace_period, server.steady());
+            server.liveness().suspects().record_probe(id, verdict, grace_period, server.monotonic_now());
             server.liveness_wake().notify_one();
         });
     }
-    gone
+    dead
 }
 
 /// The servers that the leader has no contact with. A node on such a server's host is connected only to that server, so
@@ -127,27 +127,28 @@ struct LostServers {
 impl LostServers {
     /// Counts the servers that the leader has contact with, and marks nodes on the hosts of the others as suspect.
     fn check(&mut self, server: &Server, now: Time) -> Contact {
-        let own = server.raft().id();
+        let local_id = server.raft().id();
         let health = server.raft().health();
-        let others: Vec<_> = health.into_iter().filter(|peer| peer.id != own && peer.voter).collect();
+        let others: Vec<_> = health.into_iter().filter(|peer| peer.id != local_id && peer.voter).collect();
         record_last_contact(&others);
         let missing = others.iter().filter(|peer| peer.last_contact.is_none_or(|span| span >= CONTACT_TIMEOUT));
         let missing: Vec<String> = missing.map(|peer| host(&peer.server.address).to_owned()).collect();
-        let contact = Contact { others: others.len(), heard: others.len() - missing.len() };
+        let contact = Contact { others: others.len(), in_contact: others.len() - missing.len() };
         self.hosts.retain(|host, _| missing.contains(host));
         for host in missing {
             self.hosts.entry(host).or_insert((now, None));
         }
-        for (missed, (since, looked)) in &mut self.hosts {
+        for (lost_host, (since, last_reported)) in &mut self.hosts {
             // A new leader has no contact with any server at first.
-            let due = looked.map_or_else(|| since.plus(LOST_SERVER_DELAY), |at| at.plus(LOST_SERVER_INTERVAL));
+            let due = last_reported.map_or_else(|| since.plus(LOST_SERVER_DELAY), |at| at.plus(LOST_SERVER_INTERVAL));
             if due > now {
                 continue;
             }
-            *looked = Some(now);
-            let awaited = server.awaited();
-            let is_missed = |node: &&Arc<Node>| host(&node.http_addr) == missed && node.modify_index > awaited;
-            for node in server.state().nodes().filter(is_missed) {
+            *last_reported = Some(now);
+            let grace_index = server.outage_grace_index();
+            let is_on_lost_host =
+                |node: &&Arc<Node>| host(&node.http_addr) == lost_host && node.modify_index > grace_index;
+            for node in server.state().nodes().filter(is_on_lost_host) {
                 let closed = false;
                 let request = NodeSilentRequest { node_id: node.id, last_heard: *since, closed };
                 keepalive::mark_suspect(server, &request);
@@ -170,7 +171,7 @@ fn host(address: &str) -> &str {
 }
 
 async fn mark_unresponsive(server: &Server, id: NodeId) -> crate::error::EndpointResult<()> {
-    if server.liveness().awaits(id) {
+    if server.liveness().has_deadline(id) {
         return Ok(());
     }
     let state = server.state();
@@ -178,10 +179,10 @@ async fn mark_unresponsive(server: &Server, id: NodeId) -> crate::error::Endpoin
         server.liveness().forget(id);
         return Ok(());
     };
-    let begun = std::time::Instant::now();
-    let done = invalidate(server, &state, node).await;
-    metrics::histogram!("nomad.nomad.heartbeat.invalidate").record(begun.elapsed().as_secs_f64() * 1e3);
-    done
+    let started = std::time::Instant::now();
+    let result = invalidate(server, &state, node).await;
+    metrics::histogram!("nomad.nomad.heartbeat.invalidate").record(started.elapsed().as_secs_f64() * 1e3);
+    result
 }
 
 /// Commits the new status of an unresponsive node.
@@ -191,7 +192,7 @@ async fn invalidate(server: &Server, state: &State, node: &Node) -> crate::error
     let grace = server.config().heartbeats.grace;
     if status == node.status {
         // Still disconnected: check again later, when the `lost_after` of its allocations may have expired.
-        server.liveness().extend_deadline(id, grace, server.steady());
+        server.liveness().extend_deadline(id, grace, server.monotonic_now());
         return Ok(());
     }
     let details = BTreeMap::new();
@@ -208,12 +209,12 @@ async fn invalidate(server: &Server, state: &State, node: &Node) -> crate::error
     };
     nodes::write(server, Some(node), change).await?;
     tracing::warn!(node = %id, name = %node.name, "node missed its heartbeats and is marked {status}");
-    if server.liveness().awaits(id) {
+    if server.liveness().has_deadline(id) {
         // A heartbeat arrived during the commit, and the next one may be minutes away.
         registration::heartbeat(server, id, NodeStatus::Ready).await?;
     } else if status == NodeStatus::Disconnected {
         // Delayed evaluations handle the allocations' deadlines. The node itself is checked again later.
-        server.liveness().extend_deadline(id, grace, server.steady());
+        server.liveness().extend_deadline(id, grace, server.monotonic_now());
     }
     Ok(())
 }
@@ -231,9 +232,9 @@ mod tests {
 
     /// All recorded timings by name, in milliseconds.
     #[derive(Clone, Default)]
-    struct Times(Arc<Mutex<Vec<(String, f64)>>>);
+    struct Timings(Arc<Mutex<Vec<(String, f64)>>>);
 
-    struct Timer(Times, String);
+    struct Timer(Timings, String);
 
     impl HistogramFn for Timer {
         fn record(&self, value: f64) {
@@ -241,7 +242,7 @@ mod tests {
         }
     }
 
-    impl Recorder for Times {
+    impl Recorder for Timings {
         fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
         fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
         fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
@@ -267,7 +268,7 @@ mod tests {
             matched: 0,
             lag: 0,
         };
-        let times = Times::default();
+        let times = Timings::default();
         let peers = [peer(Some(std::time::Duration::from_millis(250))), peer(None)];
         metrics::with_local_recorder(&times, || record_last_contact(&peers));
         assert_eq!(*times.0.lock().unwrap(), [("nomad.raft.leader.lastContact".to_owned(), 250.0)]);
@@ -275,7 +276,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_time_to_mark_a_node_down_is_recorded() {
-        let times = Times::default();
+        let times = Timings::default();
         let _recorder = metrics::set_default_local_recorder(&times);
         let (_directory, server) = testing::open(|_, _| ()).await;
         // A new leader sets a failover deadline for every existing node.

@@ -1,4 +1,7 @@
 //! Leadership changes: starts the leader's loops when this server is elected, and stops them when it steps down.
+//!
+//! A command set is a numbered version of the Raft commands. The leader enables a newer one once all servers support it
+//! (`feature_gate`).
 
 use std::time::Duration;
 
@@ -50,7 +53,7 @@ async fn revoke(server: &Server, leader_tasks: &Tasks) {
 async fn establish(server: &Server) -> Tasks {
     let leader_tasks = server.new_leader_tasks();
     server.record_leader();
-    server.refresh_cluster_mode();
+    server.update_single_server_mode();
     while let Err(error) = initialize_cluster(server).await {
         if !server.is_leading() {
             return leader_tasks;
@@ -60,20 +63,20 @@ async fn establish(server: &Server) -> Tasks {
     }
     warn_of_ignored_defaults(server);
     let loops = Loops { server, tasks: &leader_tasks };
-    loops.start("evaluation-feeder", enqueue::feed);
+    loops.start("evaluation-feeder", enqueue::watch);
     loops.start("broker-timers", run_timers);
     loops.start("evaluation-outbox", outbox::write);
     loops.start("heartbeat-expiry", heartbeats::watch);
-    loops.start("heartbeat-review", review_lost_nodes);
-    if server.config().dial.is_some() {
+    loops.start("heartbeat-review", evaluate_down_nodes_once);
+    if server.can_dial_peers() {
         loops.start("unheard-nodes", keepalive::watch_unconnected);
     }
     loops.start("deployment-watcher", deployments::watch);
     loops.start("periodic-launcher", periodic::run);
     loops.start("node-drainer", drain::watch);
-    loops.start("garbage-collector", gc::repeat);
+    loops.start("garbage-collector", gc::run_periodically);
     loops.start("plan-conflict-retry", unblock_conflicts);
-    loops.start("command-set-upgrade", feature_gate::raise);
+    loops.start("command-set-upgrade", feature_gate::upgrade_command_set);
     loops.start("leader-gauges", gauges::emit);
     loops.start("root-key-rekey", keyring::rekey::run);
     loops.start("identity-signing-key", keyring::signing_key::run);
@@ -103,16 +106,17 @@ impl Loops<'_> {
 
 /// Rebuilds everything derived from the state after a snapshot restore. The in-memory part is rebuilt even if the
 /// following writes fail.
-pub(crate) async fn rebuild_after_restore(server: &Server, keys: keyring::HeldKeys) -> EndpointResult<()> {
+pub(crate) async fn rebuild_after_restore(server: &Server, keys: keyring::SavedKeys) -> EndpointResult<()> {
     // Do this first, or workers would commit plans for the old state into the new one.
     if server.is_leading() {
         enqueue::restore(server);
-        let (index, now) = (server.state().index(), server.steady());
-        server.outage().end(index, now);
+        let (index, now) = (server.state().index(), server.monotonic_now());
+        // Restored nodes get time to reconnect, as after a period without a leader.
+        server.outage_tracker().end(index, now);
         server.restore_liveness();
         server.notify_state_replaced();
     }
-    keyring::carry_over(server, keys).await?;
+    keyring::reapply_saved_keys(server, keys).await?;
     initialize_cluster(server).await
 }
 
@@ -123,7 +127,7 @@ async fn initialize_cluster(server: &Server) -> EndpointResult<()> {
     let now = server.runtime().clock.now();
     if state.cluster_id().is_none() {
         // Writes wait for the cluster id, so the first one already finds the newest command set.
-        feature_gate::try_raise(server).await;
+        feature_gate::try_upgrade_command_set(server).await;
         let id = nomadd_model::ObjectId::from_random(server.runtime().seeds.id()).to_string().into();
         server.raft().propose(Command::ClusterId(ClusterIdSet { id, create_time: now.0 })).await?;
     }
@@ -157,7 +161,7 @@ fn warn_of_ignored_defaults(server: &Server) {
 }
 
 /// This runs once per leadership. It then stays idle, because a loop that returns is restarted.
-async fn review_lost_nodes(server: Server) {
+async fn evaluate_down_nodes_once(server: Server) {
     heartbeats::evaluate_down_nodes(server).await;
     std::future::pending().await
 }
@@ -187,15 +191,15 @@ mod tests {
 
     /// Records the gauge of active heartbeat timers.
     #[derive(Default)]
-    struct Awaited(Arc<AtomicU64>);
+    struct HeartbeatGauge(Arc<AtomicU64>);
 
-    impl Awaited {
-        fn told(&self) -> f64 {
+    impl HeartbeatGauge {
+        fn value(&self) -> f64 {
             f64::from_bits(self.0.load(Ordering::SeqCst))
         }
     }
 
-    impl Recorder for Awaited {
+    impl Recorder for HeartbeatGauge {
         fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
         fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
         fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
@@ -216,12 +220,12 @@ mod tests {
     #[tokio::test]
     async fn leader_gauges_are_reset_when_leadership_is_lost() {
         let (_directory, server) = testing::open(|log, _| log.bootstrap = Bootstrap::Wait).await;
-        let awaited = Awaited::default();
-        let _recorder = metrics::set_default_local_recorder(&awaited);
-        server.heard(NodeId([1; 16]));
+        let gauge = HeartbeatGauge::default();
+        let _recorder = metrics::set_default_local_recorder(&gauge);
+        server.record_heartbeat(NodeId([1; 16]));
         gauges::set(&server);
-        assert_eq!(awaited.told(), 1.0);
+        assert_eq!(gauge.value(), 1.0);
         revoke(&server, &server.new_leader_tasks()).await;
-        assert_eq!(awaited.told(), 0.0);
+        assert_eq!(gauge.value(), 0.0);
     }
 }

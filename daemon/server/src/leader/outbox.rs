@@ -15,19 +15,19 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Commits outbox entries as they arrive. Never returns.
 pub(super) async fn write(server: Server) {
     loop {
-        let ended = server.queue().ended().await;
+        let entries = server.queue().take_outbox().await;
         // The broker has dropped them while the state still has them open, so they are stuck until this commit
         // succeeds.
-        while let Err(error) = write_once(&server, &ended).await {
+        while let Err(error) = write_once(&server, &entries).await {
             tracing::warn!(%error, "failed to commit canceled or failed evaluations; retrying");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
-async fn write_once(server: &Server, ended: &[OutboxEntry]) -> EndpointResult<()> {
+async fn write_once(server: &Server, entries: &[OutboxEntry]) -> EndpointResult<()> {
     // Commit in chunks, because an oversized entry would be rejected on every retry.
-    for chunk in updates(server, ended).chunks(1024) {
+    for chunk in updates(server, entries).chunks(1024) {
         server.evaluations().write(chunk.to_vec()).await?;
     }
     Ok(())
@@ -65,21 +65,21 @@ fn updates(server: &Server, ended: &[OutboxEntry]) -> Vec<Evaluation> {
                 if update.status.is_terminal() {
                     continue;
                 }
-                let written = std::sync::Arc::make_mut(&mut update);
-                written.status = EvaluationStatus::Failed;
-                written.status_description = format!("evaluation reached delivery limit ({limit})").into();
+                let failed_evaluation = std::sync::Arc::make_mut(&mut update);
+                failed_evaluation.status = EvaluationStatus::Failed;
+                failed_evaluation.status_description = format!("evaluation reached delivery limit ({limit})").into();
                 // Nothing else would stop the remaining allocations of a purged job.
-                let mut left = state.allocations_by_job(&failed.namespace, &failed.job_id);
+                let mut allocations = state.allocations_by_job(&failed.namespace, &failed.job_id);
                 if state.job(&failed.namespace, &failed.job_id).is_some()
-                    || left.any(|allocation| !allocation.client_status.is_terminal())
+                    || allocations.any(|allocation| !allocation.client_status.is_terminal())
                 {
                     let jitter = runtime.seeds.jitter(Duration::from_secs(5 * 60));
                     let wait = nomadd_model::Duration(60_000_000_000 + i64::try_from(jitter.as_nanos()).unwrap_or(0));
                     let next = evaluation::follow_up(failed, evaluation::id(&runtime.seeds), wait, runtime.clock.now());
-                    written.next_eval = next.id;
+                    failed_evaluation.next_eval = next.id;
                     updates.push(next);
                 }
-                updates.push(Evaluation::clone(written));
+                updates.push(Evaluation::clone(failed_evaluation));
             }
         }
     }

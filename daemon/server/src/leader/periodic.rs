@@ -38,7 +38,7 @@ pub(super) async fn run(server: Server) {
             // A launcher that is always behind must still learn of new jobs.
             for _ in 0..events.len() {
                 match events.try_recv() {
-                    Ok(happened) => follow(&mut timers, &server.state(), &happened),
+                    Ok(applied) => apply_entry(&mut timers, &server.state(), &applied),
                     Err(_) => {
                         events = events.resubscribe();
                         rescan(&mut timers, &server.state());
@@ -52,7 +52,7 @@ pub(super) async fn run(server: Server) {
         tokio::select! {
             () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
             received = events.recv() => match received {
-                Ok(happened) => follow(&mut timers, &server.state(), &happened),
+                Ok(applied) => apply_entry(&mut timers, &server.state(), &applied),
                 Err(RecvError::Lagged(_)) => rescan(&mut timers, &server.state()),
                 Err(RecvError::Closed) => return,
             },
@@ -89,12 +89,12 @@ async fn launch(server: &Server, timers: &mut Timers, due: Vec<(JobKey, Time)>) 
     Ok(())
 }
 
-fn follow(timers: &mut Timers, state: &State, happened: &AppliedEntry) {
-    if happened.replaced {
+fn apply_entry(timers: &mut Timers, state: &State, applied: &AppliedEntry) {
+    if applied.replaced {
         *timers = Timers::default();
         return rescan(timers, state);
     }
-    for event in happened.events.iter() {
+    for event in applied.events.iter() {
         match &event.subject {
             Subject::Job(key) => refresh(timers, state, key, Time::default()),
             Subject::DeletedJob(job) if job.periodic.is_some() => {

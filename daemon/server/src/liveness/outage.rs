@@ -11,31 +11,31 @@ const OUTAGE_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// The last period without a leader.
 #[derive(Debug, Default)]
-pub struct Outage {
+pub struct OutageTracker {
     /// The last time that there was a leader.
-    led: Option<Time>,
+    last_leader_seen: Option<Time>,
     /// When the last outage ended, and the state's index at that time.
-    over: Option<(Time, u64)>,
+    ended: Option<(Time, u64)>,
 }
 
-impl Outage {
+impl OutageTracker {
     /// Records that there is a leader.
-    pub fn led(&mut self, index: u64, now: Time) {
-        let before = self.led.replace(now);
-        if before.is_none_or(|before| now.since(before) > OUTAGE_THRESHOLD) {
+    pub fn record_leader_seen(&mut self, index: u64, now: Time) {
+        let previous = self.last_leader_seen.replace(now);
+        if previous.is_none_or(|previous| now.since(previous) > OUTAGE_THRESHOLD) {
             self.end(index, now);
         }
     }
 
     /// Ends an outage. Nodes last modified at or before `index` are expected to return from now on.
     pub fn end(&mut self, index: u64, now: Time) {
-        self.over = Some((now, index));
+        self.ended = Some((now, index));
     }
 
     /// The modify index up to which silent nodes are still waited for, or 0 once `grace_period` has elapsed. A node
     /// with a higher index has already been back since the outage.
-    pub fn awaited(&self, grace_period: Duration, now: Time) -> u64 {
-        match self.over {
+    pub fn outage_grace_index(&self, grace_period: Duration, now: Time) -> u64 {
+        match self.ended {
             None => u64::MAX,
             Some((since, index)) if now < since.plus(grace_period) => index,
             Some(_) => 0,
@@ -49,17 +49,17 @@ mod tests {
 
     #[test]
     fn nodes_are_waited_for_after_a_time_without_a_leader_and_not_after_an_election() {
-        let (mut outage, grace_period) = (Outage::default(), Duration::from_secs(300));
+        let (mut outage, grace_period) = (OutageTracker::default(), Duration::from_secs(300));
         let at = |seconds: i64| Time(seconds * 1_000_000_000);
-        assert_eq!(outage.awaited(grace_period, at(0)), u64::MAX, "nobody leads yet");
-        outage.led(7, at(60));
-        assert_eq!([359, 360].map(|second| outage.awaited(grace_period, at(second))), [7, 0]);
-        (61..1000).for_each(|second| outage.led(9, at(second)));
-        outage.led(9, at(1003));
-        assert_eq!(outage.awaited(grace_period, at(1004)), 0, "only the leader went");
-        outage.led(9, at(1100));
-        assert_eq!(outage.awaited(grace_period, at(1101)), 9);
+        assert_eq!(outage.outage_grace_index(grace_period, at(0)), u64::MAX, "there is no leader yet");
+        outage.record_leader_seen(7, at(60));
+        assert_eq!([359, 360].map(|second| outage.outage_grace_index(grace_period, at(second))), [7, 0]);
+        (61..1000).for_each(|second| outage.record_leader_seen(9, at(second)));
+        outage.record_leader_seen(9, at(1003));
+        assert_eq!(outage.outage_grace_index(grace_period, at(1004)), 0, "an election is not an outage");
+        outage.record_leader_seen(9, at(1100));
+        assert_eq!(outage.outage_grace_index(grace_period, at(1101)), 9);
         outage.end(0, at(1102));
-        assert_eq!(outage.awaited(grace_period, at(1103)), 0, "the leader says that only this server was away");
+        assert_eq!(outage.outage_grace_index(grace_period, at(1103)), 0, "the leader reports that there was no outage");
     }
 }

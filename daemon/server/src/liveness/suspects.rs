@@ -45,7 +45,7 @@ pub struct Contact {
     /// The number of other voters.
     pub others: usize,
     /// The number of those that the leader has contact with.
-    pub heard: usize,
+    pub in_contact: usize,
 }
 
 /// A silent agent that accepts connections is probed again after this time, because its host may still fail.
@@ -70,7 +70,7 @@ pub struct Suspects {
     probing: usize,
     dead: VecDeque<(Time, NodeId)>,
     /// The times of recent failures.
-    vanished: VecDeque<Time>,
+    recent_failures: VecDeque<Time>,
     /// The rate limiter's tokens, and when they were computed.
     allowance: Option<(f64, Time)>,
 }
@@ -84,14 +84,14 @@ impl Suspects {
         };
         // Servers repeat their reports, so an existing phase is not restarted. The exception is a node that moved to
         // another server and fell silent there: it is not restarting, and gets no grace period.
-        let known = self.phases.entry(id).or_insert(phase);
-        if matches!((&known, report), (Phase::Closed { .. }, Report::Silent)) {
-            *known = phase;
+        let current = self.phases.entry(id).or_insert(phase);
+        if matches!((&current, report), (Phase::Closed { .. }, Report::Silent)) {
+            *current = phase;
         }
     }
 
     /// Clears the suspicion of a node that was heard from.
-    pub fn heard(&mut self, id: NodeId) {
+    pub fn clear_suspicion(&mut self, id: NodeId) {
         match self.phases.remove(&id) {
             Some(Phase::Probing { .. }) => self.probing -= 1,
             Some(Phase::Dead) => self.dead.retain(|(_, dead)| *dead != id),
@@ -144,7 +144,7 @@ impl Suspects {
             Some(Phase::Closed { .. } | Phase::Due { .. }) | None => {}
         }
         self.dead.push_back((now, id));
-        self.vanished.push_back(now);
+        self.recent_failures.push_back(now);
     }
 
     /// Removes and returns the dead nodes that the rate limit allows. `nodes` is the size of the cluster.
@@ -152,30 +152,31 @@ impl Suspects {
     /// If a third of the nodes fail while the leader has also lost contact with servers, the leader is more likely
     /// partitioned. The nodes then get `grace_period` first.
     pub fn take_dead(&mut self, nodes: usize, contact: Contact, grace_period: Duration, now: Time) -> Vec<NodeId> {
-        while self.vanished.front().is_some_and(|at| at.plus(MASS_FAILURE_WINDOW) < now) {
-            self.vanished.pop_front();
+        while self.recent_failures.front().is_some_and(|at| at.plus(MASS_FAILURE_WINDOW) < now) {
+            self.recent_failures.pop_front();
         }
         let rate = (nodes as f64 * DOWN_RATE_FRACTION).max(MIN_DOWN_RATE);
-        let (left, since) = self.allowance.unwrap_or((rate, now));
-        let mut left = (left + rate * now.since(since).as_secs_f64().max(0.0)).min(rate);
-        let vanished = self.vanished.len();
-        let doubtful = contact.heard < contact.others && vanished >= MIN_MASS_FAILURE && vanished * 3 > nodes;
-        let mut gone = Vec::new();
+        let (tokens, since) = self.allowance.unwrap_or((rate, now));
+        let mut tokens = (tokens + rate * now.since(since).as_secs_f64().max(0.0)).min(rate);
+        let recent_failures = self.recent_failures.len();
+        let may_be_partitioned =
+            contact.in_contact < contact.others && recent_failures >= MIN_MASS_FAILURE && recent_failures * 3 > nodes;
+        let mut released = Vec::new();
         while let Some(&(at, id)) = self.dead.front() {
-            if left < 1.0 || (doubtful && at.plus(grace_period) > now) {
+            if tokens < 1.0 || (may_be_partitioned && at.plus(grace_period) > now) {
                 break;
             }
-            left -= 1.0;
+            tokens -= 1.0;
             self.dead.pop_front();
             self.phases.remove(&id);
-            gone.push(id);
+            released.push(id);
         }
-        self.allowance = Some((left, now));
-        gone
+        self.allowance = Some((tokens, now));
+        released
     }
 
     /// Postpones every deadline after this process was stalled.
-    pub fn shift(&mut self, by: Duration) {
+    pub fn postpone_deadlines(&mut self, by: Duration) {
         for phase in self.phases.values_mut() {
             if let Phase::Due { from: due, .. } | Phase::Closed { until: due } = phase {
                 *due = due.plus(by);
@@ -184,7 +185,7 @@ impl Suspects {
         for (at, _) in &mut self.dead {
             *at = at.plus(by);
         }
-        self.vanished.clear();
+        self.recent_failures.clear();
         self.allowance = None;
     }
 
@@ -202,7 +203,7 @@ mod tests {
 
     const GRACE: Duration = Duration::from_secs(10);
     const A: NodeId = NodeId([1; 16]);
-    const TOGETHER_WITH_ALL: Contact = Contact { others: 2, heard: 2 };
+    const FULL_CONTACT: Contact = Contact { others: 2, in_contact: 2 };
 
     fn at(milliseconds: i64) -> Time {
         Time(milliseconds * 1_000_000)
@@ -219,10 +220,10 @@ mod tests {
         suspects.report(A, Report::Silent, GRACE, at(0));
         assert_eq!(suspects.due_probes(8, at(0)), [A]);
         suspects.report(A, Report::Silent, GRACE, at(100));
-        assert_eq!(suspects.due_probes(8, at(100)), [], "one question at a time");
+        assert_eq!(suspects.due_probes(8, at(100)), [], "one probe at a time");
         suspects.record_probe(A, ProbeResult::Silent, GRACE, at(600));
-        assert_eq!(suspects.take_dead(10, TOGETHER_WITH_ALL, GRACE, at(600)), [A]);
-        assert_eq!(suspects.take_dead(10, TOGETHER_WITH_ALL, GRACE, at(700)), []);
+        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, at(600)), [A]);
+        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, at(700)), []);
         assert!(suspects.is_empty());
     }
 
@@ -235,7 +236,7 @@ mod tests {
         assert_eq!(suspects.due_probes(8, at(9_999)), []);
         assert_eq!(suspects.due_probes(8, at(10_000)), [A]);
         suspects.record_probe(A, ProbeResult::Refuses, GRACE, at(10_000));
-        assert_eq!(suspects.take_dead(10, TOGETHER_WITH_ALL, GRACE, at(10_000)), [A]);
+        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, at(10_000)), [A]);
     }
 
     #[test]
@@ -243,7 +244,7 @@ mod tests {
         let mut suspects = Suspects::default();
         suspects.report(A, Report::Closed, GRACE, at(0));
         assert_eq!(suspects.due_probes(8, at(9_000)), []);
-        suspects.heard(A);
+        suspects.clear_suspicion(A);
         assert_eq!(suspects.due_probes(8, at(20_000)), []);
         suspects.report(A, Report::Closed, GRACE, at(20_000));
         assert_eq!(suspects.due_probes(8, at(30_000)), [A]);
@@ -259,9 +260,9 @@ mod tests {
             assert_eq!(suspects.due_probes(8, at(round * 10_000)), [A]);
             suspects.record_probe(A, ProbeResult::Answers, GRACE, at(round * 10_000));
         }
-        assert_eq!(suspects.take_dead(10, TOGETHER_WITH_ALL, GRACE, at(50_000)), []);
+        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, at(50_000)), []);
         suspects.mark_dead(A, at(50_000));
-        assert_eq!(suspects.take_dead(10, TOGETHER_WITH_ALL, GRACE, at(50_000)), [A]);
+        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, at(50_000)), [A]);
     }
 
     #[test]
@@ -271,10 +272,10 @@ mod tests {
         suspects.report(A, Report::Silent, GRACE, at(0));
         suspects.due_probes(8, at(0));
         suspects.record_probe(A, ProbeResult::Answers, GRACE, at(100));
-        assert_eq!(suspects.due_probes(8, at(2_099)), [], "not without a pause");
+        assert_eq!(suspects.due_probes(8, at(2_099)), [], "the next probe waits for the interval");
         assert_eq!(suspects.due_probes(8, at(2_100)), [A]);
         suspects.record_probe(A, ProbeResult::Silent, GRACE, at(2_700));
-        assert_eq!(suspects.take_dead(5_000, TOGETHER_WITH_ALL, GRACE, at(2_700)), [A]);
+        assert_eq!(suspects.take_dead(5_000, FULL_CONTACT, GRACE, at(2_700)), [A]);
         // The node moved to another server, which the first one took for a restart.
         suspects.report(A, Report::Closed, GRACE, at(10_000));
         assert_eq!(suspects.due_probes(8, at(11_000)), []);
@@ -282,7 +283,7 @@ mod tests {
         suspects.report(A, Report::Closed, GRACE, at(12_000));
         assert_eq!(suspects.due_probes(8, at(12_000)), [A]);
         suspects.record_probe(A, ProbeResult::Silent, GRACE, at(12_600));
-        assert_eq!(suspects.take_dead(5_000, TOGETHER_WITH_ALL, GRACE, at(12_600)), [A]);
+        assert_eq!(suspects.take_dead(5_000, FULL_CONTACT, GRACE, at(12_600)), [A]);
     }
 
     #[test]
@@ -294,7 +295,7 @@ mod tests {
         let last = node(100);
         suspects.report(last, Report::Silent, GRACE, at(1));
         let mut now = 1;
-        let asked = (0..20).find(|_| {
+        let probed = (0..20).find(|_| {
             now += 3_000;
             let due_probes = suspects.due_probes(8, at(now));
             for id in &due_probes {
@@ -302,7 +303,7 @@ mod tests {
             }
             due_probes.contains(&last)
         });
-        assert_eq!(asked, Some(12), "after the hundred that came before it");
+        assert_eq!(probed, Some(12), "after the hundred that came before it");
     }
 
     #[test]
@@ -311,18 +312,22 @@ mod tests {
         for number in 0..4 {
             suspects.mark_dead(node(number), at(0));
         }
-        let alone = Contact { others: 2, heard: 1 };
-        assert_eq!(suspects.take_dead(9, alone, GRACE, at(100)), []);
-        suspects.heard(node(0));
-        assert_eq!(suspects.take_dead(9, TOGETHER_WITH_ALL, GRACE, at(200)).len(), 3, "it hears the others again");
+        let partitioned = Contact { others: 2, in_contact: 1 };
+        assert_eq!(suspects.take_dead(9, partitioned, GRACE, at(100)), []);
+        suspects.clear_suspicion(node(0));
+        assert_eq!(
+            suspects.take_dead(9, FULL_CONTACT, GRACE, at(200)).len(),
+            3,
+            "the leader has contact with all servers again"
+        );
         for number in 0..4 {
             suspects.mark_dead(node(number), at(300));
         }
-        assert_eq!(suspects.take_dead(9, alone, GRACE, at(5_000)), []);
+        assert_eq!(suspects.take_dead(9, partitioned, GRACE, at(5_000)), []);
         assert_eq!(
-            suspects.take_dead(9, alone, GRACE, at(10_300)).len(),
+            suspects.take_dead(9, partitioned, GRACE, at(10_300)).len(),
             3,
-            "a server that is lost for good holds nobody up"
+            "a permanently lost server delays this only by the grace period"
         );
     }
 
@@ -353,9 +358,9 @@ mod tests {
         fn only_suspects_are_marked_dead_and_within_the_rate_limit(steps in steps()) {
             let mut suspects = Suspects::default();
             let mut evidence = std::collections::BTreeSet::new();
-            let mut asked = std::collections::BTreeSet::new();
+            let mut probed = std::collections::BTreeSet::new();
             let mut now = 0;
-            let mut went: VecDeque<i64> = VecDeque::new();
+            let mut marked_at: VecDeque<i64> = VecDeque::new();
             for step in steps {
                 match step {
                     Step::Report(number, silent) => {
@@ -363,37 +368,37 @@ mod tests {
                         suspects.report(node(number), report, GRACE, at(now));
                     }
                     Step::Heard(number) => {
-                        suspects.heard(node(number));
+                        suspects.clear_suspicion(node(number));
                         evidence.remove(&node(number));
-                        asked.remove(&node(number));
+                        probed.remove(&node(number));
                     }
                     Step::EndpointResult(number, verdict) => {
                         let verdict = [ProbeResult::Connected, ProbeResult::Answers, ProbeResult::Refuses, ProbeResult::Silent][verdict as usize];
-                        if asked.remove(&node(number)) && matches!(verdict, ProbeResult::Silent | ProbeResult::Refuses) {
+                        if probed.remove(&node(number)) && matches!(verdict, ProbeResult::Silent | ProbeResult::Refuses) {
                             evidence.insert(node(number));
                         }
                         suspects.record_probe(node(number), verdict, GRACE, at(now));
                     }
                     Step::Expire(number) => {
                         evidence.insert(node(number));
-                        asked.remove(&node(number));
+                        probed.remove(&node(number));
                         suspects.mark_dead(node(number), at(now));
                     }
                     Step::Wait(milliseconds) => now += milliseconds,
                 }
                 for id in suspects.due_probes(5, at(now)) {
-                    prop_assert!(asked.insert(id), "one question at a time");
+                    prop_assert!(probed.insert(id), "one probe at a time");
                 }
                 prop_assert!(suspects.probing <= 5);
-                prop_assert_eq!(suspects.probing, asked.len());
-                for id in suspects.take_dead(40, TOGETHER_WITH_ALL, GRACE, at(now)) {
+                prop_assert_eq!(suspects.probing, probed.len());
+                for id in suspects.take_dead(40, FULL_CONTACT, GRACE, at(now)) {
                     prop_assert!(evidence.remove(&id), "without evidence");
-                    went.push_back(now);
+                    marked_at.push_back(now);
                 }
-                while went.front().is_some_and(|at| *at + 1_000 <= now) {
-                    went.pop_front();
+                while marked_at.front().is_some_and(|at| *at + 1_000 <= now) {
+                    marked_at.pop_front();
                 }
-                prop_assert!(went.len() <= 6, "{went:?}");
+                prop_assert!(marked_at.len() <= 6, "{marked_at:?}");
             }
         }
     }

@@ -63,7 +63,7 @@ pub fn seeds(server: &Server) -> Vec<SocketAddr> {
 /// The servers and the nodes of the region, which includes those that do not gossip.
 pub fn list(server: &Server) -> Vec<Host> {
     let suffix = format!(".{}", server.config().region);
-    let of_server = |member: Member| {
+    let server_host = |member: Member| {
         let tag = |name: &str| member.tags.get(name).map(ToString::to_string).unwrap_or_default();
         Host {
             id: tag("id"),
@@ -75,7 +75,7 @@ pub fn list(server: &Server) -> Vec<Host> {
             version: tag("nomadd"),
         }
     };
-    let mut servers: Vec<Host> = servers_of_region(server).into_iter().map(of_server).collect();
+    let mut servers: Vec<Host> = servers_of_region(server).into_iter().map(server_host).collect();
     let mut hosts = Vec::new();
     for node in server.state().nodes() {
         let attribute = |name: &str| node.attributes.get(name).map(ToString::to_string).unwrap_or_default();

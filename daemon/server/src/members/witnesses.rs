@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::hosts::node_address;
 use crate::nodes::probe::{self, MIN_PROBE_TIMEOUT, PROBE_OFFSETS, PROBE_TIMEOUT};
-use crate::peers::{Peer, within};
+use crate::peers::{Peer, with_timeout};
 use crate::server::Server;
 
 /// How many witnesses a node has, and how many each server asks when they are chosen.
@@ -75,12 +75,12 @@ impl Witnesses {
         if inner.pending.get(&id).is_some_and(|(asked, _)| *asked == witness)
             && let Some((_, waiting)) = inner.pending.remove(&id)
         {
-            let _late = waiting.send(sighting);
+            let _ignored = waiting.send(sighting);
         }
     }
 
     /// Whether a node has observers.
-    pub(crate) fn observes(&self, node: NodeId) -> bool {
+    pub(crate) fn has_observers(&self, node: NodeId) -> bool {
         self.lock().observers.contains_key(&node)
     }
 
@@ -90,7 +90,11 @@ impl Witnesses {
     }
 
     /// Sends a probe request to each chosen witness. If the request names none, `start` selects them.
-    fn order(&self, request: &WitnessRequest, start: usize) -> Vec<(NodeId, oneshot::Receiver<Option<Sighting>>)> {
+    fn send_probes(
+        &self,
+        request: &WitnessRequest,
+        start: usize,
+    ) -> Vec<(NodeId, oneshot::Receiver<Option<Sighting>>)> {
         let mut inner = self.lock();
         let Inner { subscribers, last_probe, pending, .. } = &mut *inner;
         pending.retain(|_, (_, waiting)| !waiting.is_closed());
@@ -163,7 +167,7 @@ pub(crate) async fn confirm_silence(server: &Server, target: NodeId) -> bool {
                 probe: probe(address, &PROBE_OFFSETS, PROBE_TIMEOUT),
                 witnesses: Some(witnesses),
             };
-            is_gone(&ask_everywhere(server, request).await)
+            is_unreachable(&ask_everywhere(server, request).await)
         }
     }
 }
@@ -172,7 +176,7 @@ pub(crate) async fn confirm_silence(server: &Server, target: NodeId) -> bool {
 pub(super) async fn ask_local(server: &Server, request: &WitnessRequest) -> Vec<Observation> {
     let deadline = Instant::now() + Duration::from_millis(request.probe.timeout_ms.into()) + HOP;
     let mut observations = Vec::new();
-    for (witness, report) in server.witnesses().order(request, server.runtime().seeds.seed() as usize) {
+    for (witness, report) in server.witnesses().send_probes(request, server.runtime().seeds.seed() as usize) {
         if let Ok(Ok(Some(sighting))) = timeout_at(deadline, report).await {
             observations.push(Observation { witness, sighting });
         }
@@ -185,7 +189,7 @@ async fn ask_everywhere(server: &Server, request: WitnessRequest) -> Vec<Observa
     let relay = |other: Peer| {
         let (connection, request) = (server.dial(&other.address).ok()?, request.clone());
         Some(server.runtime().tasks.spawn(TaskKind::Request, async move {
-            within(limit, call::<_, Vec<Observation>>(&*connection, Method::WitnessRelay, &request)).await
+            with_timeout(limit, call::<_, Vec<Observation>>(&*connection, Method::WitnessRelay, &request)).await
         }))
     };
     let relays: Vec<_> = server.peer_servers().into_iter().take(MAX_SERVERS).filter_map(relay).collect();
@@ -199,7 +203,7 @@ async fn ask_everywhere(server: &Server, request: WitnessRequest) -> Vec<Observa
 }
 
 /// One sign of life outweighs any number of failed probes, and no report is no evidence.
-fn is_gone(observations: &[Observation]) -> bool {
+fn is_unreachable(observations: &[Observation]) -> bool {
     !observations.is_empty() && observations.iter().all(|seen| seen.sighting == Sighting::Silent)
 }
 
@@ -218,25 +222,31 @@ mod tests {
 
     #[test]
     fn a_host_is_gone_only_if_some_witness_reports_and_none_reaches_it() {
-        let of = |sightings: &[Sighting]| {
-            is_gone(&sightings.iter().map(|&sighting| Observation { witness: WITNESS, sighting }).collect::<Vec<_>>())
+        let unreachable_with = |sightings: &[Sighting]| {
+            is_unreachable(
+                &sightings.iter().map(|&sighting| Observation { witness: WITNESS, sighting }).collect::<Vec<_>>(),
+            )
         };
-        assert!(of(&[Sighting::Silent]) && of(&[Sighting::Silent, Sighting::Silent]));
-        assert!(!of(&[]) && !of(&[Sighting::Silent, Sighting::Answers]) && !of(&[Sighting::Refuses, Sighting::Silent]));
+        assert!(unreachable_with(&[Sighting::Silent]) && unreachable_with(&[Sighting::Silent, Sighting::Silent]));
+        assert!(
+            !unreachable_with(&[])
+                && !unreachable_with(&[Sighting::Silent, Sighting::Answers])
+                && !unreachable_with(&[Sighting::Refuses, Sighting::Silent])
+        );
     }
 
     #[test]
     fn only_the_witness_that_was_asked_can_report_and_the_target_is_never_asked() {
         let witnesses = Witnesses::default();
-        let [mut of_target, mut of_witness] = [TARGET, WITNESS].map(|node| {
+        let [mut target_stream, mut witness_stream] = [TARGET, WITNESS].map(|node| {
             let (sender, receiver) = mpsc::channel(4);
             witnesses.add(node, sender);
             receiver
         });
         let probe = probe(([10, 0, 0, 1], 4649).into(), &PROBE_OFFSETS, PROBE_TIMEOUT);
-        let mut orders = witnesses.order(&WitnessRequest { target: TARGET, probe, witnesses: None }, 7);
-        assert!(of_target.try_recv().is_err());
-        let Ok(Push::Probe { id, .. }) = nomadd_rpc::decode(&of_witness.try_recv().unwrap()) else {
+        let mut orders = witnesses.send_probes(&WitnessRequest { target: TARGET, probe, witnesses: None }, 7);
+        assert!(target_stream.try_recv().is_err());
+        let Ok(Push::Probe { id, .. }) = nomadd_rpc::decode(&witness_stream.try_recv().unwrap()) else {
             panic!("no order")
         };
         let [(WITNESS, report)] = &mut orders[..] else { panic!("other witnesses were asked") };

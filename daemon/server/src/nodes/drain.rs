@@ -58,18 +58,20 @@ pub async fn drain(
     let transition = DesiredTransition { force_stop, ..DesiredTransition::default() };
     let forced = allocations::mark_stopping(state.allocations_by_node(id), &transition);
     let stage = if strategy.is_some() { Stage::Draining } else { Stage::Canceled };
-    let last_drain = message.map(|_| drain_metadata(node, strategy.as_ref(), stage, now)).map(|told| DrainMetadata {
-        accessor_id: caller.identity(server),
-        meta: if meta.is_empty() { told.meta.clone() } else { meta },
-        ..told
-    });
+    let last_drain =
+        message.map(|_| drain_metadata(node, strategy.as_ref(), stage, now)).map(|metadata| DrainMetadata {
+            accessor_id: caller.identity(server),
+            meta: if meta.is_empty() { metadata.meta.clone() } else { meta },
+            ..metadata
+        });
     // A node that becomes eligible again may unblock jobs, in particular system jobs.
-    let back = mark_eligible && strategy.is_none() && node.scheduling_eligibility == Eligibility::Ineligible;
+    let becomes_eligible =
+        mark_eligible && strategy.is_none() && node.scheduling_eligibility == Eligibility::Ineligible;
     let event = message.map(|message| event(server, "Drain", message));
     let change = |evaluations| {
         Command::NodeDrain(NodeDrainSet { id, strategy, mark_eligible, of: None, last_drain, event, evaluations })
     };
-    let (index, eval_ids) = write(server, back.then_some(&**node), change).await?;
+    let (index, eval_ids) = write(server, becomes_eligible.then_some(&**node), change).await?;
     if let Some(command) = forced {
         server.commit(command).await?;
     }
@@ -90,11 +92,12 @@ fn strategy(old: Option<&DrainStrategy>, spec: &DrainSpec, now: Time) -> DrainSt
 
 /// The node's `LastDrain` metadata for a drain at this stage. Times are whole seconds, as in Nomad.
 pub(crate) fn drain_metadata(node: &Node, strategy: Option<&DrainStrategy>, stage: Stage, now: Time) -> DrainMetadata {
-    let second = |time: Time| Time(time.0 - time.0.rem_euclid(1_000_000_000));
-    let goes_on = node.drain_strategy.as_ref().and(node.last_drain.clone());
-    let begun = node.drain_strategy.as_ref().or(strategy).map_or(now, |strategy| strategy.started_at);
-    let last = goes_on.unwrap_or_else(|| DrainMetadata { started_at: second(begun), ..DrainMetadata::default() });
-    DrainMetadata { updated_at: second(now), status: stage.as_str().to_owned(), ..last }
+    let truncate = |time: Time| Time(time.0 - time.0.rem_euclid(1_000_000_000));
+    let ongoing = node.drain_strategy.as_ref().and(node.last_drain.clone());
+    let start_time = node.drain_strategy.as_ref().or(strategy).map_or(now, |strategy| strategy.started_at);
+    let last =
+        ongoing.unwrap_or_else(|| DrainMetadata { started_at: truncate(start_time), ..DrainMetadata::default() });
+    DrainMetadata { updated_at: truncate(now), status: stage.as_str().to_owned(), ..last }
 }
 
 #[cfg(test)]
@@ -123,15 +126,15 @@ mod tests {
     fn drain_metadata_persists_until_the_next_drain_starts() {
         let strategy = DrainStrategy { started_at: at(100), ..DrainStrategy::default() };
         let mut node = Node::default();
-        let begun = drain_metadata(&node, Some(&strategy), Stage::Draining, at(100));
-        assert_eq!((begun.started_at.0, begun.status.as_str()), (100_000_000_000, "draining"));
-        node.last_drain = Some(DrainMetadata { meta: [("who".into(), "me".into())].into(), ..begun });
+        let started = drain_metadata(&node, Some(&strategy), Stage::Draining, at(100));
+        assert_eq!((started.started_at.0, started.status.as_str()), (100_000_000_000, "draining"));
+        node.last_drain = Some(DrainMetadata { meta: [("who".into(), "me".into())].into(), ..started });
         node.drain_strategy = Some(strategy);
-        let over = drain_metadata(&node, None, Stage::Complete, at(130));
-        assert_eq!((over.started_at.0, over.updated_at.0), (100_000_000_000, 130_000_000_000));
-        assert_eq!((over.status.as_str(), over.meta.len()), ("complete", 1));
+        let completed = drain_metadata(&node, None, Stage::Complete, at(130));
+        assert_eq!((completed.started_at.0, completed.updated_at.0), (100_000_000_000, 130_000_000_000));
+        assert_eq!((completed.status.as_str(), completed.meta.len()), ("complete", 1));
         node.drain_strategy = None;
-        node.last_drain = Some(over);
+        node.last_drain = Some(completed);
         let again = DrainStrategy { started_at: at(200), ..DrainStrategy::default() };
         let next = drain_metadata(&node, Some(&again), Stage::Draining, at(200));
         assert_eq!((next.started_at.0, next.meta.len()), (200_000_000_000, 0));

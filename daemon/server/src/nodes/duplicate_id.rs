@@ -27,44 +27,47 @@ pub(super) async fn reject_duplicate(server: &Server, new: &Node) -> EndpointRes
     if !seems_moved(&known, new) {
         return Ok(());
     }
-    let mut found = probe::probe_node(server, new.id).await;
-    if found == ProbeResult::Connected {
+    let mut probe_result = probe::probe_node(server, new.id).await;
+    if probe_result == ProbeResult::Connected {
         tokio::time::sleep(LIVENESS_LAG).await;
-        found = probe::probe_node(server, new.id).await;
+        probe_result = probe::probe_node(server, new.id).await;
     }
     // An agent that responds at the known address may be reconnecting to another server.
     for _ in 0..MAX_RECONNECT_SECONDS {
-        if found != ProbeResult::Answers || !is_elsewhere(&known, &new.http_addr) || !has_other_hardware(&known, new) {
+        if probe_result != ProbeResult::Answers
+            || !has_other_address(&known, &new.http_addr)
+            || !has_other_hardware(&known, new)
+        {
             break;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        found = probe::probe_node(server, new.id).await;
+        probe_result = probe::probe_node(server, new.id).await;
     }
-    if found == ProbeResult::Connected { Err(EndpointError::new(409, reason(&known, new))) } else { Ok(()) }
+    if probe_result == ProbeResult::Connected { Err(EndpointError::new(409, reason(&known, new))) } else { Ok(()) }
 }
 
 /// Whether this HTTP address differs from the one that the node registered.
 pub(super) fn is_other_agent(state: &State, id: NodeId, address: &str) -> bool {
-    state.node(id).is_some_and(|known| is_elsewhere(known, address))
+    state.node(id).is_some_and(|known| has_other_address(known, address))
 }
 
 /// Whether the registering agent's address or MAC addresses differ from the known node's.
 fn seems_moved(known: &Node, new: &Node) -> bool {
-    is_elsewhere(known, &new.http_addr) || has_other_hardware(known, new)
+    has_other_address(known, &new.http_addr) || has_other_hardware(known, new)
 }
 
 /// An agent that reports no address counts as the known one.
-fn is_elsewhere(known: &Node, address: &str) -> bool {
+fn has_other_address(known: &Node, address: &str) -> bool {
     !known.http_addr.is_empty() && !address.is_empty() && known.http_addr != address
 }
 
 /// Whether both nodes have MAC addresses and share none. A cloned machine gets new ones.
 fn has_other_hardware(known: &Node, new: &Node) -> bool {
-    let (known, new) = (hardware(known), hardware(new));
+    let (known, new) = (mac_addresses(known), mac_addresses(new));
     !known.is_empty() && !new.is_empty() && known.is_disjoint(&new)
 }
 
-fn hardware(node: &Node) -> BTreeSet<&str> {
+fn mac_addresses(node: &Node) -> BTreeSet<&str> {
     let networks = node.node_resources.node_networks.iter();
     networks.map(|network| network.mac_address.as_str()).filter(|address| !address.is_empty()).collect()
 }

@@ -58,7 +58,7 @@ struct Rate {
     /// Inbox deliveries in this second, which is the number of messages there would be without coalescing.
     changes: u64,
     /// Inbox deliveries in the previous second.
-    before: u64,
+    previous_changes: u64,
 }
 
 /// The changes that a subscription has not read yet.
@@ -108,7 +108,7 @@ impl Inbox {
     }
 
     /// Waits for a change since the last call. It may wake once spuriously.
-    pub(crate) async fn filled(&self) {
+    pub(crate) async fn wait_for_change(&self) {
         self.wake.notified().await;
     }
 
@@ -148,9 +148,9 @@ impl Inboxes {
     /// Removes the inbox of a subscription that has ended.
     pub(crate) fn close(&self, node: NodeId, inbox: &Inbox) {
         let mut all = self.lock();
-        let Some(of_node) = all.get_mut(&node) else { return };
-        of_node.retain(|open| open.number != inbox.number);
-        if of_node.is_empty() {
+        let Some(node_entries) = all.get_mut(&node) else { return };
+        node_entries.retain(|open| open.number != inbox.number);
+        if node_entries.is_empty() {
             all.remove(&node);
         }
     }
@@ -159,10 +159,10 @@ impl Inboxes {
     fn put(&self, assigned: &[(NodeId, AllocationId)]) {
         let all = self.lock();
         let mut changes = 0;
-        for of_node in assigned.chunk_by(|a, b| a.0 == b.0) {
-            let Some((node, _)) = of_node.first() else { continue };
+        for node_entries in assigned.chunk_by(|a, b| a.0 == b.0) {
+            let Some((node, _)) = node_entries.first() else { continue };
             for inbox in all.get(node).into_iter().flatten() {
-                inbox.put(of_node.iter().map(|(_, id)| *id));
+                inbox.put(node_entries.iter().map(|(_, id)| *id));
                 changes += 1;
             }
         }
@@ -186,11 +186,15 @@ impl Inboxes {
         let second = now.unix_nanos() / 1_000_000_000;
         let mut rate = self.rate();
         if rate.second != second {
-            let before = if second == rate.second + 1 { rate.changes } else { 0 };
-            *rate = Rate { second, before, ..Rate::default() };
+            let previous_changes = if second == rate.second + 1 { rate.changes } else { 0 };
+            *rate = Rate { second, previous_changes, ..Rate::default() };
         }
         rate.messages += 1;
-        if rate.messages.max(rate.before) > MAX_UNDELAYED_PER_SECOND { COALESCE_DELAY } else { Duration::ZERO }
+        if rate.messages.max(rate.previous_changes) > MAX_UNDELAYED_PER_SECOND {
+            COALESCE_DELAY
+        } else {
+            Duration::ZERO
+        }
     }
 }
 
@@ -223,7 +227,7 @@ mod tests {
         inboxes.close(NODE, &one);
         inboxes.put(&[(NODE, ONE)]);
         inboxes.put(&[(NODE, ONE)]);
-        assert_eq!((one.take().ids.len(), two.take().ids.len()), (0, 1), "and each is told once");
+        assert_eq!((one.take().ids.len(), two.take().ids.len()), (0, 1), "duplicates are removed");
     }
 
     #[test]
@@ -262,7 +266,7 @@ mod tests {
         assert_eq!(
             inboxes.coalesce_delay(at(9)),
             COALESCE_DELAY,
-            "few were made before, and there was as much to tell"
+            "the previous second had few messages but many changes"
         );
         assert_eq!(inboxes.coalesce_delay(at(10)), Duration::ZERO);
     }

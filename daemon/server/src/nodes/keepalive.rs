@@ -18,7 +18,7 @@ use nomadd_runtime::TaskKind;
 use crate::liveness::{self, Report};
 use crate::members::witnesses;
 use crate::nodes::probe;
-use crate::peers::{CONTACT_TIMEOUT, within};
+use crate::peers::{CONTACT_TIMEOUT, with_timeout};
 use crate::server::Server;
 
 /// How often the streams are checked.
@@ -43,33 +43,33 @@ pub(crate) async fn watch(server: Server) {
         if server.raft().knows_leader() {
             server.record_leader();
         }
-        let before = tokio::time::Instant::now();
+        let sleep_started = tokio::time::Instant::now();
         tokio::time::sleep(POLL_INTERVAL).await;
-        if before.elapsed() > STALL_THRESHOLD {
+        if sleep_started.elapsed() > STALL_THRESHOLD {
             server.streams().record_stall();
             continue;
         }
-        let missed = server.streams().missed(MAX_REPORTS_PER_POLL);
-        if missed.is_empty() {
+        let silent = server.streams().take_silent_nodes(MAX_REPORTS_PER_POLL);
+        if silent.is_empty() {
             continue;
         }
         let state = server.state();
         server.witnesses().prune(&state);
-        for missed in missed {
+        for silent in silent {
             let is_gone = |status| matches!(status, NodeStatus::Down | NodeStatus::Disconnected);
-            if state.node(missed.node).is_none_or(|node| is_gone(node.status)) {
-                server.streams().forget(missed.node);
+            if state.node(silent.node).is_none_or(|node| is_gone(node.status)) {
+                server.streams().forget(silent.node);
                 continue;
             }
-            tracing::debug!(node = %missed.node, quiet = ?missed.quiet, end = ?missed.end, "node missed its keepalives");
+            tracing::debug!(node = %silent.node, quiet = ?silent.quiet, end = ?silent.end, "node missed its keepalives");
             let request = NodeSilentRequest {
-                node_id: missed.node,
-                last_heard: server.now().plus(Span(-i64::try_from(missed.quiet.as_nanos()).unwrap_or(0))),
+                node_id: silent.node,
+                last_heard: server.now().plus(Span(-i64::try_from(silent.quiet.as_nanos()).unwrap_or(0))),
                 // If the node's HTTP port is unreachable from here, a slow agent looks like a dead host. It then gets
                 // the grace period, unless its witnesses confirm the silence.
-                closed: missed.end == Some(LinkEnd::Closed) || !server.streams().is_reachable(missed.node),
+                closed: silent.end == Some(LinkEnd::Closed) || !server.streams().is_reachable(silent.node),
             };
-            if request.closed && missed.end != Some(LinkEnd::Closed) && server.witnesses().observes(missed.node) {
+            if request.closed && silent.end != Some(LinkEnd::Closed) && server.witnesses().has_observers(silent.node) {
                 let (server, confirmed) = (server.clone(), NodeSilentRequest { closed: false, ..request.clone() });
                 server.clone().runtime().tasks.spawn(TaskKind::Request, async move {
                     if witnesses::confirm_silence(&server, confirmed.node_id).await {
@@ -90,46 +90,47 @@ fn report(server: &Server, request: NodeSilentRequest) {
     }
     let Ok(leader) = server.leader_connection() else { return };
     server.runtime().tasks.spawn(TaskKind::Request, async move {
-        drop(within(RPC_TIMEOUT, call::<_, Acknowledged>(&*leader, Method::NodeSilent, &request)).await);
+        drop(with_timeout(RPC_TIMEOUT, call::<_, Acknowledged>(&*leader, Method::NodeSilent, &request)).await);
     });
 }
 
 /// The leader's scan for nodes that are connected to no server. A node that failed together with its server would
 /// otherwise not be reported. Never returns.
 pub(crate) async fn watch_unconnected(server: Server) {
-    let mut before = BTreeSet::new();
+    let mut previous = BTreeSet::new();
     loop {
         tokio::time::sleep(UNCONNECTED_SCAN_INTERVAL).await;
-        let unheard = unconnected_nodes(&server).await.unwrap_or_default();
+        let unconnected = unconnected_nodes(&server).await.unwrap_or_default();
         // Require two scans in a row, because a node may just be moving to another server.
-        for node_id in before.intersection(&unheard).copied() {
+        for node_id in previous.intersection(&unconnected).copied() {
             let closed = !server.streams().is_reachable(node_id);
             mark_suspect(&server, &NodeSilentRequest { node_id, closed, ..NodeSilentRequest::default() });
         }
-        before = unheard;
+        previous = unconnected;
     }
 }
 
 /// The nodes that should be connected and are not. `None` if a server in contact does not list its nodes.
 async fn unconnected_nodes(server: &Server) -> Option<BTreeSet<NodeId>> {
-    let own = server.raft().id();
-    let is_there = |peer: &PeerHealth| peer.id != own && peer.last_contact.is_some_and(|span| span < CONTACT_TIMEOUT);
-    let awaited = server.awaited();
-    let mut heard: BTreeSet<NodeId> = server.streams().heard().into_iter().collect();
-    for peer in server.raft().health().into_iter().filter(is_there) {
+    let local_id = server.raft().id();
+    let is_in_contact =
+        |peer: &PeerHealth| peer.id != local_id && peer.last_contact.is_some_and(|span| span < CONTACT_TIMEOUT);
+    let grace_index = server.outage_grace_index();
+    let mut connected: BTreeSet<NodeId> = server.streams().live_nodes().into_iter().collect();
+    for peer in server.raft().health().into_iter().filter(is_in_contact) {
         let connection = server.dial(&peer.server.address).ok()?;
-        let request = NodeHereRequest { all: true, awaited, ..NodeHereRequest::default() };
-        let asked = call::<_, NodeHereResponse>(&*connection, Method::NodeHere, &request);
-        let answer = within(RPC_TIMEOUT, asked).await.ok().filter(|answer| answer.told_all)?;
-        heard.extend(answer.heard);
+        let request = NodeHereRequest { all: true, awaited: grace_index, ..NodeHereRequest::default() };
+        let rpc = call::<_, NodeHereResponse>(&*connection, Method::NodeHere, &request);
+        let response = with_timeout(RPC_TIMEOUT, rpc).await.ok().filter(|response| response.told_all)?;
+        connected.extend(response.heard);
     }
     let state = server.state();
-    let is_unheard = |node: &&Arc<Node>| {
+    let is_unconnected = |node: &&Arc<Node>| {
         let is_up = matches!(node.status, NodeStatus::Ready | NodeStatus::Initializing);
         // A node without an address cannot be probed, so heartbeat expiry decides.
-        is_up && !node.http_addr.is_empty() && !heard.contains(&node.id) && node.modify_index > awaited
+        is_up && !node.http_addr.is_empty() && !connected.contains(&node.id) && node.modify_index > grace_index
     };
-    Some(state.nodes().filter(is_unheard).map(|node| node.id).collect())
+    Some(state.nodes().filter(is_unconnected).map(|node| node.id).collect())
 }
 
 /// Finds out whether this server can probe a node that has opened its stream. Until it can, a failed probe means
@@ -141,8 +142,8 @@ pub(crate) async fn probe_reachability(server: &Server, node: NodeId) {
     let mut pause = MIN_PROBE_BACKOFF;
     loop {
         let address = server.state().node(node).map(|node| node.http_addr.clone()).unwrap_or_default();
-        let looked = tokio::time::timeout(probe::MIN_PROBE_TIMEOUT, server.probe(&address)).await;
-        let reach = looked.unwrap_or(Reachability::Silent);
+        let probed = tokio::time::timeout(probe::MIN_PROBE_TIMEOUT, server.probe(&address)).await;
+        let reach = probed.unwrap_or(Reachability::Silent);
         server.streams().set_reachability(node, reach);
         if reach == Reachability::Answers || address.is_empty() {
             return;
@@ -154,14 +155,14 @@ pub(crate) async fn probe_reachability(server: &Server, node: NodeId) {
 }
 
 /// Handles the end of a node's control stream.
-pub(crate) async fn ended(server: &Server, node: NodeId, number: u64, link: Link) {
+pub(crate) async fn handle_stream_end(server: &Server, node: NodeId, number: u64, link: Link) {
     if !server.streams().close(node, number) {
         return;
     }
     // If the connection stays open, the node has only closed the stream to move to another server.
     if let Ok(end) = tokio::time::timeout(LINK_END_TIMEOUT, link.ended()).await {
         let quiet = if end == LinkEnd::Silent { link.quiet() } else { Duration::ZERO };
-        server.streams().lose(node, end, quiet);
+        server.streams().record_disconnect(node, end, quiet);
     }
 }
 
@@ -171,15 +172,15 @@ pub(crate) fn mark_suspect(server: &Server, request: &NodeSilentRequest) {
     let (state, now) = (server.state(), server.now());
     let Some(node) = state.node(node_id).filter(|node| node.status != NodeStatus::Down) else { return };
     let heartbeats = &server.config().heartbeats;
-    let waits = closed || liveness::is_announced(node, heartbeats, now);
-    let report = if waits { Report::Closed } else { Report::Silent };
+    let gets_grace = closed || liveness::is_announced(node, heartbeats, now);
+    let report = if gets_grace { Report::Closed } else { Report::Silent };
     let grace_period = liveness::grace_period(node, heartbeats, now);
-    server.liveness().suspects().report(node_id, report, grace_period, server.steady());
+    server.liveness().suspects().report(node_id, report, grace_period, server.monotonic_now());
     server.liveness_wake().notify_one();
 }
 
 /// Handles another server's report.
-pub(crate) fn take(server: &Server, request: &NodeSilentRequest) -> Result<Acknowledged, RpcError> {
+pub(crate) fn handle_report(server: &Server, request: &NodeSilentRequest) -> Result<Acknowledged, RpcError> {
     if !server.leads() {
         return Err(RpcError::NoLeader);
     }
@@ -214,13 +215,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_host_with_high_latency_does_not_count_as_reachable() {
         let (_directory, server) = testing::open(|_, config| config.dial = Some(Arc::new(Hosts))).await;
-        for (id, address, is_sign) in [([1; 16], "10.0.0.7:4646", true), ([2; 16], "10.9.0.7:4646", false)] {
+        for (id, address, is_reachable) in [([1; 16], "10.0.0.7:4646", true), ([2; 16], "10.9.0.7:4646", false)] {
             let node = Arc::new(Node { id: NodeId(id), http_addr: address.into(), ..Node::default() });
             let register = NodeRegister { node, ..NodeRegister::default() };
             server.raft().propose(Command::NodeRegister(register)).await.unwrap();
             // An unreachable host is probed indefinitely.
             drop(tokio::time::timeout(MIN_PROBE_BACKOFF, probe_reachability(&server, NodeId(id))).await);
-            assert_eq!(server.streams().is_reachable(NodeId(id)), is_sign, "{address}");
+            assert_eq!(server.streams().is_reachable(NodeId(id)), is_reachable, "{address}");
         }
     }
 }

@@ -10,7 +10,7 @@ use nomadd_state::State;
 use tokio::sync::mpsc;
 
 use crate::liveness::ProbeResult;
-use crate::peers::within;
+use crate::peers::with_timeout;
 use crate::server::Server;
 
 /// The start offsets of the connection attempts. There are several, so that one lost packet does not look like a dead
@@ -28,52 +28,52 @@ const MAX_PEERS: usize = 8;
 
 /// Probes a node from all servers. One sign of life from any of them decides.
 pub(crate) async fn probe_node(server: &Server, id: NodeId) -> ProbeResult {
-    if server.streams().hears(id) {
+    if server.streams().is_live(id) {
         return ProbeResult::Connected;
     }
     let address: Text = server.state().node(id).map_or_else(Text::default, |node| node.http_addr.as_str().into());
     let others: Vec<_> = server.peer_servers().into_iter().take(MAX_PEERS).collect();
-    let (sender, mut answers) = mpsc::channel(MAX_PEERS + 1);
+    let (sender, mut results) = mpsc::channel(MAX_PEERS + 1);
     for other in others {
         let (server, sender, address) = (server.clone(), sender.clone(), address.clone());
         server.clone().runtime().tasks.spawn(TaskKind::Request, async move {
             let Ok(connection) = server.dial(&other.address) else { return };
             let request = NodeHereRequest { node_id: id, probe: address, ..NodeHereRequest::default() };
-            let asked = call::<_, NodeHereResponse>(&*connection, Method::NodeHere, &request);
-            let Ok(answer) = within(PEER_PROBE_TIMEOUT, asked).await else { return };
-            let verdict = match (answer.here && answer.silent_since.0 == 0, &*answer.reach) {
+            let rpc = call::<_, NodeHereResponse>(&*connection, Method::NodeHere, &request);
+            let Ok(response) = with_timeout(PEER_PROBE_TIMEOUT, rpc).await else { return };
+            let verdict = match (response.here && response.silent_since.0 == 0, &*response.reach) {
                 (true, _) => ProbeResult::Connected,
                 (false, "answers") => ProbeResult::Answers,
                 (false, "refuses") => ProbeResult::Refuses,
                 (false, _) => ProbeResult::Silent,
             };
             // The caller may already have returned.
-            let _late = sender.try_send(verdict);
+            let _ignored = sender.try_send(verdict);
         });
     }
-    let (own, looked) = (server.clone(), sender);
+    let (task_server, local_sender) = (server.clone(), sender);
     server.runtime().tasks.spawn(TaskKind::Request, async move {
-        let verdict = match probe_host(&own, &address).await {
+        let verdict = match probe_host(&task_server, &address).await {
             Reachability::Answers => ProbeResult::Answers,
             Reachability::Refuses => ProbeResult::Refuses,
             Reachability::Silent | Reachability::Unknown => ProbeResult::Silent,
         };
-        let _late = looked.try_send(verdict);
+        let _ignored = local_sender.try_send(verdict);
     });
-    let mut found = ProbeResult::Silent;
-    while let Some(verdict) = answers.recv().await {
+    let mut best = ProbeResult::Silent;
+    while let Some(verdict) = results.recv().await {
         match verdict {
             ProbeResult::Connected => return ProbeResult::Connected,
-            ProbeResult::Answers => found = ProbeResult::Answers,
-            ProbeResult::Refuses if found == ProbeResult::Silent => found = ProbeResult::Refuses,
+            ProbeResult::Answers => best = ProbeResult::Answers,
+            ProbeResult::Refuses if best == ProbeResult::Silent => best = ProbeResult::Refuses,
             ProbeResult::Refuses | ProbeResult::Silent => {}
         }
     }
-    match found {
+    match best {
         // The node may have reconnected during the probe.
-        _ if server.streams().hears(id) => ProbeResult::Connected,
+        _ if server.streams().is_live(id) => ProbeResult::Connected,
         ProbeResult::Answers if shares_address(&server.state(), id) => ProbeResult::Refuses,
-        found => found,
+        best => best,
     }
 }
 
@@ -87,23 +87,27 @@ fn shares_address(state: &State, id: NodeId) -> bool {
 
 /// Handles another server's `NodeHere` request.
 pub(crate) async fn serve(server: &Server, request: NodeHereRequest) -> Result<NodeHereResponse, RpcError> {
-    let NodeHereRequest { node_id, probe, all, awaited } = request;
+    let NodeHereRequest { node_id, probe, all, awaited: grace_index } = request;
     if all {
-        server.outage().end(awaited, server.steady());
-        return Ok(NodeHereResponse { heard: server.streams().heard(), told_all: true, ..NodeHereResponse::default() });
+        server.outage_tracker().end(grace_index, server.monotonic_now());
+        return Ok(NodeHereResponse {
+            heard: server.streams().live_nodes(),
+            told_all: true,
+            ..NodeHereResponse::default()
+        });
     }
-    let reported = |reach: &str| {
+    let respond = |reach: &str| {
         let quiet = server.streams().quiet(node_id);
-        let silent_since = match quiet.filter(|_| !server.streams().hears(node_id)) {
+        let silent_since = match quiet.filter(|_| !server.streams().is_live(node_id)) {
             Some(quiet) => server.now().plus(nomadd_model::Duration(-i64::try_from(quiet.as_nanos()).unwrap_or(1))),
             None => nomadd_model::Time(0),
         };
         NodeHereResponse { here: quiet.is_some(), silent_since, reach: reach.into(), ..NodeHereResponse::default() }
     };
-    if probe.is_empty() || server.streams().hears(node_id) {
-        return Ok(reported(""));
+    if probe.is_empty() || server.streams().is_live(node_id) {
+        return Ok(respond(""));
     }
-    Ok(reported(match probe_host(server, &probe).await {
+    Ok(respond(match probe_host(server, &probe).await {
         Reachability::Answers => "answers",
         Reachability::Refuses => "refuses",
         Reachability::Silent => "silent",
@@ -113,7 +117,7 @@ pub(crate) async fn serve(server: &Server, request: NodeHereRequest) -> Result<N
 
 /// Makes several overlapping connection attempts to a host. The first sign of life decides.
 pub(crate) async fn probe_host(server: &Server, address: &str) -> Reachability {
-    let (sender, mut seen) = mpsc::channel(PROBE_OFFSETS.len());
+    let (sender, mut results) = mpsc::channel(PROBE_OFFSETS.len());
     for wait in PROBE_OFFSETS {
         let (server, sender, address) = (server.clone(), sender.clone(), address.to_owned());
         server.clone().runtime().tasks.spawn(TaskKind::Request, async move {
@@ -124,17 +128,17 @@ pub(crate) async fn probe_host(server: &Server, address: &str) -> Reachability {
             let reach = tokio::time::timeout(PROBE_TIMEOUT - wait, server.probe(&address))
                 .await
                 .unwrap_or(Reachability::Silent);
-            let _late = sender.try_send(reach);
+            let _ignored = sender.try_send(reach);
         });
     }
     drop(sender);
-    let mut found = Reachability::Unknown;
-    while let Some(reach) = seen.recv().await {
+    let mut best = Reachability::Unknown;
+    while let Some(reach) = results.recv().await {
         match reach {
             Reachability::Answers | Reachability::Refuses => return reach,
-            Reachability::Silent => found = Reachability::Silent,
+            Reachability::Silent => best = Reachability::Silent,
             Reachability::Unknown => {}
         }
     }
-    found
+    best
 }

@@ -29,25 +29,25 @@ pub(crate) async fn register(server: &Server, mut node: Node, secret: SecretId) 
     crate::node_pools::check_node(&node.node_pool).map_err(EndpointError::bad_request)?;
     node.computed_class = nomadd_state::class::computed_class(&node).into();
     // Record the heartbeat before reading the state, as in `heartbeat`.
-    server.heard(node.id);
+    server.record_heartbeat(node.id);
     let state = server.state();
     let old = state.node(node.id);
-    let held = old.and_then(|old| remaining_hold(server, old));
-    if let Some(old) = old.filter(|_| held.is_some()) {
+    let hold = old.and_then(|old| remaining_hold(server, old));
+    if let Some(old) = old.filter(|_| hold.is_some()) {
         node.status = old.status;
     }
     let changed = old.is_none_or(|old| differs(old, &node));
     let id = node.id;
     if changed {
-        server.liveness().extend_deadline(id, COMMIT_GRACE, server.steady());
+        server.liveness().extend_deadline(id, COMMIT_GRACE, server.monotonic_now());
         let node = Arc::new(node);
-        let concerned = needs_evaluation(old.map(AsRef::as_ref), &node).then_some(&*node);
+        let affected_node = needs_evaluation(old.map(AsRef::as_ref), &node).then_some(&*node);
         let change = |evaluations| Command::NodeRegister(NodeRegister { node: node.clone(), secret, evaluations });
-        write(server, concerned, change).await?;
+        write(server, affected_node, change).await?;
         log::status_reported(&node, old.map(|old| old.status), node.status);
     }
-    let ttl = server.heard(id);
-    Ok((server.state().index(), held.map_or(ttl, |held| held.min(ttl))))
+    let ttl = server.record_heartbeat(id);
+    Ok((server.state().index(), hold.map_or(ttl, |hold| hold.min(ttl))))
 }
 
 /// How much longer a down or disconnected node keeps that status despite its heartbeats, because it is flapping or has
@@ -58,8 +58,8 @@ fn remaining_hold(server: &Server, node: &Node) -> Option<Duration> {
     }
     // A disconnected node is never held for flapping, so that its allocations resume as soon as it is back.
     let flaps = flap_hold(node, server.now()).filter(|_| node.status == NodeStatus::Down);
-    let left = flaps.or_else(|| has_unreported_batch_work(server, node.id).then_some(MIN_HOLD))?;
-    Some(left.max(MIN_HOLD))
+    let remaining = flaps.or_else(|| has_unreported_batch_work(server, node.id).then_some(MIN_HOLD))?;
+    Some(remaining.max(MIN_HOLD))
 }
 
 fn is_down_or_disconnected(node: &Node) -> bool {
@@ -75,7 +75,7 @@ fn has_unreported_batch_work(server: &Server, id: NodeId) -> bool {
             && found.next_allocation.is_none()
             && state.job(&found.namespace, &found.job_id).is_some_and(|job| job.kind.is_batch() && !job.stop)
     });
-    is_unreported && server.liveness().back_for(id, server.steady()) < RECONNECT_REPORT_TIMEOUT
+    is_unreported && server.liveness().time_since_reconnect(id, server.monotonic_now()) < RECONNECT_REPORT_TIMEOUT
 }
 
 /// Handles a heartbeat. Returns `None` for an unknown node.
@@ -89,28 +89,28 @@ pub(crate) async fn heartbeat(
     }
     // Record the heartbeat before reading the status: the loop that marks a node down checks for a heartbeat after its
     // commit.
-    let ttl = server.heard(id);
+    let ttl = server.record_heartbeat(id);
     let state = server.state();
     let Some(node) = state.node(id) else { return Ok(None) };
-    if let Some(left) = remaining_hold(server, node).filter(|_| status == NodeStatus::Ready) {
-        return Ok(Some((state.index(), left.min(ttl))));
+    if let Some(remaining) = remaining_hold(server, node).filter(|_| status == NodeStatus::Ready) {
+        return Ok(Some((state.index(), remaining.min(ttl))));
     }
     if node.status != status && matches!(status, NodeStatus::Ready | NodeStatus::Initializing | NodeStatus::Down) {
-        server.liveness().extend_deadline(id, COMMIT_GRACE, server.steady());
-        let back = is_down_or_disconnected(node) && status == NodeStatus::Ready;
-        let event = back.then(|| event(server, "Cluster", "Node reregistered by heartbeat"));
-        let concerned = evaluation::status_matters(node.status, status).then_some(&**node);
+        server.liveness().extend_deadline(id, COMMIT_GRACE, server.monotonic_now());
+        let has_reconnected = is_down_or_disconnected(node) && status == NodeStatus::Ready;
+        let event = has_reconnected.then(|| event(server, "Cluster", "Node reregistered by heartbeat"));
+        let affected_node = evaluation::status_affects_scheduling(node.status, status).then_some(&**node);
         let change = |evaluations| {
             Command::NodeStatus(NodeStatusSet { id, status, event, evaluations, ..NodeStatusSet::default() })
         };
-        write(server, concerned, change).await?;
+        write(server, affected_node, change).await?;
         log::status_reported(node, Some(node.status), status);
     }
     if status == NodeStatus::Down {
         server.liveness().forget(id);
         return Ok(Some((state.index(), server.config().heartbeats.min_ttl)));
     }
-    Ok(Some((state.index(), server.heard(id))))
+    Ok(Some((state.index(), server.record_heartbeat(id))))
 }
 
 /// Whether a node is down or disconnected.
@@ -156,7 +156,7 @@ fn check(server: &Server, node: &Node, secret: SecretId) -> EndpointResult<()> {
 
 /// Whether a registration changes anything. Fields that servers own are ignored.
 fn differs(old: &Node, new: &Node) -> bool {
-    let kept = |node: &Node| Node {
+    let without_server_fields = |node: &Node| Node {
         create_index: 0,
         modify_index: 0,
         events: Vec::new(),
@@ -170,7 +170,7 @@ fn differs(old: &Node, new: &Node) -> bool {
         status_description: String::new(),
         ..node.clone()
     };
-    kept(old) != kept(new)
+    without_server_fields(old) != without_server_fields(new)
 }
 
 /// Whether a registration needs evaluations: the node is new or became ready, or its class, volumes, networks or
@@ -179,7 +179,7 @@ fn needs_evaluation(old: Option<&Node>, new: &Node) -> bool {
     match old {
         None => new.status == NodeStatus::Ready,
         Some(old) => {
-            evaluation::status_matters(old.status, new.status)
+            evaluation::status_affects_scheduling(old.status, new.status)
                 || old.computed_class != new.computed_class
                 || old.host_volumes != new.host_volumes
                 || old.node_resources.node_networks != new.node_resources.node_networks

@@ -1,4 +1,6 @@
 //! The RPC service for nodes: decodes a request, checks the node's secret, calls the handler and encodes the response.
+//!
+//! A `CommandSet` is a version of the Raft commands, enabled once all servers support it (`leader::feature_gate`).
 
 use async_trait::async_trait;
 use nomadd_model::{NodeId, SecretId};
@@ -52,7 +54,7 @@ impl Service for NodeService {
         if !self.0.leads() {
             return Err(RpcError::NoLeader);
         }
-        let answer = match method {
+        let response = match method {
             Method::NodeRegister => {
                 let NodeRegisterRequest { node, secret } = decode(request)?;
                 let id = node.id;
@@ -91,13 +93,14 @@ impl Service for NodeService {
                 }
                 let report = Report { node_id, updates, number };
                 // Decide this before the commit: the report says nothing about a node that went down during it.
-                let is_back = !report.is_late(&self.0.state()) && registration::is_out_of_contact(&self.0, node_id);
+                let has_reconnected =
+                    !report.is_stale(&self.0.state()) && registration::is_out_of_contact(&self.0, node_id);
                 let has_services = report.updates.iter().any(|update| update.services.is_some());
                 if has_services {
                     self.0.await_command_set(CommandSet::SECOND).await;
                 }
                 let Stored { index, is_downgraded } = self.0.client_updates().write(report).await.map_err(rpc_error)?;
-                if is_back {
+                if has_reconnected {
                     // Only after the commit, or finished work would run again because the node became ready first.
                     Box::pin(registration::mark_ready(&self.0, node_id)).await;
                 }
@@ -128,7 +131,7 @@ impl Service for NodeService {
             }
             other => return Err(RpcError::Refused(format!("{other} is not a call that a server handles"))),
         };
-        Ok(answer)
+        Ok(response)
     }
 
     async fn subscribe(

@@ -92,7 +92,7 @@ impl Subscriber<'_> {
             }
             if !self.is_truncated {
                 tokio::select! {
-                    () = inbox.filled() => {}
+                    () = inbox.wait_for_change() => {}
                     () = updates.closed() => return Ok(()),
                 }
                 let coalesce_delay = self.server.inboxes().coalesce_delay(self.server.now());
@@ -130,22 +130,22 @@ impl Subscriber<'_> {
     /// oldest is sent whole, to show how far back this state goes.
     async fn all(&mut self, known: Vec<KnownAllocation>) -> Result<Option<Vec<u8>>, CodecError> {
         let known: BTreeMap<AllocationId, KnownAllocation> = known.into_iter().map(|known| (known.id, known)).collect();
-        let _turn = self.server.inboxes().acquire_scan_permit().await;
+        let _permit = self.server.inboxes().acquire_scan_permit().await;
         let state = &*self.server.state();
         let mut message = Self::message(state, true);
         let mut jobs = Vec::new();
         // An earlier release lists no allocations, and removes those that it is not sent.
-        let may_pass_over =
+        let may_skip_terminal =
             !known.is_empty() || state.allocations_by_node(self.id).count() > MAX_ALLOCATIONS_PER_MESSAGE;
         let oldest = state.allocations_by_node(self.id).min_by_key(|found| found.create_time).map(|found| found.id);
         for allocation in state.allocations_by_node(self.id) {
-            let now = KnownAllocation::of(allocation, allocation.client_status);
-            let is_past = matches!(now.client_status, ClientStatus::Complete | ClientStatus::Failed);
-            let is_passed_over = may_pass_over && is_past && Some(allocation.id) != oldest;
-            let is_alike = |known: &KnownAllocation| *known == now && !awaits_health(state, allocation);
-            let is_same = known.get(&allocation.id).map_or(is_passed_over, is_alike);
-            let before = is_same.then(|| SentVersion::of(allocation));
-            self.add_allocation(state, allocation, before, &mut message, &mut jobs);
+            let current = KnownAllocation::of(allocation, allocation.client_status);
+            let is_finished = matches!(current.client_status, ClientStatus::Complete | ClientStatus::Failed);
+            let is_skipped = may_skip_terminal && is_finished && Some(allocation.id) != oldest;
+            let matches_known = |known: &KnownAllocation| *known == current && !awaits_health(state, allocation);
+            let is_same = known.get(&allocation.id).map_or(is_skipped, matches_known);
+            let previous = is_same.then(|| SentVersion::of(allocation));
+            self.add_allocation(state, allocation, previous, &mut message, &mut jobs);
         }
         self.finish(message, jobs)
     }
@@ -153,16 +153,16 @@ impl Subscriber<'_> {
     /// Scans all allocations of the node, and encodes those that it lacks. After a truncated message, this one lists
     /// all of them too.
     async fn rescan(&mut self) -> Result<Option<Vec<u8>>, CodecError> {
-        let _turn = self.server.inboxes().acquire_scan_permit().await;
+        let _permit = self.server.inboxes().acquire_scan_permit().await;
         let state = &*self.server.state();
         let mut message = Self::message(state, std::mem::take(&mut self.is_truncated));
         let mut jobs = Vec::new();
-        let mut gone = std::mem::take(&mut self.sent);
+        let mut unseen = std::mem::take(&mut self.sent);
         for allocation in state.allocations_by_node(self.id) {
-            let before = gone.remove(&allocation.id);
-            self.add_allocation(state, allocation, before, &mut message, &mut jobs);
+            let previous = unseen.remove(&allocation.id);
+            self.add_allocation(state, allocation, previous, &mut message, &mut jobs);
         }
-        message.removed.extend(gone.into_keys());
+        message.removed.extend(unseen.into_keys());
         self.finish(message, jobs)
     }
 
@@ -172,10 +172,10 @@ impl Subscriber<'_> {
         let mut message = Self::message(state, false);
         let mut jobs = Vec::new();
         for id in changed.ids {
-            let before = self.sent.remove(&id);
+            let previous = self.sent.remove(&id);
             match state.allocation(id).filter(|allocation| allocation.node_id == self.id) {
-                Some(allocation) => self.add_allocation(state, allocation, before, &mut message, &mut jobs),
-                None if before.is_some() => message.removed.push(id),
+                Some(allocation) => self.add_allocation(state, allocation, previous, &mut message, &mut jobs),
+                None if previous.is_some() => message.removed.push(id),
                 None => {}
             }
         }
@@ -187,13 +187,13 @@ impl Subscriber<'_> {
         &mut self,
         state: &State,
         allocation: &Allocation,
-        before: Option<SentVersion>,
+        previous: Option<SentVersion>,
         message: &mut NodeAllocations,
         jobs: &mut Vec<Arc<Job>>,
     ) {
-        let now = SentVersion::of(allocation);
-        self.sent.insert(allocation.id, now);
-        if before.is_some_and(|before| before.modify_index == now.modify_index) {
+        let current = SentVersion::of(allocation);
+        self.sent.insert(allocation.id, current);
+        if previous.is_some_and(|previous| previous.modify_index == current.modify_index) {
             message.same.extend(message.full.then_some(allocation.id));
             return;
         }
@@ -201,8 +201,8 @@ impl Subscriber<'_> {
         let mut sent = AssignedAllocation { allocation: allocation.clone(), job: None };
         if self.lean {
             sent.allocation.metrics = None;
-            let has_job = before.is_some_and(|before| {
-                (before.job_create_index, before.job_version) == (now.job_create_index, now.job_version)
+            let has_job = previous.is_some_and(|previous| {
+                (previous.job_create_index, previous.job_version) == (current.job_create_index, current.job_version)
             });
             jobs.extend(job.filter(|_| !has_job).cloned());
         } else {
@@ -240,8 +240,8 @@ impl Subscriber<'_> {
     /// to stop.
     fn defer_newer_half(&mut self, message: &mut NodeAllocations) {
         message.changed.sort_by_key(|sent| sent.allocation.create_index);
-        for left in message.changed.split_off(message.changed.len() / 2) {
-            let id = left.allocation.id;
+        for deferred in message.changed.split_off(message.changed.len() / 2) {
+            let id = deferred.allocation.id;
             self.sent.insert(id, SentVersion::default());
             // A node removes every allocation that a full message does not list.
             message.same.extend(message.full.then_some(id));
@@ -253,6 +253,6 @@ impl Subscriber<'_> {
 /// Whether a deployment waits for an allocation's health. The node may have reported it before a backup was restored,
 /// and reports it again when it sees that servers lack it.
 fn awaits_health(state: &State, allocation: &Allocation) -> bool {
-    let is_judged = allocation.deployment_status.as_ref().is_some_and(|status| status.healthy.is_some());
-    !is_judged && state.deployment(allocation.deployment_id).is_some_and(|found| found.status.is_active())
+    let has_health = allocation.deployment_status.as_ref().is_some_and(|status| status.healthy.is_some());
+    !has_health && state.deployment(allocation.deployment_id).is_some_and(|found| found.status.is_active())
 }

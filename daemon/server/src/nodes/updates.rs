@@ -1,4 +1,6 @@
 //! Commits the clients' allocation updates in batches, together with the evaluations that they trigger.
+//!
+//! A `CommandSet` is a version of the Raft commands, enabled once all servers support it (`leader::feature_gate`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +29,7 @@ pub(crate) struct Report {
 
 impl Report {
     /// Whether a newer report of the node was already applied, in which case this one is ignored.
-    pub(crate) fn is_late(&self, state: &State) -> bool {
+    pub(crate) fn is_stale(&self, state: &State) -> bool {
         self.number != 0 && self.number <= state.last_update_sequence(self.node_id)
     }
 }
@@ -68,7 +70,7 @@ impl Batched for ClientUpdates {
         let mut triggers = BTreeMap::new();
         let mut updates: Vec<AllocationClientUpdate> = Vec::new();
         for report in items {
-            if report.is_late(&state) {
+            if report.is_stale(&state) {
                 // A late report must not trigger evaluations either.
                 continue;
             }
@@ -82,12 +84,12 @@ impl Batched for ClientUpdates {
                 if let Some(trigger) = trigger(&state, known, &update) {
                     triggers.entry(JobKey::new(&known.namespace, &known.job_id)).or_insert(trigger);
                 }
-                let mut update = written(known, update, number);
+                let mut update = to_client_update(known, update, number);
                 if is_downgraded {
                     update.downgrade();
                 }
                 // An earlier update in this batch may change the allocation, so this one is no duplicate.
-                if !is_known(known, &update) || updates.iter().any(|before| before.id == update.id) {
+                if !is_duplicate(known, &update) || updates.iter().any(|before| before.id == update.id) {
                     updates.push(update);
                 }
             }
@@ -111,7 +113,7 @@ fn status(state: &State, known: &Allocation, reported: ClientStatus) -> ClientSt
     if is_restarting && disconnect_rules(state, known).replace { ClientStatus::Unknown } else { reported }
 }
 
-fn written(known: &Allocation, update: AllocationUpdate, number: u64) -> AllocationClientUpdate {
+fn to_client_update(known: &Allocation, update: AllocationUpdate, number: u64) -> AllocationClientUpdate {
     let AllocationUpdate {
         id,
         client_status,
@@ -144,7 +146,7 @@ fn written(known: &Allocation, update: AllocationUpdate, number: u64) -> Allocat
 /// Whether an update repeats what servers already have of a terminal allocation. A starting agent reports its finished
 /// allocations again. Committing that would emit new events and reset their age. The report's sequence number need not
 /// be stored, because a late earlier report cannot change a terminal allocation.
-fn is_known(known: &Allocation, reported: &AllocationClientUpdate) -> bool {
+fn is_duplicate(known: &Allocation, reported: &AllocationClientUpdate) -> bool {
     let health = |status: Option<&AllocDeploymentStatus>| status.and_then(|status| status.healthy);
     let healthy = health(reported.deployment_status.as_ref());
     known.client_status.is_terminal()
@@ -159,9 +161,9 @@ fn is_known(known: &Allocation, reported: &AllocationClientUpdate) -> bool {
 fn trigger(state: &State, known: &Allocation, update: &AllocationUpdate) -> Option<Trigger> {
     // A restarting allocation is marked as reconnected once it runs, and only if it could have been lost.
     let is_restarting = known.client_status == ClientStatus::Pending && needs_reconnect(known);
-    let is_away = known.client_status == ClientStatus::Unknown
+    let is_disconnected = known.client_status == ClientStatus::Unknown
         || is_restarting && disconnect_rules(state, known).lost_after.is_some();
-    if is_away && update.client_status != known.client_status {
+    if is_disconnected && update.client_status != known.client_status {
         return Some(Trigger::Reconnect);
     }
     let becomes_terminal = update.client_status.is_terminal() && !known.client_status.is_terminal();
@@ -265,7 +267,7 @@ mod tests {
             let known = Allocation { deployment_status: known, ..Allocation::default() };
             let reported =
                 AllocationUpdate { time: Time(7), deployment_status: Some(healthy(7)), ..Default::default() };
-            let written = written(&known, reported, 1);
+            let written = to_client_update(&known, reported, 1);
             // Zero means the time at which the update is applied.
             assert_eq!((written.time, written.deployment_status), (Time(0), Some(healthy(since))));
         }
@@ -302,11 +304,11 @@ mod tests {
             (AllocationUpdate { task_states: [("t".into(), task(2))].into(), ..reported.clone() }, false),
             (AllocationUpdate { deployment_status: health(true, 7), ..reported.clone() }, false),
         ] {
-            assert_eq!(is_known(&known, &written(&known, update.clone(), 1)), expected, "{update:?}");
+            assert_eq!(is_duplicate(&known, &to_client_update(&known, update.clone(), 1)), expected, "{update:?}");
         }
         let running = Allocation { client_status: ClientStatus::Running, ..known };
         let same = AllocationUpdate { client_status: ClientStatus::Running, ..reported };
-        assert!(!is_known(&running, &written(&running, same, 1)));
+        assert!(!is_duplicate(&running, &to_client_update(&running, same, 1)));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use nomadd_model::{FuzzyMatch, FuzzySearchRequest, FuzzySearchResponse, Job};
 use nomadd_state::State;
 
-use super::{Scope, Visible, contexts, of_context, storage};
+use super::{Scope, Visible, contexts, search_context, storage};
 use crate::config::SearchConfig;
 use crate::error::{EndpointError, EndpointResult};
 
@@ -59,24 +59,26 @@ pub fn fuzzy_with(
         let text = format!("fuzzy search query must be at least {min_length} characters, got {length}");
         return Err(EndpointError::refused(text));
     }
-    let within = WITHIN_JOBS.into_iter().find(|known| *known == request.context);
-    let contexts = if within.is_some() { vec!["jobs"] } else { contexts(&request.context)? };
+    let job_context = WITHIN_JOBS.into_iter().find(|known| *known == request.context);
+    let contexts = if job_context.is_some() { vec!["jobs"] } else { contexts(&request.context)? };
     let needle = request.text.to_lowercase();
     let mut found = Found::default();
     let mut response = FuzzySearchResponse::default();
     for context in contexts {
         let scope = Scope { context, namespace, visible };
-        let here = |of: &str| scope.has(of, "");
+        let is_in_scope = |object_namespace: &str| scope.has(object_namespace, "");
         match context {
-            "jobs" => state.jobs().filter(|job| here(&job.namespace)).for_each(|job| in_job(&mut found, job, &needle)),
+            "jobs" => {
+                state.jobs().filter(|job| is_in_scope(&job.namespace)).for_each(|job| in_job(&mut found, job, &needle))
+            }
             "nodes" => {
-                for node in state.nodes().filter(|_| here("")) {
+                for node in state.nodes().filter(|_| is_in_scope("")) {
                     found.add("nodes", &node.name, &needle, &[&node.id.to_string()]);
                     found.add("classes", &node.node_class, &needle, &[&node.id.to_string()]);
                 }
             }
             "allocs" => {
-                for allocation in state.allocations().filter(|allocation| here(&allocation.namespace)) {
+                for allocation in state.allocations().filter(|allocation| is_in_scope(&allocation.namespace)) {
                     let id = allocation.id.to_string();
                     found.add("allocs", &allocation.name, &needle, &[&allocation.namespace, &id]);
                 }
@@ -98,7 +100,7 @@ pub fn fuzzy_with(
                 }
             }
             _ => {
-                let (ids, truncated) = of_context(state, scope, &request.text);
+                let (ids, truncated) = search_context(state, scope, &request.text);
                 let matches = ids.into_iter().map(|id| FuzzyMatch { id, scope: Vec::new() }).collect();
                 response.matches.insert(context.to_owned(), matches);
                 response.truncations.insert(context.to_owned(), truncated);
@@ -109,7 +111,7 @@ pub fn fuzzy_with(
         }
     }
     for (context, mut matches) in found.by_context {
-        if within.is_some_and(|within| within != context) {
+        if job_context.is_some_and(|job_context| job_context != context) {
             continue;
         }
         matches.sort_by(|a, b| (a.0, &a.1.id, &a.1.scope).cmp(&(b.0, &b.1.id, &b.1.scope)));

@@ -30,7 +30,12 @@ impl Drop for Pending<'_> {
 
 impl Streams {
     /// Runs an operation on a node that is connected here. `id` must be unique.
-    pub(crate) async fn operate(&self, node: NodeId, id: [u8; 16], operation: VolumeOperation) -> OperationResult {
+    pub(crate) async fn run_operation(
+        &self,
+        node: NodeId,
+        id: [u8; 16],
+        operation: VolumeOperation,
+    ) -> OperationResult {
         let failed = |what: &str| VolumeError { message: format!("node {} {what}", node.short()), retryable: true };
         let order = encode(&NodeOrder::Volume { id, operation: Box::new(operation) })
             .map_err(|error| VolumeError { message: error.to_string(), retryable: false })?;
@@ -62,7 +67,9 @@ impl Streams {
     /// Delivers a node's result. Returns whether a caller was waiting for it here.
     pub(crate) fn complete(&self, node: NodeId, id: &[u8], result: OperationResult) -> bool {
         let mut inner = self.lock();
-        let id = <[u8; 16]>::try_from(id).ok().filter(|id| inner.operations.get(id).is_some_and(|(of, _)| *of == node));
+        let id = <[u8; 16]>::try_from(id)
+            .ok()
+            .filter(|id| inner.operations.get(id).is_some_and(|(owner, _)| *owner == node));
         id.and_then(|id| inner.operations.remove(&id)).is_some_and(|(_, waiting)| waiting.send(result).is_ok())
     }
 }

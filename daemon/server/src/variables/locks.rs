@@ -30,7 +30,7 @@ struct Timers {
 
 impl Renewals {
     /// The timers of the current leadership term.
-    fn of(server: &Server) -> MutexGuard<'_, Timers> {
+    fn current(server: &Server) -> MutexGuard<'_, Timers> {
         let term = server.raft().leadership().borrow().term;
         let mut timers = server.lock_renewals().0.lock().unwrap_or_else(PoisonError::into_inner);
         if timers.term != term {
@@ -50,11 +50,11 @@ impl Timers {
 
     /// The locks to free now, and when the next one is due. Locks that are gone are forgotten.
     fn decide(&mut self, state: &State, now: Time) -> (Vec<VariableLockRelease>, Option<Time>) {
-        let mut before = std::mem::take(&mut self.renewed);
+        let mut previous = std::mem::take(&mut self.renewed);
         let (mut expired, mut next) = (Vec::new(), None);
         for stored in state.variable_locks() {
             let VariableMetadata { namespace, path, lock: Some(lock), .. } = &stored.meta else { continue };
-            self.renewed.extend(before.remove_entry(&lock.id));
+            self.renewed.extend(previous.remove_entry(&lock.id));
             let (_, free_at) = self.deadlines(lock, now);
             if free_at <= now {
                 expired.push(VariableLockRelease {
@@ -109,8 +109,8 @@ pub async fn renew_lock(server: &Server, _caller: &Caller, request: Variable) ->
     let stored = state.variable(&request.namespace, &request.path);
     let meta = &stored.ok_or_else(|| EndpointError::not_found("variable doesn't exist"))?.meta;
     let is_renewed = meta.lock.as_ref().filter(|lock| *lock_id(&request) == *lock.id).is_some_and(|lock| {
-        let mut timers = Renewals::of(server);
-        let now = server.steady();
+        let mut timers = Renewals::current(server);
+        let now = server.monotonic_now();
         let in_time = now < timers.deadlines(lock, now).0;
         if in_time {
             timers.renewed.insert(lock.id.clone(), now);
@@ -127,8 +127,8 @@ pub async fn renew_lock(server: &Server, _caller: &Caller, request: Variable) ->
 pub(crate) async fn expire(server: Server) {
     let watcher = server.watch([WatchKey::Table(Table::Variables)]);
     loop {
-        let (expired, next) = Renewals::of(&server).decide(&server.state(), server.steady());
-        let mut pause = next.map_or(IDLE_INTERVAL, |next| next.since(server.steady()));
+        let (expired, next) = Renewals::current(&server).decide(&server.state(), server.monotonic_now());
+        let mut pause = next.map_or(IDLE_INTERVAL, |next| next.since(server.monotonic_now()));
         for release in expired {
             if let Err(error) = server.propose(Command::VariableLockRelease(release)).await {
                 tracing::warn!(%error, "failed to release an expired lock; retrying");

@@ -15,16 +15,16 @@ use nomadd_state::{ClaimPhase, Command, CsiClaimTake, JobKey, ReleaseStep, alloc
 use tokio::sync::watch;
 
 use super::release::{self, ClaimKey};
-use super::{Attempt, commit, controller, csi, host, key_of, permanent, retryable, validate, with_secrets};
+use super::{VolumeResult, commit, controller, csi, host, key_of, permanent, retryable, validate, with_secrets};
 use crate::reschedule;
 use crate::server::Server;
 
 /// A node gets a response within this time, which is below the RPC timeout. The work continues, and the node retries.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the result of a finished claim is kept for the node's retry.
-const ANSWER_RETENTION: Duration = Duration::from_secs(90);
+const RESULT_RETENTION: Duration = Duration::from_secs(90);
 
-type Progress = watch::Receiver<Option<Attempt<VolumeClaimResponse>>>;
+type Progress = watch::Receiver<Option<VolumeResult<VolumeClaimResponse>>>;
 
 /// The claims in progress, by allocation and volume label.
 #[derive(Debug, Default)]
@@ -38,12 +38,12 @@ impl InFlight {
 
 /// Claims the volume of a `volume` block for an allocation of an authenticated node.
 pub(crate) async fn claim(server: &Server, node: NodeId, alloc_id: AllocationId, label: Text) -> VolumeClaimResponse {
-    let answer = join_or_start(server, node, alloc_id, label).await;
-    answer.unwrap_or_else(|error| VolumeClaimResponse { error: Some(error), ..VolumeClaimResponse::default() })
+    let result = join_or_start(server, node, alloc_id, label).await;
+    result.unwrap_or_else(|error| VolumeClaimResponse { error: Some(error), ..VolumeClaimResponse::default() })
 }
 
 /// Records that an authenticated node has unpublished a volume. The reconciler does the rest.
-pub(crate) async fn release(server: &Server, request: VolumeReleaseRequest) -> Attempt<u64> {
+pub(crate) async fn release(server: &Server, request: VolumeReleaseRequest) -> VolumeResult<u64> {
     let VolumeReleaseRequest { node_id, alloc_id, namespace, volume_id, secret: _ } = request;
     server.barrier().await.map_err(retryable)?;
     let state = server.state();
@@ -61,7 +61,7 @@ async fn join_or_start(
     node: NodeId,
     alloc_id: AllocationId,
     label: Text,
-) -> Attempt<VolumeClaimResponse> {
+) -> VolumeResult<VolumeClaimResponse> {
     // The node may have heard of the allocation from a server that applied it sooner.
     server.barrier().await.map_err(retryable)?;
     let (allocation, request) = find_request(server, node, alloc_id, &label)?;
@@ -71,25 +71,30 @@ async fn join_or_start(
         in_flight.retain(|_, progress| progress.has_changed().is_ok());
         in_flight.entry(key.clone()).or_insert_with(|| start(server, allocation, request)).clone()
     };
-    let finished = async { progress.wait_for(Option::is_some).await.ok().and_then(|answer| answer.clone()) };
-    let answer = tokio::time::timeout(ANSWER_TIMEOUT, finished)
+    let finished = async { progress.wait_for(Option::is_some).await.ok().and_then(|result| result.clone()) };
+    let result = tokio::time::timeout(RESPONSE_TIMEOUT, finished)
         .await
         .map_err(|_| retryable("waiting for the volume's plugin"))?;
     server.volumes().claims.lock().remove(&key);
-    let answer = answer.unwrap_or_else(|| Err(retryable("the leader has changed")))?;
+    let result = result.unwrap_or_else(|| Err(retryable("the leader has changed")))?;
     // The result may have been cached for the node's retry, and the claim may have been released meanwhile.
     let state = server.state();
     let is_taken = |volume: &CSIVolume| {
         let claim = state.csi_volume(&volume.namespace, &volume.id).and_then(|stored| stored.claim(alloc_id));
         claim.is_some_and(|claim| claim.state == ClaimPhase::Taken)
     };
-    if !answer.volume.as_ref().is_none_or(is_taken) {
+    if !result.volume.as_ref().is_none_or(is_taken) {
         return Err(retryable("the claim was released while the volume was being attached"));
     }
-    Ok(answer)
+    Ok(result)
 }
 
-fn find_request(server: &Server, node: NodeId, id: AllocationId, label: &str) -> Attempt<(Allocation, VolumeRequest)> {
+fn find_request(
+    server: &Server,
+    node: NodeId,
+    id: AllocationId,
+    label: &str,
+) -> VolumeResult<(Allocation, VolumeRequest)> {
     let state = server.state();
     let allocation = state.allocation(id).filter(|allocation| allocation.node_id == node);
     let allocation = allocation.ok_or_else(|| permanent(format!("this node has no allocation {id}")))?;
@@ -103,16 +108,16 @@ fn find_request(server: &Server, node: NodeId, id: AllocationId, label: &str) ->
 
 fn start(server: &Server, allocation: Allocation, request: VolumeRequest) -> Progress {
     let (sender, progress) = watch::channel(None);
-    let owned = server.clone();
+    let task_server = server.clone();
     server.leader_tasks().spawn(TaskKind::Request, async move {
         let source = request.source_for(allocation_index(&allocation));
-        let answer = if request.is_csi() {
-            claim_csi(&owned, &allocation, &request, source).await
+        let result = if request.is_csi() {
+            claim_csi(&task_server, &allocation, &request, source).await
         } else {
-            claim_host(&owned, &allocation, &request, source).await
+            claim_host(&task_server, &allocation, &request, source).await
         };
-        sender.send_replace(Some(answer));
-        let _collected = tokio::time::timeout(ANSWER_RETENTION, sender.closed()).await;
+        sender.send_replace(Some(result));
+        let _collected = tokio::time::timeout(RESULT_RETENTION, sender.closed()).await;
     });
     progress
 }
@@ -123,7 +128,7 @@ async fn claim_csi(
     allocation: &Allocation,
     request: &VolumeRequest,
     id: String,
-) -> Attempt<VolumeClaimResponse> {
+) -> VolumeResult<VolumeClaimResponse> {
     let namespace = &allocation.namespace;
     let _lock = server.volumes().csi_volumes.lock(key_of(namespace, &id)).await;
     if let Some(create) = request.create.as_ref().filter(|_| server.state().csi_volume(namespace, &id).is_none()) {
@@ -162,7 +167,7 @@ async fn claim_host(
     allocation: &Allocation,
     request: &VolumeRequest,
     name: String,
-) -> Attempt<VolumeClaimResponse> {
+) -> VolumeResult<VolumeClaimResponse> {
     let create = request.create.as_ref();
     let create =
         create.ok_or_else(|| permanent(format!("host volume {name:?} has no create block and needs no claim")))?;
@@ -187,7 +192,12 @@ async fn claim_host(
     Ok(VolumeClaimResponse { host_volume: Some(volume), ..VolumeClaimResponse::default() })
 }
 
-fn csi_definition(namespace: &str, id: &str, request: &VolumeRequest, create: &VolumeCreate) -> Attempt<CSIVolume> {
+fn csi_definition(
+    namespace: &str,
+    id: &str,
+    request: &VolumeRequest,
+    create: &VolumeCreate,
+) -> VolumeResult<CSIVolume> {
     Ok(CSIVolume {
         id: id.to_owned(),
         // A plugin returns the same storage for the same name, so equal IDs in two namespaces need different names. Names of
@@ -213,7 +223,7 @@ fn capability(request: &VolumeRequest) -> CSIVolumeCapability {
     }
 }
 
-fn capacity(text: &str) -> Attempt<i64> {
+fn capacity(text: &str) -> VolumeResult<i64> {
     parse_capacity(text).ok_or_else(|| permanent(format!("invalid capacity {text:?} in the create block")))
 }
 

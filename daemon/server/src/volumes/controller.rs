@@ -3,10 +3,10 @@
 use nomadd_model::{CSIControllerInfo, CSIPlugin, VolumeOperation, VolumeOutcome};
 use nomadd_state::State;
 
-use super::{Attempt, dispatch, permanent, retryable};
+use super::{VolumeResult, dispatch, permanent, retryable};
 use crate::server::Server;
 
-pub(super) fn find_plugin(state: &State, id: &str) -> Attempt<CSIPlugin> {
+pub(super) fn find_plugin(state: &State, id: &str) -> VolumeResult<CSIPlugin> {
     state.csi_plugins().remove(id).ok_or_else(|| retryable(format!("no CSI plugin named: {id} could be found")))
 }
 
@@ -17,7 +17,7 @@ pub(super) fn is_required(plugin: &CSIPlugin) -> bool {
 
 /// Runs an operation on the healthy controller with the lowest node ID. Operations that change attachments or existing volumes
 /// run one at a time per plugin, because many storage providers fail when they overlap.
-pub(super) async fn call(server: &Server, plugin: &str, operation: VolumeOperation) -> Attempt<VolumeOutcome> {
+pub(super) async fn call(server: &Server, plugin: &str, operation: VolumeOperation) -> VolumeResult<VolumeOutcome> {
     use VolumeOperation::{Attach, Create, Delete, Detach, Expand};
     let _lock = match operation {
         Attach { .. } | Create { .. } | Delete { .. } | Detach { .. } | Expand { .. } => {

@@ -8,7 +8,7 @@ use nomadd_state::{
 };
 
 use super::release::{self, ClaimKey};
-use super::{Attempt, Force, commit, controller, dispatch, key_of, permanent, retryable, validate, with_secrets};
+use super::{Force, VolumeResult, commit, controller, dispatch, key_of, permanent, retryable, validate, with_secrets};
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::keyring::{self, Owner};
@@ -67,14 +67,14 @@ pub async fn delete(
     id: &str,
     secrets: SecretMap,
 ) -> EndpointResult<u64> {
-    let (key, owned) = (key_of(namespace, id), server.clone());
+    let (key, task_server) = (key_of(namespace, id), server.clone());
     run_to_completion(server, async move {
-        let _lock = owned.volumes().csi_volumes.lock(key.clone()).await;
-        find(&owned.state(), &key.namespace, &key.id)?;
-        mark_deleting(&owned, &key, true).await?;
-        let deleted = finish_deletion(&owned, &key, secrets).await;
+        let _lock = task_server.volumes().csi_volumes.lock(key.clone()).await;
+        find(&task_server.state(), &key.namespace, &key.id)?;
+        mark_deleting(&task_server, &key, true).await?;
+        let deleted = finish_deletion(&task_server, &key, secrets).await;
         if deleted.is_err() {
-            mark_deleting(&owned, &key, false).await?;
+            mark_deleting(&task_server, &key, false).await?;
         }
         deleted.map_err(|error| {
             let advice =
@@ -103,12 +103,12 @@ pub async fn detach(
     let claims = claims.into_iter();
     let claims: Vec<_> =
         claims.map(|claim| ClaimKey { volume: key_of(namespace, id), alloc_id: claim.alloc_id }).collect();
-    let owned = server.clone();
+    let task_server = server.clone();
     run_to_completion(server, async move {
         for claim in claims {
-            release::on_request(&owned, &claim, force).await?;
+            release::on_request(&task_server, &claim, force).await?;
         }
-        Ok(owned.state().index())
+        Ok(task_server.state().index())
     })
     .await
 }
@@ -139,14 +139,14 @@ async fn define_all(
     }
     let volumes =
         volumes.into_iter().map(|volume| validate::csi(&server.state(), volume)).collect::<EndpointResult<Vec<_>>>()?;
-    let owned = server.clone();
+    let task_server = server.clone();
     run_to_completion(server, async move {
         let (mut index, mut views) = (0, Vec::new());
         for volume in volumes {
             let key = key_of(&volume.namespace, &volume.id);
-            let _lock = owned.volumes().csi_volumes.lock(key.clone()).await;
-            index = define(&owned, volume, origin).await?;
-            views.extend(read(&owned, &owned.state(), &key.namespace, &key.id)?);
+            let _lock = task_server.volumes().csi_volumes.lock(key.clone()).await;
+            index = define(&task_server, volume, origin).await?;
+            views.extend(read(&task_server, &task_server.state(), &key.namespace, &key.id)?);
         }
         Ok((index, views))
     })
@@ -154,7 +154,7 @@ async fn define_all(
 }
 
 /// Creates, registers or updates one checked volume. The caller holds its lock.
-pub(super) async fn define(server: &Server, mut volume: CSIVolume, origin: Origin) -> Attempt<u64> {
+pub(super) async fn define(server: &Server, mut volume: CSIVolume, origin: Origin) -> VolumeResult<u64> {
     let state = server.state();
     let old = state.csi_volume(&volume.namespace, &volume.id).cloned();
     let plugin = controller::find_plugin(&state, &volume.plugin_id)?;
@@ -202,7 +202,7 @@ pub(super) async fn define(server: &Server, mut volume: CSIVolume, origin: Origi
 }
 
 /// An update keeps the fields that the provider has set.
-fn inherit(volume: &mut CSIVolume, old: &CSIVolume) -> Attempt<()> {
+fn inherit(volume: &mut CSIVolume, old: &CSIVolume) -> VolumeResult<()> {
     if (1..old.capacity).contains(&volume.requested_capacity_max) {
         return Err(permanent(format!(
             "capacity_max ({} bytes) is less than the volume's capacity ({} bytes), and volumes cannot shrink",
@@ -227,7 +227,7 @@ fn needs_expansion(old: &CSIVolume, new: &CSIVolume) -> bool {
 
 /// Expands a volume, also on the nodes that have it published. The caller stores the capacity only if all of that succeeds, so
 /// repeating the request repeats every step.
-async fn expand(server: &Server, volume: &CSIVolume, old: &StoredCsiVolume) -> Attempt<i64> {
+async fn expand(server: &Server, volume: &CSIVolume, old: &StoredCsiVolume) -> VolumeResult<i64> {
     let expanded =
         controller::call(server, &volume.plugin_id, VolumeOperation::Expand { volume: volume.clone() }).await?;
     let volume = CSIVolume { capacity: expanded.capacity, ..volume.clone() };
@@ -240,13 +240,13 @@ async fn expand(server: &Server, volume: &CSIVolume, old: &StoredCsiVolume) -> A
     Ok(expanded.capacity)
 }
 
-pub(super) async fn mark_deleting(server: &Server, key: &JobKey, deleting: bool) -> Attempt<u64> {
+pub(super) async fn mark_deleting(server: &Server, key: &JobKey, deleting: bool) -> VolumeResult<u64> {
     let JobKey { namespace, id } = key.clone();
     commit(server, Command::CsiVolumeDeleting(CsiVolumeDeleting { namespace, id, deleting })).await
 }
 
 /// Deletes a volume that is marked, and does nothing to one that is not. The caller holds its lock.
-pub(super) async fn finish_deletion(server: &Server, key: &JobKey, secrets: SecretMap) -> Attempt<u64> {
+pub(super) async fn finish_deletion(server: &Server, key: &JobKey, secrets: SecretMap) -> VolumeResult<u64> {
     let state = server.state();
     let Some(stored) = state.csi_volume(&key.namespace, &key.id).filter(|stored| stored.deleting) else {
         return Ok(state.index());

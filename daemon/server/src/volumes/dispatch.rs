@@ -6,27 +6,27 @@ use nomadd_runtime::TaskKind;
 use tokio::sync::mpsc;
 
 use super::retryable;
-use crate::peers::within;
+use crate::peers::with_timeout;
 use crate::server::Server;
 use crate::streams::{OPERATION_TIMEOUT, OperationResult};
 
 /// Runs an operation on a node and waits for its result. Errors of the transport are retryable.
 pub(super) async fn run(server: &Server, node: NodeId, operation: VolumeOperation) -> OperationResult {
-    if server.streams().hears(node) {
+    if server.streams().is_live(node) {
         return run_here(server, node, operation).await;
     }
     match server.find_server_for_node(node).await {
-        Some(other) => {
-            within(OPERATION_TIMEOUT, relay(server, &other.address, node, operation)).await.unwrap_or_else(|error| {
+        Some(other) => with_timeout(OPERATION_TIMEOUT, relay(server, &other.address, node, operation))
+            .await
+            .unwrap_or_else(|error| {
                 Err(retryable(format!("node {} cannot be reached through {}: {error}", node.short(), other.name)))
-            })
-        }
+            }),
         None => run_here(server, node, operation).await,
     }
 }
 
 async fn run_here(server: &Server, node: NodeId, operation: VolumeOperation) -> OperationResult {
-    server.streams().operate(node, server.runtime().seeds.id(), operation).await
+    server.streams().run_operation(node, server.runtime().seeds.id(), operation).await
 }
 
 async fn relay(

@@ -9,7 +9,7 @@ use nomadd_scheduler::target::Target;
 use nomadd_state::{Command, HostVolumeDelete, HostVolumeDeleting, HostVolumeUpsert, JobKey, State, StickyClaimDelete};
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Attempt, Force, commit, dispatch, key_of, permanent, validate};
+use super::{Force, VolumeResult, commit, dispatch, key_of, permanent, validate};
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::operator::run_to_completion;
@@ -37,21 +37,21 @@ pub async fn register(server: &Server, _caller: &Caller, volume: HostVolume) -> 
 /// Deletes a volume that no allocation uses. With `force`, its record is removed even if its node cannot delete it.
 pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, id: &str, force: Force) -> EndpointResult<u64> {
     let volume = find(&server.state(), namespace, id)?;
-    let owned = server.clone();
+    let task_server = server.clone();
     run_to_completion(server, async move {
-        let _lock = lock(&owned, &volume).await;
+        let _lock = lock(&task_server, &volume).await;
         // A creation may have finished while this waited for the lock.
-        let volume = find(&owned.state(), &volume.namespace, &volume.id)?;
-        mark_deleting(&owned, &volume, true).await?;
-        if let Err(error) = delete_on_node(&owned, &volume).await
+        let volume = find(&task_server.state(), &volume.namespace, &volume.id)?;
+        mark_deleting(&task_server, &volume, true).await?;
+        if let Err(error) = delete_on_node(&task_server, &volume).await
             && force == Force::No
         {
-            mark_deleting(&owned, &volume, false).await?;
+            mark_deleting(&task_server, &volume, false).await?;
             return Err(EndpointError::refused(format!(
                 "{error}; to remove only the volume's record, repeat with -force"
             )));
         }
-        Ok(remove(&owned, &volume).await?)
+        Ok(remove(&task_server, &volume).await?)
     })
     .await
 }
@@ -66,7 +66,7 @@ pub async fn delete_claim(server: &Server, _caller: &Caller, namespace: &str, id
 }
 
 /// Returns the volume of a job's `create` block on a node, and creates it if it is missing.
-pub(super) async fn ensure(server: &Server, node: NodeId, volume: HostVolume) -> Attempt<HostVolume> {
+pub(super) async fn ensure(server: &Server, node: NodeId, volume: HostVolume) -> VolumeResult<HostVolume> {
     let volume = validate::host(&server.state(), to_create(volume)).map_err(permanent)?;
     let _lock = lock(server, &volume).await;
     let stored = server.state().host_volume_on(node, &volume.name).cloned();
@@ -88,7 +88,7 @@ pub(super) async fn ensure(server: &Server, node: NodeId, volume: HostVolume) ->
 }
 
 /// Finishes a deletion that an earlier leader marked. If the node fails, the volume stays and the operator can retry.
-pub(super) async fn resume_deletion(server: &Server, key: &JobKey) -> Attempt<()> {
+pub(super) async fn resume_deletion(server: &Server, key: &JobKey) -> VolumeResult<()> {
     let marked = || server.state().host_volume(&key.namespace, &key.id).filter(|stored| stored.deleting).cloned();
     let Some(stored) = marked() else { return Ok(()) };
     let _lock = lock(server, &stored.volume).await;
@@ -112,16 +112,16 @@ async fn define(server: &Server, volume: HostVolume) -> EndpointResult<(u64, Hos
     let state = server.state();
     let mut volume = validate::host(&state, volume)?;
     if volume.id.is_empty() {
-        volume.node_id = place(&state, &volume)?.to_string();
+        volume.node_id = select_node(&state, &volume)?.to_string();
     } else {
         let old = find(&state, &volume.namespace, &volume.id)?;
         inherit(&mut volume, &old)?;
     }
     drop(state);
-    let owned = server.clone();
+    let task_server = server.clone();
     run_to_completion(server, async move {
-        let _lock = lock(&owned, &volume).await;
-        Ok(provision(&owned, volume).await?)
+        let _lock = lock(&task_server, &volume).await;
+        Ok(provision(&task_server, volume).await?)
     })
     .await
 }
@@ -147,7 +147,7 @@ fn inherit(volume: &mut HostVolume, old: &HostVolume) -> EndpointResult<()> {
 }
 
 /// The first node that is ready, has the plugin, meets pool and constraints, and has no volume of that name.
-fn place(state: &State, volume: &HostVolume) -> EndpointResult<NodeId> {
+fn select_node(state: &State, volume: &HostVolume) -> EndpointResult<NodeId> {
     let is_named = |node: &Node| volume.node_id.is_empty() || volume.node_id == node.id.to_string();
     let (mut existing, mut infeasible) = (0, 0);
     for node in state.nodes().filter(|node| is_named(node)) {
@@ -177,9 +177,9 @@ fn place(state: &State, volume: &HostVolume) -> EndpointResult<NodeId> {
 fn is_feasible(node: &Node, volume: &HostVolume) -> bool {
     let id = node.id.to_string();
     let plugin = format!("plugins.host_volume.{}.version", volume.plugin_id);
-    let takes_work = !node.drain && node.scheduling_eligibility == nomadd_model::Eligibility::Eligible;
+    let is_schedulable = !node.drain && node.scheduling_eligibility == nomadd_model::Eligibility::Eligible;
     node.status == NodeStatus::Ready
-        && (takes_work || volume.node_id == id)
+        && (is_schedulable || volume.node_id == id)
         && node.has_feature(Feature::DynamicHostVolumes)
         && (volume.plugin_id.is_empty() || node.attributes.contains_key(plugin.as_str()))
         && (matches!(volume.node_pool.as_str(), "" | "all") || *node.node_pool == *volume.node_pool)
@@ -195,7 +195,7 @@ fn is_unfinished(stored: &HostVolume, request: &HostVolume) -> bool {
 }
 
 /// Stores a volume, creates it on its node, and stores the result. The caller holds its lock.
-async fn provision(server: &Server, mut volume: HostVolume) -> Attempt<(u64, HostVolume)> {
+async fn provision(server: &Server, mut volume: HostVolume) -> VolumeResult<(u64, HostVolume)> {
     let state = server.state();
     let node = node_of(&state, &volume)?;
     let (node_id, is_new) = (node.id, volume.id.is_empty());
@@ -219,7 +219,7 @@ async fn provision(server: &Server, mut volume: HostVolume) -> Attempt<(u64, Hos
     }
     match dispatch::run(server, node_id, operation_for(&volume)).await {
         Ok(_) if volume.plugin_id.is_empty() => {}
-        Ok(made) => (volume.host_path, volume.capacity_bytes) = (made.host_path, made.capacity),
+        Ok(created) => (volume.host_path, volume.capacity_bytes) = (created.host_path, created.capacity),
         Err(error) => {
             // After a retryable error the node may have made the volume, so its record stays.
             if earlier.is_none()
@@ -249,12 +249,12 @@ fn operation_for(volume: &HostVolume) -> VolumeOperation {
     }
 }
 
-async fn delete_on_node(server: &Server, volume: &HostVolume) -> Attempt<()> {
+async fn delete_on_node(server: &Server, volume: &HostVolume) -> VolumeResult<()> {
     let node = node_of(&server.state(), volume)?.id;
     dispatch::run(server, node, VolumeOperation::HostDelete { volume: volume.clone() }).await.map(drop)
 }
 
-fn node_of<'a>(state: &'a State, volume: &HostVolume) -> Attempt<&'a Node> {
+fn node_of<'a>(state: &'a State, volume: &HostVolume) -> VolumeResult<&'a Node> {
     match volume.node_id.parse().ok().and_then(|id| state.node(id)) {
         Some(node) if node.status == NodeStatus::Down => Err(permanent(format!("node {} is down", node.id))),
         Some(node) => Ok(node),
@@ -271,16 +271,16 @@ async fn lock(server: &Server, volume: &HostVolume) -> OwnedMutexGuard<()> {
     server.volumes().host_volumes.lock((key_of(&volume.namespace, &volume.name), volume.node_id.clone())).await
 }
 
-async fn upsert(server: &Server, volume: HostVolume, check_index: Option<u64>) -> Attempt<u64> {
+async fn upsert(server: &Server, volume: HostVolume, check_index: Option<u64>) -> VolumeResult<u64> {
     commit(server, Command::HostVolumeUpsert(HostVolumeUpsert { volume, check_index })).await
 }
 
-async fn mark_deleting(server: &Server, volume: &HostVolume, deleting: bool) -> Attempt<u64> {
+async fn mark_deleting(server: &Server, volume: &HostVolume, deleting: bool) -> VolumeResult<u64> {
     let JobKey { namespace, id } = key_of(&volume.namespace, &volume.id);
     commit(server, Command::HostVolumeDeleting(HostVolumeDeleting { namespace, id, deleting })).await
 }
 
-async fn remove(server: &Server, volume: &HostVolume) -> Attempt<u64> {
+async fn remove(server: &Server, volume: &HostVolume) -> VolumeResult<u64> {
     let JobKey { namespace, id } = key_of(&volume.namespace, &volume.id);
     commit(server, Command::HostVolumeDelete(HostVolumeDelete { namespace, id })).await
 }

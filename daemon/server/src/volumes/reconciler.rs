@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::release::{self, ClaimKey};
-use super::{Attempt, csi, host, key_of};
+use super::{VolumeResult, csi, host, key_of};
 use crate::server::Server;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
@@ -99,7 +99,7 @@ async fn perform(server: Server, work: Work, finished: mpsc::Sender<Work>) {
     let _loop_ended = finished.send(work).await;
 }
 
-async fn attempt(server: &Server, work: &Work) -> Attempt<()> {
+async fn attempt(server: &Server, work: &Work) -> VolumeResult<()> {
     match work {
         Work::Release(claim) => release::advance(server, claim).await.map(drop),
         Work::DeleteCsiVolume(key) => {

@@ -4,7 +4,7 @@
 use nomadd_model::{AllocationId, CSIVolume, VolumeOperation, VolumeUsage};
 use nomadd_state::{Command, CsiClaimRelease, JobKey, ReleaseAction, ReleaseStep, StoredClaim};
 
-use super::{Attempt, Force, commit, controller, dispatch, permanent, with_secrets};
+use super::{Force, VolumeResult, commit, controller, dispatch, permanent, with_secrets};
 use crate::server::Server;
 
 /// The longest error text that a claim stores, in characters.
@@ -30,7 +30,7 @@ pub(super) fn usage_of(claim: &StoredClaim, volume: &CSIVolume) -> VolumeUsage {
 }
 
 /// Takes every step that is possible now. Returns what the claim waits for, or `None` when it is gone.
-pub(super) async fn advance(server: &Server, key: &ClaimKey) -> Attempt<Option<ReleaseAction>> {
+pub(super) async fn advance(server: &Server, key: &ClaimKey) -> VolumeResult<Option<ReleaseAction>> {
     for _ in 0..MAX_STEPS {
         // A claim on the same node must not be attached between the decision to detach and the detach.
         let lock = server.volumes().csi_volumes.lock(key.volume.clone()).await;
@@ -65,7 +65,7 @@ pub(super) async fn advance(server: &Server, key: &ClaimKey) -> Attempt<Option<R
 }
 
 /// Releases a claim for `volume detach`, or returns the reason why it cannot.
-pub(super) async fn on_request(server: &Server, key: &ClaimKey, force: Force) -> Attempt<()> {
+pub(super) async fn on_request(server: &Server, key: &ClaimKey, force: Force) -> VolumeResult<()> {
     let alloc = key.alloc_id.short();
     let outcome = match advance(server, key).await {
         Ok(None) => return Ok(()),
@@ -103,7 +103,7 @@ pub(super) async fn record(
     claim_index: u64,
     step: ReleaseStep,
     error: &str,
-) -> Attempt<u64> {
+) -> VolumeResult<u64> {
     let JobKey { namespace, id: volume_id } = key.volume.clone();
     let release = CsiClaimRelease {
         namespace,
@@ -116,7 +116,7 @@ pub(super) async fn record(
     commit(server, Command::CsiClaimRelease(release)).await
 }
 
-async fn unpublish(server: &Server, claim: &StoredClaim, volume: Attempt<CSIVolume>) -> Attempt<ReleaseStep> {
+async fn unpublish(server: &Server, claim: &StoredClaim, volume: VolumeResult<CSIVolume>) -> VolumeResult<ReleaseStep> {
     let volume = volume?;
     let operation =
         VolumeOperation::NodeUnpublish { alloc_id: claim.alloc_id, usage: usage_of(claim, &volume), volume };
@@ -124,7 +124,7 @@ async fn unpublish(server: &Server, claim: &StoredClaim, volume: Attempt<CSIVolu
     Ok(ReleaseStep::NodeUnpublished)
 }
 
-async fn detach(server: &Server, claim: &StoredClaim, volume: Attempt<CSIVolume>) -> Attempt<ReleaseStep> {
+async fn detach(server: &Server, claim: &StoredClaim, volume: VolumeResult<CSIVolume>) -> VolumeResult<ReleaseStep> {
     let volume = volume?;
     // A deposed leader must not detach a volume that its successor has attached again.
     server.barrier().await.map_err(super::retryable)?;

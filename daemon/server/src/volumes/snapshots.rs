@@ -49,10 +49,10 @@ pub async fn create(
     for snapshot in prepared {
         let CSISnapshot { name, plugin_id, source_volume_id, .. } = snapshot.clone();
         let outcome = controller::call(server, &plugin_id, VolumeOperation::CreateSnapshot { snapshot }).await?;
-        snapshots.extend(outcome.snapshots.into_iter().map(|made| CSISnapshot {
+        snapshots.extend(outcome.snapshots.into_iter().map(|created| CSISnapshot {
             name: name.clone(),
             source_volume_id: source_volume_id.clone(),
-            ..public(made, &plugin_id)
+            ..without_secrets(created, &plugin_id)
         }));
     }
     Ok(CSISnapshots { snapshots, next_token: String::new() })
@@ -84,7 +84,7 @@ pub async fn list(
         next_token: next_token.to_owned(),
     };
     let outcome = controller::call(server, plugin_id, operation).await?;
-    let snapshots = outcome.snapshots.into_iter().map(|snapshot| public(snapshot, plugin_id)).collect();
+    let snapshots = outcome.snapshots.into_iter().map(|snapshot| without_secrets(snapshot, plugin_id)).collect();
     Ok(CSISnapshots { snapshots, next_token: outcome.next_token })
 }
 
@@ -112,6 +112,6 @@ fn require_plugin(plugin_id: &str) -> EndpointResult<String> {
     Ok(plugin_id.to_owned())
 }
 
-fn public(snapshot: CSISnapshot, plugin_id: &str) -> CSISnapshot {
+fn without_secrets(snapshot: CSISnapshot, plugin_id: &str) -> CSISnapshot {
     CSISnapshot { plugin_id: plugin_id.to_owned(), secrets: SecretMap::default(), ..snapshot }
 }

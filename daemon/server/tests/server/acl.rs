@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{Behaviour, FakeNode, Host, job};
 
-pub async fn secured() -> Host {
+pub async fn start_with_acls() -> Host {
     let host = Host::start(|config| {
         config.acl.enabled = true;
         config.acl.min_token_ttl = nomadd_model::Duration::from_millis(10);
@@ -35,7 +35,7 @@ pub async fn token_with(host: &Host, name: &str, rules: &str) -> AclToken {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bootstrap_works_once_and_again_with_the_reset_file() {
-    let host = secured().await;
+    let host = start_with_acls().await;
     let bootstrap = || acl::bootstrap(&host.server, BootstrapRequest::default());
     let (index, first) = bootstrap().await.unwrap();
     assert!(host.server.resolve_token(&first.secret_id).management);
@@ -65,7 +65,7 @@ async fn writes_are_refused_without_acls_and_outside_the_authoritative_region() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_objects_are_refused_with_their_reason() {
-    let host = secured().await;
+    let host = start_with_acls().await;
     let server = &host.server;
     let old = token_with(&host, "p", "node { policy = \"read\" }").await;
     let refused = acl::put_token(server, object(json!({"Type": "client"}))).await.unwrap_err();
@@ -98,7 +98,7 @@ async fn invalid_objects_are_refused_with_their_reason() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_fields_are_reported_as_nomad_reports_them() {
-    let host = secured().await;
+    let host = start_with_acls().await;
     let login = acl::login(&host.server, object(json!({}))).await.unwrap_err().message;
     assert_eq!(
         login,
@@ -111,7 +111,7 @@ async fn missing_fields_are_reported_as_nomad_reports_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscriber_follows_a_token_through_its_role_to_its_deletion() {
-    let host = secured().await;
+    let host = start_with_acls().await;
     let server = &host.server;
     token_with(&host, "p", "node { policy = \"read\" }").await;
     let new_role = || acl::put_role(server, object(json!({"Name": "ops", "Policies": [{"Name": "p"}]})));
@@ -129,7 +129,7 @@ async fn a_subscriber_follows_a_token_through_its_role_to_its_deletion() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expired_token_is_refused_and_then_collected() {
-    let host = secured().await;
+    let host = start_with_acls().await;
     let server = &host.server;
     let token = |ttl: &str| acl::put_token(server, object(json!({"Type": "management", "ExpirationTTL": ttl})));
     let (short, long) = (token("20ms").await.unwrap().1, token("1h").await.unwrap().1);
@@ -142,7 +142,7 @@ async fn an_expired_token_is_refused_and_then_collected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_one_time_token_is_exchanged_once() {
-    let host = secured().await;
+    let host = start_with_acls().await;
     let token = token_with(&host, "p", "node { policy = \"read\" }").await;
     let (_, one_time) = acl::create_one_time_token(&host.server, &token.accessor_id).await.unwrap();
     assert!(host.server.resolve_token(&one_time.one_time_secret_id).refusal.is_some());
@@ -161,7 +161,7 @@ async fn every_method_of_nodes_needs_the_secret_of_the_node() {
         node: nomadd_model::Node,
         secret: NodeSecret,
     }
-    let host = secured().await;
+    let host = start_with_acls().await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let request =
         encode(&Request { node_id: node.id, node: crate::harness::node(1), secret: NodeSecret([2; 16]) }).unwrap();
@@ -201,7 +201,7 @@ async fn only_a_management_token_registers_while_registrations_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replication_needs_a_management_token() {
-    let host = secured().await;
+    let host = start_with_acls().await;
     let client = token_with(&host, "p", "operator { policy = \"write\" }").await;
     for token in [Redacted::default(), client.secret_id] {
         let request = encode(&AclReplicateRequest { token }).unwrap();

@@ -28,7 +28,7 @@ async fn a_broken_version_is_reverted_once_and_keeps_its_source() {
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     deploy(&host, "good", 0).await;
     host.until("a stable version", |state| state.job("default", "web")?.stable.then_some(())).await;
-    node.behave(Behaviour::Fail);
+    node.set_behaviour(Behaviour::Fail);
     deploy(&host, "bad", 1).await;
     let failure = |version| {
         host.until("a failure", move |state| {

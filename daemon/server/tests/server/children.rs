@@ -66,9 +66,9 @@ async fn simultaneous_dispatches_with_one_token_make_one_child_until_it_is_colle
     };
     let (mut ids, mut evaluations) = (BTreeSet::new(), 0);
     for pending in ["once"; 16].map(dispatch) {
-        let (_, answer) = pending.await.unwrap().unwrap();
-        evaluations += usize::from(answer.eval_id.is_some());
-        ids.insert(answer.dispatched_job_id);
+        let (_, response) = pending.await.unwrap().unwrap();
+        evaluations += usize::from(response.eval_id.is_some());
+        ids.insert(response.dispatched_job_id);
     }
     assert_eq!((ids.len(), evaluations), (1, 1));
 

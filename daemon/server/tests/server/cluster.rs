@@ -12,10 +12,10 @@ use nomadd_server::keyring::{self, Rotation};
 use nomadd_server::{Caller, operator};
 
 use crate::harness::Host;
-use crate::root_keys::{SECRET, backed_up};
+use crate::root_keys::{SECRET, host_with_snapshot};
 use crate::storage::{Attach, StorageNode};
 use crate::variables::{put, value};
-use crate::volumes::{claimed, freed};
+use crate::volumes::{register_and_claim, wait_for_no_claims};
 
 #[derive(Debug, Default)]
 struct Mesh(Mutex<BTreeMap<String, Arc<dyn Connection>>>);
@@ -65,7 +65,7 @@ async fn readable_everywhere(hosts: &[Host], path: &str, expected: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_and_its_keys_bring_a_variable_to_new_servers() {
-    let ((old, snapshot), caller) = (backed_up().await, &Caller::anonymous());
+    let ((old, snapshot), caller) = (host_with_snapshot().await, &Caller::anonymous());
     let hosts = start().await;
     let leader = &hosts[0].server;
     keyring::import(leader, caller, keyring::export(&old.server, caller).unwrap()).await.unwrap();
@@ -86,7 +86,7 @@ async fn a_backup_and_its_keys_bring_a_variable_to_new_servers() {
 async fn a_node_on_a_follower_is_reached_and_the_next_leader_finishes_its_release() {
     let hosts = start().await;
     let node = StorageNode::start(&hosts[1], 1, Attach::Yes).await;
-    let id = claimed(&hosts[0], &node).await;
+    let id = register_and_claim(&hosts[0], &node).await;
     node.fail(Some(("detach", true)));
     node.end(id, ClientStatus::Complete).await;
     hosts[0]
@@ -94,6 +94,6 @@ async fn a_node_on_a_follower_is_reached_and_the_next_leader_finishes_its_releas
         .await;
     hosts[0].server.raft().transfer(Some(hosts[2].server.raft().id())).await.unwrap();
     node.fail(None);
-    freed(&hosts[2]).await;
+    wait_for_no_claims(&hosts[2]).await;
     assert_eq!(node.take_operations()[1..4], ["attach host1", "unpublish", "detach host1"]);
 }

@@ -16,8 +16,8 @@ async fn drain(host: &Host, id: NodeId, seconds: i64) {
     let spec = DrainSpec { deadline: Duration::from_secs(seconds), ..DrainSpec::default() };
     let meta = [("message".to_owned(), "new kernel".to_owned())].into();
     let request = NodeUpdateDrainRequest { drain_spec: Some(spec), meta, ..NodeUpdateDrainRequest::default() };
-    let (index, answer) = nodes::drain(&host.server, &Caller::anonymous(), id, request).await.unwrap();
-    assert_eq!(answer.node_modify_index, index);
+    let (index, response) = nodes::drain(&host.server, &Caller::anonymous(), id, request).await.unwrap();
+    assert_eq!(response.node_modify_index, index);
 }
 
 async fn cancel(host: &Host, id: NodeId, mark_eligible: bool) {
@@ -34,7 +34,7 @@ async fn drained(host: &Host, id: NodeId) -> Node {
     host.until("the node is drained", over).await
 }
 
-fn told(node: &Node) -> Vec<&str> {
+fn drain_events(node: &Node) -> Vec<&str> {
     node.events.iter().filter(|event| event.subsystem == "Drain").map(|event| event.message.as_str()).collect()
 }
 
@@ -57,13 +57,13 @@ async fn allocations_of_a_drained_node_migrate_to_another_node() {
     drain(&host, first.id, HOUR).await;
     let node = drained(&host, first.id).await;
     assert_eq!((node.drain, node.scheduling_eligibility), (false, Eligibility::Ineligible));
-    assert_eq!(told(&node), ["Node drain strategy set", "Node drain complete"]);
+    assert_eq!(drain_events(&node), ["Node drain strategy set", "Node drain complete"]);
     let last = node.last_drain.unwrap();
     assert_eq!((last.status.as_str(), last.meta["message"].as_str()), ("complete", "new kernel"));
     host.until("all run on the other node", |state| {
         let live = live(state, "web");
-        let there = live.len() == 5 && live.iter().all(|found| found.node_id == second.id);
-        (there && running(state, "web") == 5).then_some(())
+        let all_moved = live.len() == 5 && live.iter().all(|found| found.node_id == second.id);
+        (all_moved && running(state, "web") == 5).then_some(())
     })
     .await;
     let state = host.server.state();
@@ -120,7 +120,7 @@ async fn a_deadline_is_noticed_soon_after_the_clock_is_corrected() {
     host.register(job("sums", |job| job["Type"] = "batch".into())).await;
     host.until("it runs", |state| (running(state, "sums") == 1).then_some(())).await;
     drain(&host, only.id, 30).await;
-    host.misset_clock(std::time::Duration::from_secs(40)).await;
+    host.set_clock_back_for(std::time::Duration::from_secs(40)).await;
     drained(&host, only.id).await;
 }
 
@@ -131,12 +131,12 @@ async fn a_drain_can_be_changed_and_cancelled() {
     host.register(job("sums", |job| job["Type"] = "batch".into())).await;
     host.until("it runs", |state| (running(state, "sums") == 1).then_some(())).await;
     drain(&host, only.id, HOUR).await;
-    let begun = host.server.state().node(only.id).unwrap().drain_strategy.clone().unwrap();
+    let original = host.server.state().node(only.id).unwrap().drain_strategy.clone().unwrap();
     drain(&host, only.id, 2 * HOUR).await;
     let state = host.server.state();
     let changed = state.node(only.id).unwrap().drain_strategy.clone().unwrap();
-    assert_eq!((changed.started_at, changed.deadline), (begun.started_at, Duration::from_secs(2 * HOUR)));
-    assert!(changed.force_deadline > begun.force_deadline);
+    assert_eq!((changed.started_at, changed.deadline), (original.started_at, Duration::from_secs(2 * HOUR)));
+    assert!(changed.force_deadline > original.force_deadline);
     let refused = nodes::set_eligibility(&host.server, &Caller::anonymous(), only.id, "eligible").await;
     assert!(refused.is_err(), "a node that is drained cannot be made eligible");
     cancel(&host, only.id, false).await;
@@ -145,11 +145,11 @@ async fn a_drain_can_be_changed_and_cancelled() {
     assert_eq!((node.drain, node.scheduling_eligibility), (false, Eligibility::Ineligible));
     let last = node.last_drain.as_ref().unwrap();
     assert_eq!((last.status.as_str(), last.meta.len()), ("canceled", 1));
-    assert_eq!(told(node), ["Node drain strategy set", "Node drain strategy updated", "Node drain disabled"]);
+    assert_eq!(drain_events(node), ["Node drain strategy set", "Node drain strategy updated", "Node drain disabled"]);
     cancel(&host, only.id, true).await;
     let state = host.server.state();
     let node = state.node(only.id).unwrap();
-    assert_eq!((node.scheduling_eligibility, told(node).len()), (Eligibility::Eligible, 3));
+    assert_eq!((node.scheduling_eligibility, drain_events(node).len()), (Eligibility::Eligible, 3));
     assert_eq!(running(&state, "sums"), 1);
 }
 

@@ -19,10 +19,10 @@ const FIRST: &str = "10.0.0.1:4646";
 const SECOND: &str = "10.0.0.2:4646";
 
 /// The node on a host with this address and its own MAC address.
-fn at(address: &str) -> Node {
+fn node_at(address: &str) -> Node {
     let mut node = Node { http_addr: address.to_owned(), ..node(1) };
-    let card = NodeNetworkResource { mac_address: format!("card of {address}"), ..NodeNetworkResource::default() };
-    node.node_resources.node_networks = vec![card];
+    let interface = NodeNetworkResource { mac_address: format!("card of {address}"), ..NodeNetworkResource::default() };
+    node.node_resources.node_networks = vec![interface];
     node
 }
 
@@ -40,19 +40,19 @@ async fn next(updates: &mut Updates) -> Option<NodeAllocations> {
 async fn a_duplicate_is_rejected_while_the_node_is_connected_and_a_moved_node_is_not() {
     let host = Host::start(|_| ()).await;
     let fake = FakeNode::start(&host, 1, Behaviour::Run).await;
-    fake.register(at(FIRST)).await;
-    let surface = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
+    fake.register(node_at(FIRST)).await;
+    let connection = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
     let control = encode(&NodeControlRequest { node_id: fake.id, secret: fake.secret }).unwrap();
-    let stream = surface.subscribe(Method::NodeControl, control).await.unwrap();
+    let stream = connection.subscribe(Method::NodeControl, control).await.unwrap();
 
-    let copy = NodeRegisterRequest { node: at(SECOND), secret: fake.secret };
-    let answer = call::<_, NodeRegisterResponse>(&surface, Method::NodeRegister, &copy).await;
-    let reason = answer.unwrap_err().to_string();
+    let copy = NodeRegisterRequest { node: node_at(SECOND), secret: fake.secret };
+    let response = call::<_, NodeRegisterResponse>(&connection, Method::NodeRegister, &copy).await;
+    let reason = response.unwrap_err().to_string();
     for part in ["refused", FIRST, SECOND, "copied", "DATA_DIR/client/node"] {
         assert!(reason.contains(part), "{reason}");
     }
     assert_eq!(host.server.state().node(fake.id).unwrap().http_addr, FIRST);
-    fake.register(at(FIRST)).await;
+    fake.register(node_at(FIRST)).await;
 
     drop(stream);
     let gone = async {
@@ -61,7 +61,7 @@ async fn a_duplicate_is_rejected_while_the_node_is_connected_and_a_moved_node_is
         }
     };
     tokio::time::timeout(TIMEOUT, gone).await.unwrap();
-    fake.register(at(SECOND)).await;
+    fake.register(node_at(SECOND)).await;
     assert_eq!(host.server.state().node(fake.id).unwrap().http_addr, SECOND);
 }
 
@@ -69,13 +69,13 @@ async fn a_duplicate_is_rejected_while_the_node_is_connected_and_a_moved_node_is
 async fn an_agent_is_given_nothing_to_run_once_another_is_the_node() {
     let host = Host::start(|_| ()).await;
     let fake = FakeNode::start(&host, 1, Behaviour::Run).await;
-    fake.register(at(FIRST)).await;
+    fake.register(node_at(FIRST)).await;
     let mut before = subscribe(&host, &fake, FIRST).await.unwrap();
     assert!(next(&mut before).await.unwrap().full);
 
-    fake.register(at(SECOND)).await;
+    fake.register(node_at(SECOND)).await;
     host.register(job("web", |_| ())).await;
-    assert_eq!(next(&mut before).await, None, "the stream ends without a word of the job");
+    assert_eq!(next(&mut before).await, None, "the stream ends without sending the job");
     host.until("the job runs", |state| (running(state, "web") == 1).then_some(())).await;
     let refused = subscribe(&host, &fake, FIRST).await;
     assert!(matches!(refused, Err(RpcError::Refused(_))), "{refused:?}");
@@ -87,17 +87,17 @@ async fn an_agent_is_given_nothing_to_run_once_another_is_the_node() {
 async fn a_node_with_another_address_in_a_restored_state_must_reregister() {
     let host = Host::start(|_| ()).await;
     let fake = FakeNode::start(&host, 1, Behaviour::Run).await;
-    fake.register(at(FIRST)).await;
+    fake.register(node_at(FIRST)).await;
     let (caller, path) = (Caller::anonymous(), host.directory().join("snapshot"));
     operator::save_snapshot(&host.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
-    fake.register(at(SECOND)).await;
+    fake.register(node_at(SECOND)).await;
     let mut updates = subscribe(&host, &fake, SECOND).await.unwrap();
     assert!(next(&mut updates).await.unwrap().full);
 
     operator::restore_snapshot(&host.server, &caller, std::fs::File::open(&path).unwrap()).await.unwrap();
-    assert_eq!(next(&mut updates).await, None, "the stream ends although there are no news");
+    assert_eq!(next(&mut updates).await, None, "the stream ends even without changes");
     let refused = subscribe(&host, &fake, SECOND).await;
     assert!(matches!(refused, Err(RpcError::Refused(_))), "{refused:?}");
-    fake.register(at(SECOND)).await;
+    fake.register(node_at(SECOND)).await;
     subscribe(&host, &fake, SECOND).await.unwrap();
 }

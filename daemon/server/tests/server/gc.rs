@@ -22,9 +22,9 @@ async fn garbage_collection_takes_stopped_jobs_whole_and_leaves_the_others() {
     .await;
     jobs::deregister(&host.server, &caller, "default", "dead", StopOptions::default()).await.unwrap();
     host.until("a dead job without open evaluations", |state| {
-        let quiet = state.evaluations().all(|found| found.status.is_terminal())
+        let is_settled = state.evaluations().all(|found| found.status.is_terminal())
             && state.allocations_by_job("default", "dead").all(|found| found.client_status.is_terminal());
-        (quiet && state.job("default", "dead")?.status == JobStatus::Dead).then_some(())
+        (is_settled && state.job("default", "dead")?.status == JobStatus::Dead).then_some(())
     })
     .await;
     system::collect_garbage(&host.server, &caller).await.unwrap();
@@ -44,20 +44,23 @@ async fn sysbatch_results_survive_garbage_collection() {
     let host = Host::start(|_| ()).await;
     let caller = Caller::anonymous();
     let _done = FakeNode::start(&host, 1, Behaviour::Complete).await;
-    let _works = FakeNode::start(&host, 2, Behaviour::Run).await;
-    let made = host.register(job("wipe", |job| job["Type"] = "sysbatch".into())).await;
+    let _running = FakeNode::start(&host, 2, Behaviour::Run).await;
+    let registered = host.register(job("wipe", |job| job["Type"] = "sysbatch".into())).await;
     let status = |state: &nomadd_state::State, wanted| {
         state.allocations_by_job("default", "wipe").find(|found| found.client_status == wanted).map(|found| found.id)
     };
     host.until("one has ended and one runs", |state| {
-        state.evaluation(made.eval_id)?.status.is_terminal().then_some(())?;
+        state.evaluation(registered.eval_id)?.status.is_terminal().then_some(())?;
         status(state, ClientStatus::Running).and(status(state, ClientStatus::Complete))
     })
     .await;
     system::collect_garbage(&host.server, &caller).await.unwrap();
     let (_, again) =
         jobs::evaluate(&host.server, &caller, "default", "wipe", nomadd_model::EvalOptions::default()).await.unwrap();
-    host.until("it was looked at", |state| state.evaluation(again.eval_id)?.status.is_terminal().then_some(())).await;
+    host.until("the evaluation is processed", |state| {
+        state.evaluation(again.eval_id)?.status.is_terminal().then_some(())
+    })
+    .await;
     let state = host.server.state();
     assert!(status(&state, ClientStatus::Complete).is_some());
     assert_eq!(state.allocations_by_job("default", "wipe").count(), 2);
@@ -67,9 +70,9 @@ async fn sysbatch_results_survive_garbage_collection() {
 async fn evaluations_are_deleted_only_while_the_broker_is_paused() {
     let host = Host::start(|_| ()).await;
     let caller = Caller::anonymous();
-    let made = host.register(job("web", |_| ())).await;
-    host.until("it is done", |state| state.evaluation(made.eval_id)?.status.is_terminal().then_some(())).await;
-    let error = evaluations::delete(&host.server, &caller, &[made.eval_id]).await.unwrap_err();
+    let registered = host.register(job("web", |_| ())).await;
+    host.until("it is done", |state| state.evaluation(registered.eval_id)?.status.is_terminal().then_some(())).await;
+    let error = evaluations::delete(&host.server, &caller, &[registered.eval_id]).await.unwrap_err();
     assert_eq!(error.message, "eval broker is enabled; eval broker must be paused to delete evals");
     let mut config = host.server.state().scheduler_configuration().clone();
     config.pause_eval_broker = true;
@@ -79,11 +82,14 @@ async fn evaluations_are_deleted_only_while_the_broker_is_paused() {
     let (_, set) =
         operator::set_scheduler_configuration(&host.server, &caller, config.clone(), Some(index)).await.unwrap();
     assert!(set);
-    evaluations::delete(&host.server, &caller, &[made.eval_id]).await.unwrap();
-    assert!(host.server.state().evaluation(made.eval_id).is_none());
-    let waits = host.register(job("waits", |_| ())).await;
+    evaluations::delete(&host.server, &caller, &[registered.eval_id]).await.unwrap();
+    assert!(host.server.state().evaluation(registered.eval_id).is_none());
+    let pending = host.register(job("waits", |_| ())).await;
     assert_eq!(host.server.queue_stats().broker.in_flight, 0);
     config.pause_eval_broker = false;
     operator::set_scheduler_configuration(&host.server, &caller, config, None).await.unwrap();
-    host.until("it goes on", |state| state.evaluation(waits.eval_id)?.status.is_terminal().then_some(())).await;
+    host.until("the evaluation is processed", |state| {
+        state.evaluation(pending.eval_id)?.status.is_terminal().then_some(())
+    })
+    .await;
 }

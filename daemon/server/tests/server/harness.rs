@@ -49,7 +49,7 @@ impl Host {
     pub async fn simulated() -> Self {
         let runtime = Runtime::simulated(1);
         runtime.clock.set(nomadd_runtime::Clock::system().now());
-        runtime.tasks.spawn(TaskKind::Background, pass_time(runtime.clock.clone()));
+        runtime.tasks.spawn(TaskKind::Background, advance_clock(runtime.clock.clone()));
         Self::open_in(runtime, tempfile::tempdir().unwrap(), |_| ()).await
     }
 
@@ -91,7 +91,7 @@ impl Host {
     }
 
     /// Steps a simulated host's clock back by an hour, and corrects it after `wrong_for`.
-    pub async fn misset_clock(&self, wrong_for: Duration) {
+    pub async fn set_clock_back_for(&self, wrong_for: Duration) {
         let (clock, hour) = (&self.runtime.clock, 3600);
         // By then every loop has read the clock.
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -139,7 +139,7 @@ impl Host {
                 for found in state.deployments() {
                     eprintln!("deployment {found:?}");
                 }
-                panic!("waited in vain for: {what}; {:?}", self.server.queue_stats());
+                panic!("timed out waiting for: {what}; {:?}", self.server.queue_stats());
             }
         }
     }
@@ -151,11 +151,11 @@ impl Host {
 
     /// Commits a job without an evaluation. Returns the command that places one allocation of it on a node, and the
     /// allocation's ID.
-    pub async fn planned(&self, job: &str, node: NodeId) -> (Command, AllocationId) {
+    pub async fn plan_placement(&self, job: &str, node: NodeId) -> (Command, AllocationId) {
         let tasks = vec![Task { name: "t".into(), ..Task::default() }];
         let group = TaskGroup { name: "g".into(), count: 1, tasks, ..TaskGroup::default() };
-        let written = Job { id: job.into(), namespace: "default".into(), task_groups: vec![group], ..Job::default() };
-        let register = JobRegister { job: Arc::new(written), ..JobRegister::default() };
+        let stored = Job { id: job.into(), namespace: "default".into(), task_groups: vec![group], ..Job::default() };
+        let register = JobRegister { job: Arc::new(stored), ..JobRegister::default() };
         self.raft.propose(Command::JobRegister(register)).await.unwrap();
         let id = AllocationId([7; 16]);
         let placements = vec![Placement { id, node_id: node, ..Placement::default() }];
@@ -171,7 +171,7 @@ impl Host {
 }
 
 /// Advances a manual clock in step with virtual time. Never returns.
-async fn pass_time(clock: nomadd_runtime::Clock) {
+async fn advance_clock(clock: nomadd_runtime::Clock) {
     let step = nomadd_model::Duration::from_millis(10);
     loop {
         tokio::time::sleep(step.to_std()).await;
@@ -245,13 +245,13 @@ impl FakeNode {
             behaviour: Arc::new(Mutex::new(behaviour)),
         };
         fake.register(node).await;
-        fake.tasks.spawn(TaskKind::ClientLoop, fake.clone_parts().run());
-        fake.tasks.spawn(TaskKind::ClientStream, fake.clone_parts().beat());
+        fake.tasks.spawn(TaskKind::ClientLoop, fake.handle().run());
+        fake.tasks.spawn(TaskKind::ClientStream, fake.handle().send_heartbeats());
         fake
     }
 
-    fn clone_parts(&self) -> Parts {
-        Parts {
+    fn handle(&self) -> NodeHandle {
+        NodeHandle {
             id: self.id,
             secret: self.secret,
             connection: Arc::clone(&self.connection),
@@ -264,7 +264,7 @@ impl FakeNode {
         let _: NodeRegisterResponse = call(&*self.connection, Method::NodeRegister, &request).await.unwrap();
     }
 
-    pub fn behave(&self, behaviour: Behaviour) {
+    pub fn set_behaviour(&self, behaviour: Behaviour) {
         *self.behaviour.lock().unwrap() = behaviour;
     }
 
@@ -275,37 +275,37 @@ impl FakeNode {
 
     /// Sends one heartbeat.
     pub async fn heartbeat(&self) -> NodeHeartbeatResponse {
-        self.clone_parts().heartbeat().await.unwrap()
+        self.handle().heartbeat().await.unwrap()
     }
 
     /// Sends heartbeats for a stopped node until this future is dropped.
-    pub async fn beat(&self) {
-        self.clone_parts().beat().await;
+    pub async fn send_heartbeats(&self) {
+        self.handle().send_heartbeats().await;
     }
 
     /// Sends allocation updates.
     pub async fn report(&self, updates: Vec<AllocationUpdate>) {
-        self.clone_parts().report(updates).await;
+        self.handle().report(updates).await;
     }
 }
 
-struct Parts {
+struct NodeHandle {
     id: NodeId,
     secret: NodeSecret,
     connection: Arc<dyn Connection>,
     behaviour: Arc<Mutex<Behaviour>>,
 }
 
-impl Parts {
+impl NodeHandle {
     async fn heartbeat(&self) -> Result<NodeHeartbeatResponse, nomadd_rpc::RpcError> {
         let request = NodeHeartbeatRequest { node_id: self.id, secret: self.secret, status: NodeStatus::Ready };
         call(&*self.connection, Method::NodeHeartbeat, &request).await
     }
 
-    async fn beat(self) {
+    async fn send_heartbeats(self) {
         loop {
             let ttl = match self.heartbeat().await {
-                Ok(answer) => answer.heartbeat_ttl.to_std(),
+                Ok(response) => response.heartbeat_ttl.to_std(),
                 Err(_) => Duration::from_millis(50),
             };
             tokio::time::sleep((ttl / 3).max(Duration::from_millis(20))).await;
@@ -337,8 +337,8 @@ impl Parts {
                         return done.insert(found.id).then(|| killed(found.id));
                     }
                     // Clients report health for any allocation that may migrate, even without a deployment.
-                    let judged = found.deployment_id.is_some() || job.kind == JobType::Service;
-                    let healthy = judged.then_some(behaviour == Behaviour::Run);
+                    let reports_health = found.deployment_id.is_some() || job.kind == JobType::Service;
+                    let healthy = reports_health.then_some(behaviour == Behaviour::Run);
                     let status = match behaviour {
                         Behaviour::Run => ClientStatus::Running,
                         Behaviour::Fail => ClientStatus::Failed,

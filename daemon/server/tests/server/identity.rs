@@ -11,7 +11,7 @@ use nomadd_server::watch::Subscription;
 use nomadd_server::{Caller, acl, identity, kv};
 use serde_json::{Value, json};
 
-use crate::acl::{object, secured};
+use crate::acl::{object, start_with_acls};
 use crate::harness::{Behaviour, FakeNode, Host, job, live};
 use crate::kv::set;
 use crate::variables::put;
@@ -41,7 +41,7 @@ async fn next(updates: &mut Updates) -> DataValue {
     updates.next().await.unwrap().unwrap()
 }
 
-fn part(jwt: &str, position: usize) -> Value {
+fn jwt_part(jwt: &str, position: usize) -> Value {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(jwt.split('.').nth(position).unwrap()).unwrap()).unwrap()
 }
 
@@ -73,7 +73,7 @@ async fn an_identity_names_its_workload_and_ends_with_its_allocation() {
     let allocation = placed(&host, &child).await;
 
     let for_vault = sign(&node, allocation, "vault_default").await.unwrap();
-    let claims = part(&for_vault, 1);
+    let claims = jwt_part(&for_vault, 1);
     assert_eq!(claims["sub"], "global:default:report:g:t:vault_default");
     assert_eq!(
         [&claims["aud"], &claims["vault_role"], &claims["iss"]],
@@ -81,15 +81,15 @@ async fn an_identity_names_its_workload_and_ends_with_its_allocation() {
     );
     assert_eq!([&claims["nomad_job_id"], &claims["extra_claims"]["place"]], ["report", "dc1/report"]);
     assert_eq!(claims["exp"].as_i64().unwrap() - claims["iat"].as_i64().unwrap(), 3600);
-    assert_eq!(identity::jwks(server).await.unwrap()["keys"][1]["kid"], part(&for_vault, 0)["kid"]);
+    assert_eq!(identity::jwks(server).await.unwrap()["keys"][1]["kid"], jwt_part(&for_vault, 0)["kid"]);
     assert_eq!(identity::discovery(server).unwrap()["jwks_uri"], "https://nomad.example/.well-known/jwks.json");
     assert!(matches!(sign(&node, allocation, "unknown").await, Err(RpcError::Refused(_))));
     let outsider = FakeNode::start(&host, 2, Behaviour::Run).await;
     assert!(matches!(sign(&outsider, allocation, "default").await, Err(RpcError::Refused(_))));
 
     let jwt = sign(&node, allocation, "default").await.unwrap();
-    assert_eq!(part(&jwt, 1)["exp"], Value::Null);
-    assert_eq!(part(&jwt, 1)["extra_claims"], json!({"step": "t"}));
+    assert_eq!(jwt_part(&jwt, 1)["exp"], Value::Null);
+    assert_eq!(jwt_part(&jwt, 1)["extra_claims"], json!({"step": "t"}));
     assert_eq!(server.resolve_token(&format!("{jwt}A")).refusal, Some(TokenRefusal::Invalid));
     let old_key = server.state().root_keys().next().unwrap().meta.key_id;
     keyring::rotate(server, caller, Rotation::NewKey).await.unwrap();
@@ -103,7 +103,7 @@ async fn an_identity_names_its_workload_and_ends_with_its_allocation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_gets_only_the_secrets_that_its_tasks_may_read() {
-    let host = secured().await;
+    let host = start_with_acls().await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("web", |_| ())).await;
     let allocation = placed(&host, "web").await;
@@ -115,13 +115,13 @@ async fn a_node_gets_only_the_secrets_that_its_tasks_may_read() {
     }
     let variable = |path: &str| DataKey::Variable { namespace: "default".into(), path: path.into() };
     let workload = DataKey::Workload { allocation, task: "t".into() };
-    for (asker, key) in [
+    for (requester, key) in [
         (&node, variable("nomad/jobs/db")),
         (&node, DataKey::Kv { key: "web/a".into() }),
         (&outsider, variable("nomad/jobs/web")),
         (&outsider, workload.clone()),
     ] {
-        assert!(matches!(watch(asker, key.clone()).await, Err(RpcError::Refused(_))), "{key:?}");
+        assert!(matches!(watch(requester, key.clone()).await, Err(RpcError::Refused(_))), "{key:?}");
     }
     assert!(next(&mut watch(&node, variable("nomad/jobs/web")).await.unwrap()).await.variable.is_some());
     let all = DataKey::Variables { namespace: "default".into(), prefix: "".into() };

@@ -87,29 +87,29 @@ async fn a_purged_job_is_reevaluated_when_its_evaluation_fails() {
     })
     .await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    let (place, _) = host.planned("web", node.id).await;
+    let (place, _) = host.plan_placement("web", node.id).await;
     host.server.raft().propose(place).await.unwrap();
     let purge = StopOptions { purge: true, ..StopOptions::default() };
     let id = jobs::deregister(&host.server, &caller(), "default", "web", purge).await.unwrap().1.eval_id;
     let leader = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
-    let given = given(&leader).await;
-    let done = EvaluationDoneRequest { id, token: given.token };
+    let delivery = dequeue(&leader).await;
+    let done = EvaluationDoneRequest { id, token: delivery.token };
     let _: Acknowledged = call(&leader, Method::EvaluationRefuse, &done).await.unwrap();
     let failed = host
         .until("it has failed", |state| {
             state.evaluation(id).filter(|found| found.status == EvaluationStatus::Failed).cloned()
         })
         .await;
-    assert!(failed.next_eval.is_some(), "nobody else would stop what runs");
+    assert!(failed.next_eval.is_some(), "only a follow-up would stop the remaining allocations");
 }
 
 /// Dequeues the next evaluation. The leader limits each wait to a few seconds.
-async fn given(leader: &InProcess) -> EvaluationDequeueResponse {
+async fn dequeue(leader: &InProcess) -> EvaluationDequeueResponse {
     let request = EvaluationDequeueRequest { wait: Duration::from_secs(60), worker: 7, schedulers: Vec::new() };
     loop {
-        let given: EvaluationDequeueResponse = call(leader, Method::EvaluationDequeue, &request).await.unwrap();
-        if given.evaluation.is_some() {
-            return given;
+        let delivery: EvaluationDequeueResponse = call(leader, Method::EvaluationDequeue, &request).await.unwrap();
+        if delivery.evaluation.is_some() {
+            return delivery;
         }
     }
 }
@@ -119,11 +119,11 @@ async fn the_result_of_a_stale_delivery_is_not_written() {
     let host = Host::start(|config| config.schedulers = 0).await;
     let id = host.register(job("web", |_| ())).await.eval_id;
     let leader = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
-    let given = given(&leader).await;
-    assert!(given.now.0 > 0, "the worker goes by the leader's clock");
-    let token = given.token;
+    let delivery = dequeue(&leader).await;
+    assert!(delivery.now.0 > 0, "the worker goes by the leader's clock");
+    let token = delivery.token;
     let _: Acknowledged = call(&leader, Method::EvaluationRefuse, &EvaluationDoneRequest { id, token }).await.unwrap();
-    let mut evaluation = given.evaluation.unwrap();
+    let mut evaluation = delivery.evaluation.unwrap();
     evaluation.status = EvaluationStatus::Complete;
     let write = |token| EvaluationsWriteRequest { evaluations: vec![evaluation.clone()], id, token };
     let late: Result<Acknowledged, RpcError> = call(&leader, Method::EvaluationsWrite, &write(token)).await;
@@ -182,8 +182,8 @@ async fn a_blocked_job_is_placed_when_preemption_is_enabled() {
     };
     host.register(large("low", 20)).await;
     host.until("it runs", |state| (running(state, "low") == 1).then_some(())).await;
-    let waits = host.register(large("high", 80)).await.eval_id;
-    host.until("the other one waits", |state| state.evaluation(waits)?.blocked_eval.is_some().then_some(())).await;
+    let blocked = host.register(large("high", 80)).await.eval_id;
+    host.until("the other one waits", |state| state.evaluation(blocked)?.blocked_eval.is_some().then_some(())).await;
     let mut config = host.server.state().scheduler_configuration().clone();
     config.preemption_config.service_scheduler_enabled = true;
     operator::set_scheduler_configuration(&host.server, &caller(), config, None).await.unwrap();
@@ -205,7 +205,7 @@ async fn a_failed_batch_allocation_is_placed_again_and_a_finished_one_is_not() {
     };
     host.register(batch("done")).await;
     host.until("a dead job", |state| (state.job("default", "done")?.status == JobStatus::Dead).then_some(())).await;
-    node.behave(Behaviour::Fail);
+    node.set_behaviour(Behaviour::Fail);
     host.register(batch("again")).await;
     let first = host
         .until("a failed allocation with a follow-up", |state| {
@@ -215,7 +215,7 @@ async fn a_failed_batch_allocation_is_placed_again_and_a_finished_one_is_not() {
     let state = host.server.state();
     let followup = state.evaluation(first.followup_eval_id).expect("what a plan refers to is written with it");
     assert!(followup.wait_until.unix_nanos() > 0);
-    node.behave(Behaviour::Complete);
+    node.set_behaviour(Behaviour::Complete);
     // On a slow machine the first of them may have failed, too.
     host.until("a replacement that completes", |state| {
         let mut all = state.allocations_by_job("default", "again");
@@ -248,19 +248,19 @@ async fn a_deployment_without_progress_fails_soon_after_the_clock_is_corrected()
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     // The node stays registered but reports no allocations.
     node.stop();
-    let story = async {
+    let scenario = async {
         host.register(job("web", |_| ())).await;
         let status =
             |state: &nomadd_state::State| state.latest_deployment("default", "web").map(|latest| latest.status);
         host.until("an allocation", |state| state.allocations_by_job("default", "web").next().map(|_| ())).await;
         // Longer than the 10 minutes that a deployment may go without progress.
-        host.misset_clock(std::time::Duration::from_secs(660)).await;
+        host.set_clock_back_for(std::time::Duration::from_secs(660)).await;
         assert_eq!(status(&host.server.state()), Some(DeploymentStatus::Running));
         host.until("it has failed", |state| (status(state)? == DeploymentStatus::Failed).then_some(())).await;
     };
     tokio::select! {
-        () = node.beat() => (),
-        () = story => (),
+        () = node.send_heartbeats() => (),
+        () = scenario => (),
     }
 }
 
@@ -384,7 +384,7 @@ async fn scaling_enforces_its_bounds_and_records_events() {
 async fn a_scaling_policy_has_an_id_of_its_own_that_stays() {
     let host = Host::start(|_| ()).await;
     let id = |job: &str| host.server.state().job("default", job).unwrap().task_groups[0].scaling.as_ref().unwrap().id;
-    let scaled = |most: i64| job("web", |job| job["TaskGroups"][0]["Scaling"] = serde_json::json!({ "Max": most }));
+    let scaled = |max: i64| job("web", |job| job["TaskGroups"][0]["Scaling"] = serde_json::json!({ "Max": max }));
     host.register(scaled(4)).await;
     let first = id("web");
     assert!(first.is_some());

@@ -7,11 +7,11 @@ use nomadd_server::{Caller, keyring, operator};
 use crate::harness::{Host, job};
 
 /// Whether any file below a directory contains these bytes. A running server may delete files meanwhile.
-pub fn holds(directory: &Path, secret: &[u8]) -> bool {
+pub fn contains_bytes(directory: &Path, secret: &[u8]) -> bool {
     std::fs::read_dir(directory).into_iter().flatten().flatten().any(|entry| {
         let path = entry.path();
         if path.is_dir() {
-            return holds(&path, secret);
+            return contains_bytes(&path, secret);
         }
         let bytes = std::fs::read(&path).unwrap_or_default();
         bytes.windows(secret.len()).any(|window| window == secret)
@@ -30,7 +30,7 @@ async fn a_private_key_is_in_no_file_of_log_or_snapshots() {
     assert_eq!(secrets.len(), 2);
     for secret in &secrets {
         assert_eq!(secret.len(), 32);
-        assert!(!holds(host.directory(), secret), "a private key lies on the disk in the clear");
+        assert!(!contains_bytes(host.directory(), secret), "a private key lies on the disk in the clear");
     }
     let public = {
         use base64::Engine as _;
@@ -39,7 +39,7 @@ async fn a_private_key_is_in_no_file_of_log_or_snapshots() {
         assert_eq!(jwks["keys"][0]["alg"], "EdDSA");
         base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(x).unwrap()
     };
-    assert!(holds(host.directory(), &public), "the search finds what is there");
+    assert!(contains_bytes(host.directory(), &public), "the search finds what is there");
     assert!(keyring::list(&host.server).iter().all(|report| report.lost.is_none()));
 }
 

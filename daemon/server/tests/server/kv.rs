@@ -6,7 +6,7 @@ use nomadd_rpc::{KvReadRequest, KvReadResponse, KvWriteRequest, KvWriteResponse,
 use nomadd_server::keyring::{self, Rotation};
 use nomadd_server::{Caller, acl, kv};
 
-use crate::acl::{secured, token_with};
+use crate::acl::{start_with_acls, token_with};
 
 pub fn set(key: &str, value: &str) -> KvWrite {
     KvWrite { key: key.into(), value: Redacted(Bytes(value.into())), ..KvWrite::default() }
@@ -14,7 +14,7 @@ pub fn set(key: &str, value: &str) -> KvWrite {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_is_stored_encrypted_and_survives_a_full_rotation() {
-    let host = secured().await;
+    let host = start_with_acls().await;
     let server = &host.server;
     let (index, _) = kv::write(server, set("app/db", "hunter2")).await.unwrap();
     assert!(!kv::write(server, KvWrite { cas: Some(0), ..set("app/db", "lost") }).await.unwrap().1);
@@ -35,7 +35,7 @@ async fn a_value_is_stored_encrypted_and_survives_a_full_rotation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_reads_and_writes_only_what_its_callers_token_may() {
-    let host = secured().await;
+    let host = start_with_acls().await;
     let token = token_with(&host, "app", "kv \"app/*\" { policy = \"write\" }").await;
     kv::write(&host.server, set("other/a", "1")).await.unwrap();
     let write = async |write: KvWrite| {

@@ -45,16 +45,16 @@ async fn a_silent_node_is_marked_down_and_its_allocations_are_replaced() {
 
 #[tokio::test(start_paused = true)]
 async fn batch_work_completed_on_a_down_node_is_not_repeated() {
-    end_out_of_contact(NodeStatus::Down).await;
+    complete_while_node_is(NodeStatus::Down).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn batch_work_completed_on_a_disconnected_node_is_not_repeated() {
-    end_out_of_contact(NodeStatus::Disconnected).await;
+    complete_while_node_is(NodeStatus::Disconnected).await;
 }
 
 /// A batch job completes while its node, the only one, has this status.
-async fn end_out_of_contact(status: NodeStatus) {
+async fn complete_while_node_is(status: NodeStatus) {
     let host = Host::simulated().await;
     let only = FakeNode::start(&host, 1, Behaviour::Run).await;
     if status == NodeStatus::Disconnected {
@@ -67,13 +67,17 @@ async fn end_out_of_contact(status: NodeStatus) {
     only.stop();
     host.until("the job waits for a node", |state| {
         let mut evaluations = state.evaluations_by_job("default", "backup");
-        let waits = evaluations.any(|found| found.status == EvaluationStatus::Blocked);
-        (waits && state.allocation(id)?.client_status == ClientStatus::Lost).then_some(())
+        let is_blocked = evaluations.any(|found| found.status == EvaluationStatus::Blocked);
+        (is_blocked && state.allocation(id)?.client_status == ClientStatus::Lost).then_some(())
     })
     .await;
     only.heartbeat().await;
     only.register(node(1)).await;
-    assert_eq!(host.server.state().node(only.id).unwrap().status, status, "it has yet to tell how its work ended");
+    assert_eq!(
+        host.server.state().node(only.id).unwrap().status,
+        status,
+        "the node has not reported its batch allocation yet"
+    );
     let reported = async {
         only.report(vec![update(id, ClientStatus::Complete, None)]).await;
         host.until("the node is back and the job is over", |state| {
@@ -83,7 +87,7 @@ async fn end_out_of_contact(status: NodeStatus) {
         .await;
     };
     tokio::select! {
-        () = only.beat() => (),
+        () = only.send_heartbeats() => (),
         () = reported => (),
     }
     assert_eq!(host.server.state().allocations_by_job("default", "backup").count(), 1);
@@ -111,13 +115,14 @@ async fn an_allocation_report_makes_a_node_ready_and_its_allocations_continue() 
     .await;
     report(7).await;
     let status = host.server.state().node(first.id).unwrap().status;
-    assert_eq!(status, NodeStatus::Disconnected, "what comes late says nothing of now");
+    assert_eq!(status, NodeStatus::Disconnected, "a stale report does not make the node ready");
     report(8).await;
     assert_eq!(host.server.state().node(first.id).unwrap().status, NodeStatus::Ready);
-    host.until("its word was looked at", |state| {
+    host.until("the reconnect is evaluated", |state| {
         let mut evaluations = state.evaluations_by_job("default", "web");
-        let looked = evaluations.any(|found| found.triggered_by == Trigger::Reconnect && found.status.is_terminal());
-        (looked && live(state, "web").len() == 1).then_some(())
+        let is_evaluated =
+            evaluations.any(|found| found.triggered_by == Trigger::Reconnect && found.status.is_terminal());
+        (is_evaluated && live(state, "web").len() == 1).then_some(())
     })
     .await;
     assert_eq!(live(&host.server.state(), "web")[0].id, id);
@@ -167,7 +172,8 @@ async fn a_node_that_heartbeats_while_others_are_marked_down_stays_ready() {
     // At most three nodes are marked down at once, so the third has been handled by then.
     host.until("the fourth is down", is_down(4)).await;
     // On a slow machine the node was marked down before its heartbeat, and then it comes back.
-    host.until("the third is there", |state| (state.node(node_id)?.status == NodeStatus::Ready).then_some(())).await;
+    host.until("the third node is ready", |state| (state.node(node_id)?.status == NodeStatus::Ready).then_some(()))
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -175,7 +181,7 @@ async fn an_allocation_placed_during_a_node_purge_is_evaluated() {
     let host = Host::simulated().await;
     let only = FakeNode::start(&host, 1, Behaviour::Run).await;
     only.stop();
-    let (place, id) = host.planned("web", only.id).await;
+    let (place, id) = host.plan_placement("web", only.id).await;
     let caller = Caller::anonymous();
     // The plan is in flight, and not yet applied, when the node's allocations are last read.
     let purge = nomadd_server::nodes::purge(&host.server, &caller, only.id);
@@ -191,7 +197,7 @@ async fn a_new_leader_evaluates_allocations_left_on_down_nodes() {
     let request = NodeRegisterRequest { node: node(1), secret: NodeSecret([1; 16]) };
     let _: NodeRegisterResponse = call(&*host.connection, Method::NodeRegister, &request).await.unwrap();
     let lost = node(1).id;
-    let (place, id) = host.planned("web", lost).await;
+    let (place, id) = host.plan_placement("web", lost).await;
     host.server.raft().propose(place).await.unwrap();
     let status = NodeStatusSet { id: lost, status: NodeStatus::Down, ..NodeStatusSet::default() };
     host.server.raft().propose(Command::NodeStatus(status)).await.unwrap();
@@ -201,10 +207,10 @@ async fn a_new_leader_evaluates_allocations_left_on_down_nodes() {
 
 /// Accepts connections at every address.
 #[derive(Debug)]
-struct Answering;
+struct AlwaysReachable;
 
 #[async_trait::async_trait]
-impl Dial for Answering {
+impl Dial for AlwaysReachable {
     fn dial(&self, _: &str) -> Arc<dyn Connection> {
         unreachable!("there is only one server")
     }
@@ -216,7 +222,7 @@ impl Dial for Answering {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_node_is_down_although_another_agent_answers_at_its_address() {
     let host = Host::start(|config| {
-        config.dial = Some(Arc::new(Answering));
+        config.dial = Some(Arc::new(AlwaysReachable));
         config.heartbeats.grace = Duration::from_millis(100);
         // Heartbeats must not expire during this test.
         config.heartbeats.min_ttl = Duration::from_secs(3600);
@@ -228,9 +234,9 @@ async fn a_lost_node_is_down_although_another_agent_answers_at_its_address() {
         let _: NodeRegisterResponse = call(&*host.connection, Method::NodeRegister, &request).await.unwrap();
     }
     let lost = node(1).id;
-    let surface = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
+    let connection = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
     let request = NodeSilentRequest { node_id: lost, ..NodeSilentRequest::default() };
-    let _: Acknowledged = call(&surface, Method::NodeSilent, &request).await.unwrap();
+    let _: Acknowledged = call(&connection, Method::NodeSilent, &request).await.unwrap();
     host.until("it is down", |state| (state.node(lost)?.status == NodeStatus::Down).then_some(())).await;
 }
 
@@ -274,11 +280,11 @@ async fn a_wrong_node_secret_and_an_unknown_node_get_distinct_errors() {
     let host = Host::start(|_| ()).await;
     let fake = FakeNode::start(&host, 1, Behaviour::Run).await;
     let mut request = NodeHeartbeatRequest { node_id: fake.id, secret: NodeSecret([9; 16]), status: NodeStatus::Ready };
-    let answer = call::<_, NodeHeartbeatResponse>(&*host.connection, Method::NodeHeartbeat, &request).await;
-    assert!(matches!(answer, Err(RpcError::Refused(_))), "{answer:?}");
+    let response = call::<_, NodeHeartbeatResponse>(&*host.connection, Method::NodeHeartbeat, &request).await;
+    assert!(matches!(response, Err(RpcError::Refused(_))), "{response:?}");
     request.node_id = node(7).id;
-    let answer: NodeHeartbeatResponse = call(&*host.connection, Method::NodeHeartbeat, &request).await.unwrap();
-    assert!(answer.unknown);
+    let response: NodeHeartbeatResponse = call(&*host.connection, Method::NodeHeartbeat, &request).await.unwrap();
+    assert!(response.unknown);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -315,7 +321,7 @@ async fn the_reconcile_setting_picks_the_survivor_after_a_reconnect() {
     let _second = FakeNode::start(&host, 2, Behaviour::Run).await;
     first.stop();
     host.until("replacements run", |state| all(state, 2)).await;
-    let back = async {
+    let reconnect = async {
         host.until("it is back", |state| (state.node(first.id)?.status == NodeStatus::Ready).then_some(())).await;
         let reported = jobs.iter().zip(originals).map(|((_, _, hours, _), original)| {
             let mut reported = update(original, ClientStatus::Running, Some(true));
@@ -323,11 +329,11 @@ async fn the_reconcile_setting_picks_the_survivor_after_a_reconnect() {
             reported
         });
         first.report(reported.collect()).await;
-        host.until("one of each goes on", |state| all(state, 1)).await;
+        host.until("one allocation of each job remains", |state| all(state, 1)).await;
     };
     tokio::select! {
-        () = first.beat() => (),
-        () = back => (),
+        () = first.send_heartbeats() => (),
+        () = reconnect => (),
     }
     for ((id, _, _, stays), original) in jobs.into_iter().zip(originals) {
         assert_eq!(live(&host.server.state(), id)[0].id == original, stays, "{id}");
@@ -404,8 +410,8 @@ async fn simultaneous_node_events_are_batched_and_none_is_lost() {
             let request = NodeEventsRequest { node_id: id, secret, events: vec![event] };
             let reported: Acknowledged = call(&*connection, Method::NodeEvents, &request).await.unwrap();
             let state = server.state();
-            let told_of = |event: &Arc<NodeEvent>| event.message == format!("event {number}");
-            assert!(reported.index <= state.index() && state.node(id).unwrap().events.iter().any(told_of));
+            let is_reported_event = |event: &Arc<NodeEvent>| event.message == format!("event {number}");
+            assert!(reported.index <= state.index() && state.node(id).unwrap().events.iter().any(is_reported_event));
         })
     };
     let reported: Vec<_> = (0..100)

@@ -56,9 +56,9 @@ async fn a_node_receives_server_changes_with_each_job_once_and_not_its_own_updat
     assert!(stopped.jobs.is_empty(), "the node has that version already");
 
     host.until("nothing runs or waits", |state| {
-        let quiet = state.evaluations().all(|found| found.status.is_terminal())
+        let is_settled = state.evaluations().all(|found| found.status.is_terminal())
             && state.allocations().all(|found| found.client_status.is_terminal());
-        quiet.then_some(())
+        is_settled.then_some(())
     })
     .await;
     system::collect_garbage(&host.server, &caller).await.unwrap();
@@ -76,7 +76,7 @@ async fn a_node_receives_server_changes_with_each_job_once_and_not_its_own_updat
     let resubscribed = next(&mut listen(&host, &node).await).await;
     assert!(
         resubscribed.full && resubscribed.changed.len() == 1 && resubscribed.jobs.len() == 1,
-        "who subscribes anew gets all: {resubscribed:?}"
+        "a new subscription gets all allocations: {resubscribed:?}"
     );
 }
 
@@ -109,7 +109,11 @@ async fn a_node_that_lists_its_allocations_receives_only_the_differences() {
     other[2].desired_status = DesiredStatus::Stop;
     other.push(KnownAllocation { id: AllocationId([9; 16]), ..KnownAllocation::default() });
     let rest = next(&mut listen_with(&host, &node, other).await).await;
-    assert_eq!((ids(&rest), rest.same), (ids_of(&all[..3]), ids_of(&all[3..])), "and what servers do not have is gone");
+    assert_eq!(
+        (ids(&rest), rest.same),
+        (ids_of(&all[..3]), ids_of(&all[3..])),
+        "allocations unknown to the servers are left out"
+    );
     assert_eq!(rest.jobs.len(), 1, "with the job");
 }
 
@@ -125,7 +129,7 @@ async fn unlisted_terminal_allocations_are_sent_as_ids_except_the_oldest() {
         })
         .await;
     }
-    node.behave(Behaviour::Run);
+    node.set_behaviour(Behaviour::Run);
     host.register(job("last", |job| job["Type"] = "batch".into())).await;
     host.until("it runs", |state| (running(state, "last") == 1).then_some(())).await;
 
@@ -153,7 +157,11 @@ async fn jobs_that_are_too_large_for_a_message_come_one_after_the_other() {
         assert_eq!(sent.iter().map(|job| &*job.id).collect::<Vec<_>>(), [id]);
     }
     assert!(first.full && second.full, "each lists everything");
-    assert_eq!((&first.same, &second.same), (&ids(&second), &ids(&first)), "so that nothing is taken for gone");
+    assert_eq!(
+        (&first.same, &second.same),
+        (&ids(&second), &ids(&first)),
+        "otherwise the node would remove the unlisted allocation"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -167,13 +175,13 @@ async fn a_restore_makes_a_node_resend_lost_updates() {
 
     let id = known(&host, &node)[0].id;
     node.report(vec![update(id, ClientStatus::Complete, None)]).await;
-    let over = known(&host, &node);
-    let mut updates = listen_with(&host, &node, over.clone()).await;
+    let completed = known(&host, &node);
+    let mut updates = listen_with(&host, &node, completed.clone()).await;
     assert_eq!(next(&mut updates).await.same, [id]);
     operator::restore_snapshot(&host.server, &caller, std::fs::File::open(&path).unwrap()).await.unwrap();
     let ended = tokio::time::timeout(TIMEOUT, updates.next::<NodeAllocations>()).await.unwrap();
     assert!(ended.is_none(), "{ended:?}");
-    let again = next(&mut listen_with(&host, &node, over).await).await;
+    let again = next(&mut listen_with(&host, &node, completed).await).await;
     assert_eq!((ids(&again), again.changed[0].allocation.client_status), (vec![id], ClientStatus::Running));
 }
 
@@ -183,8 +191,8 @@ async fn an_allocation_without_deployment_health_is_resent() {
     let fake = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("healthy", |_| ())).await;
     host.until("it runs", |state| (running(state, "healthy") == 1).then_some(())).await;
-    let spared = next(&mut listen_with(&host, &fake, known(&host, &fake)).await).await;
-    assert_eq!((spared.changed.len(), spared.same.len()), (0, 1));
+    let in_sync = next(&mut listen_with(&host, &fake, known(&host, &fake)).await).await;
+    assert_eq!((in_sync.changed.len(), in_sync.same.len()), (0, 1));
 
     // This node reports no health.
     let silent = Node { datacenter: "dc2".into(), ..node(2) };

@@ -8,13 +8,13 @@ use nomadd_server::keyring::{self, Rotation};
 use nomadd_server::operator::{self, MissingKeys};
 
 use crate::harness::Host;
-use crate::keyring::holds;
+use crate::keyring::contains_bytes;
 use crate::variables::{put, value};
 
 pub const SECRET: &str = "correct-horse-battery-staple";
 
 /// A host with one variable, and its snapshot.
-pub async fn backed_up() -> (Host, PathBuf) {
+pub async fn host_with_snapshot() -> (Host, PathBuf) {
     let host = Host::start(|_| ()).await;
     put(&host, "db", SECRET).await;
     let path = host.directory().join("saved");
@@ -24,10 +24,10 @@ pub async fn backed_up() -> (Host, PathBuf) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_is_in_no_file_in_the_clear_and_survives_a_restart() {
-    let (host, _) = backed_up().await;
+    let (host, _) = host_with_snapshot().await;
     put(&host, "findable-path", SECRET).await;
     let directory = host.stop().await;
-    assert!(holds(directory.path(), b"findable-path") && !holds(directory.path(), SECRET.as_bytes()));
+    assert!(contains_bytes(directory.path(), b"findable-path") && !contains_bytes(directory.path(), SECRET.as_bytes()));
     let host = Host::open(directory, |_| ()).await;
     host.until("the variable", |state| state.variable("default", "db").map(drop)).await;
     assert_eq!(value(&host, "db").unwrap().as_deref(), Some(SECRET));
@@ -58,7 +58,7 @@ async fn a_key_can_be_deleted_only_after_a_full_rotation_has_moved_its_data() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_without_keys_is_refused_and_a_forced_one_is_readable_after_the_import() {
-    let ((old, snapshot), caller) = (backed_up().await, &Caller::anonymous());
+    let ((old, snapshot), caller) = (host_with_snapshot().await, &Caller::anonymous());
     let new = Host::start(|_| ()).await;
     put(&new, "own", "kept").await;
     let error = operator::restore_snapshot(&new.server, caller, File::open(&snapshot).unwrap()).await.unwrap_err();
@@ -72,9 +72,9 @@ async fn a_restore_without_keys_is_refused_and_a_forced_one_is_readable_after_th
     put(&new, "later", "works").await;
 
     let keys = keyring::export(&old.server, caller).unwrap();
-    for place in [0, keys[0].key.0.0.len() - 1] {
+    for offset in [0, keys[0].key.0.0.len() - 1] {
         let mut damaged = keys.clone();
-        damaged[0].key.0.0[place] ^= 1;
+        damaged[0].key.0.0[offset] ^= 1;
         assert_eq!(keyring::import(&new.server, caller, damaged).await.unwrap_err().status, 400);
     }
     keyring::import(&new.server, caller, keys).await.unwrap();

@@ -77,11 +77,11 @@ impl StorageNode {
         let request = encode(&NodeControlRequest { node_id: id, secret }).unwrap();
         let orders = connection.subscribe(Method::NodeControl, request).await.unwrap();
         let this = Self { id, secret, connection, operations: Arc::default(), failing: Arc::default() };
-        host.server.runtime().tasks.spawn(TaskKind::ClientStream, this.clone().obey(orders));
+        host.server.runtime().tasks.spawn(TaskKind::ClientStream, this.clone().serve_orders(orders));
         this
     }
 
-    async fn obey(self, mut orders: Updates) {
+    async fn serve_orders(self, mut orders: Updates) {
         while let Some(order) = orders.next().await {
             let NodeOrder::Volume { id, operation } = order.unwrap() else { continue };
             let mut outcome = VolumeOutcome::default();

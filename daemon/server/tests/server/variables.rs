@@ -16,7 +16,7 @@ pub fn variable(path: &str, value: &str) -> Variable {
 
 pub async fn put(host: &Host, path: &str, value: &str) -> Variable {
     host.until("a root key", |state| state.root_keys().next().map(drop)).await;
-    done(variables::put(&host.server, &Caller::anonymous(), variable(path, value), None).await)
+    expect_done(variables::put(&host.server, &Caller::anonymous(), variable(path, value), None).await)
 }
 
 pub fn value(host: &Host, path: &str) -> EndpointResult<Option<String>> {
@@ -24,7 +24,7 @@ pub fn value(host: &Host, path: &str) -> EndpointResult<Option<String>> {
     Ok(found.map(|found| found.items["key"].clone()))
 }
 
-fn done(written: EndpointResult<Written>) -> Variable {
+fn expect_done(written: EndpointResult<Written>) -> Variable {
     match written.unwrap() {
         Written::Done { variable, .. } => variable,
         conflict @ Written::Conflict { .. } => unreachable!("{conflict:?}"),
@@ -38,7 +38,7 @@ fn is_conflict(written: EndpointResult<Written>) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_write_of_a_new_cluster_can_be_a_variable() {
     let host = Host::start(|_| ()).await;
-    done(variables::put(&host.server, &Caller::anonymous(), variable("a", "1"), None).await);
+    expect_done(variables::put(&host.server, &Caller::anonymous(), variable("a", "1"), None).await);
     assert_eq!(value(&host, "a").unwrap().as_deref(), Some("1"));
 }
 
@@ -49,11 +49,11 @@ async fn check_and_set_answers_a_conflict_with_the_current_variable() {
     let first = put(&host, "app/db", "one").await;
     let stale = variables::put(server, caller, variable("app/db", "two"), Some(0)).await.unwrap();
     assert!(matches!(stale, Written::Conflict { current, .. } if current == first));
-    let second = done(variables::put(server, caller, variable("app/db", "two"), Some(first.modify_index)).await);
+    let second = expect_done(variables::put(server, caller, variable("app/db", "two"), Some(first.modify_index)).await);
     assert!(is_conflict(variables::delete(server, caller, "default", "app/db", Some(first.modify_index)).await));
     assert_eq!(value(&host, "app/db").unwrap().as_deref(), Some("two"));
-    done(variables::delete(server, caller, "default", "app/db", Some(second.modify_index)).await);
-    done(variables::delete(server, caller, "default", "app/db", None).await);
+    expect_done(variables::delete(server, caller, "default", "app/db", Some(second.modify_index)).await);
+    expect_done(variables::delete(server, caller, "default", "app/db", None).await);
     assert_eq!(value(&host, "app/db").unwrap(), None);
 }
 
@@ -79,17 +79,17 @@ async fn a_lock_excludes_others_until_twice_its_ttl_and_its_delay_after_the_last
     put(&host, "leader", "a").await;
     let lock = Some(VariableLock { ttl: "10s".into(), lock_delay: "5s".into(), id: String::new() });
     let request = Variable { lock, items: Redacted::default(), ..variable("leader", "") };
-    let held = done(variables::acquire_lock(server, caller, request.clone()).await);
+    let locked = expect_done(variables::acquire_lock(server, caller, request.clone()).await);
     assert!(is_conflict(variables::put(server, caller, variable("leader", "b"), None).await));
     tokio::time::sleep(Duration::from_secs(15)).await;
-    done(variables::renew_lock(server, caller, held.clone()).await);
+    expect_done(variables::renew_lock(server, caller, locked.clone()).await);
     tokio::time::sleep(Duration::from_secs(22)).await;
-    assert!(is_conflict(variables::renew_lock(server, caller, held.clone()).await), "the delay has begun");
+    assert!(is_conflict(variables::renew_lock(server, caller, locked.clone()).await), "the delay has begun");
     assert!(is_conflict(variables::acquire_lock(server, caller, request.clone()).await), "the delay is not over");
     host.until("a free lock", |state| state.variable("default", "leader")?.meta.lock.is_none().then_some(())).await;
-    let next = done(variables::acquire_lock(server, caller, request).await);
-    assert!(is_conflict(variables::release_lock(server, caller, held).await), "it is another's lock now");
-    assert_eq!(done(variables::release_lock(server, caller, next).await).lock, None);
+    let next = expect_done(variables::acquire_lock(server, caller, request).await);
+    assert!(is_conflict(variables::release_lock(server, caller, locked).await), "it is another's lock now");
+    assert_eq!(expect_done(variables::release_lock(server, caller, next).await).lock, None);
     assert_eq!(value(&host, "leader").unwrap().as_deref(), Some("a"));
 }
 
@@ -106,7 +106,7 @@ async fn a_node_is_pushed_each_change_of_its_key_and_nothing_else() {
     put(&host, "other", "x").await;
     let written = put(&host, "a", "1").await;
     assert_eq!(next().await.variable.as_ref(), Some(&written));
-    done(variables::delete(&host.server, &Caller::anonymous(), "default", "a", None).await);
+    expect_done(variables::delete(&host.server, &Caller::anonymous(), "default", "a", None).await);
     let deleted = next().await;
     assert!(deleted.variable.is_none() && deleted.index > written.modify_index);
 }

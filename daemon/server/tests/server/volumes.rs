@@ -8,7 +8,7 @@ use nomadd_server::{Caller, Config};
 use nomadd_state::{AllocationClientUpdate, AllocationClientUpdates, Command, CsiVolumeDeleting};
 
 use crate::harness::Host;
-use crate::keyring::holds;
+use crate::keyring::contains_bytes;
 use crate::storage::{Attach, PASSWORD, PLUGIN, StorageNode, csi_request, volume};
 
 fn without_scheduler(config: &mut Config) {
@@ -17,14 +17,14 @@ fn without_scheduler(config: &mut Config) {
 }
 
 /// Registers the volume `v`, and has an allocation on the node claim it.
-pub async fn claimed(host: &Host, node: &StorageNode) -> AllocationId {
+pub async fn register_and_claim(host: &Host, node: &StorageNode) -> AllocationId {
     csi::register(&host.server, &Caller::anonymous(), vec![volume("v")]).await.unwrap();
     let id = node.place(host, 1, csi_request("v")).await;
     assert_eq!(node.claim(id).await.error, None);
     id
 }
 
-pub async fn freed(host: &Host) {
+pub async fn wait_for_no_claims(host: &Host) {
     host.until("no claim", |state| state.csi_claims().next().is_none().then_some(())).await;
 }
 
@@ -33,7 +33,7 @@ async fn a_second_writer_waits_until_the_first_is_unpublished_and_detached() {
     let host = Host::start(without_scheduler).await;
     let node = StorageNode::start(&host, 1, Attach::Yes).await;
     let other = StorageNode::start(&host, 2, Attach::Yes).await;
-    let first = claimed(&host, &node).await;
+    let first = register_and_claim(&host, &node).await;
     let again = node.claim(first).await;
     assert_eq!(
         (again.volume.unwrap().secrets["password"].as_str(), again.publish_context["device"].as_str()),
@@ -47,19 +47,19 @@ async fn a_second_writer_waits_until_the_first_is_unpublished_and_detached() {
         csi::delete(&host.server, &Caller::anonymous(), "default", "v", SecretMap::default()).await.unwrap_err();
     assert!(error.message.starts_with("volume in use"), "{error}");
     node.release(first, "v").await;
-    freed(&host).await;
+    wait_for_no_claims(&host).await;
     node.release(first, "v").await;
     assert_eq!(other.claim(second).await.error, None);
     let validate = format!("validate {PASSWORD}");
     assert_eq!(node.take_operations(), [&validate, "attach host1", "attach host1", "detach host1", "attach host2"]);
-    assert!(!holds(host.stop().await.path(), PASSWORD.as_bytes()));
+    assert!(!contains_bytes(host.stop().await.path(), PASSWORD.as_bytes()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_that_fails_shows_its_error_and_resumes_after_a_restart() {
     let host = Host::start(without_scheduler).await;
     let node = StorageNode::start(&host, 1, Attach::Yes).await;
-    let id = claimed(&host, &node).await;
+    let id = register_and_claim(&host, &node).await;
     node.take_operations();
     node.fail(Some(("detach", true)));
     node.end(id, ClientStatus::Complete).await;
@@ -70,18 +70,18 @@ async fn a_release_that_fails_shows_its_error_and_resumes_after_a_restart() {
     assert_eq!(node.take_operations(), ["unpublish"]);
     let host = Host::open(host.stop().await, without_scheduler).await;
     let node = StorageNode::start(&host, 1, Attach::Yes).await;
-    freed(&host).await;
+    wait_for_no_claims(&host).await;
     assert_eq!(node.take_operations(), ["detach host1"]);
 }
 
 /// A host whose clock only the test moves, with a claim whose node is down.
-async fn cut_off(attach: Attach) -> (Host, StorageNode, StorageNode) {
+async fn claim_on_down_node(attach: Attach) -> (Host, StorageNode, StorageNode) {
     let mut runtime = Runtime::real(2);
     runtime.clock = Runtime::simulated(1).clock;
     runtime.clock.set(nomadd_runtime::Clock::system().now());
     let host = Host::open_with(runtime, tempfile::tempdir().unwrap(), |_| (), without_scheduler).await;
     let (other, node) = (StorageNode::start(&host, 1, attach).await, StorageNode::start(&host, 2, attach).await);
-    let id = claimed(&host, &node).await;
+    let id = register_and_claim(&host, &node).await;
     node.go_down().await;
     // A report from the node would bring it back, so the loss is written directly.
     let updates = vec![AllocationClientUpdate { id, client_status: ClientStatus::Lost, ..Default::default() }];
@@ -92,7 +92,7 @@ async fn cut_off(attach: Attach) -> (Host, StorageNode, StorageNode) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_on_a_node_that_is_down_moves_only_by_force_if_nothing_can_fence_it() {
-    let (host, node, _) = cut_off(Attach::No).await;
+    let (host, node, _) = claim_on_down_node(Attach::No).await;
     let caller = Caller::anonymous();
     let error = csi::detach(&host.server, &caller, "default", "v", node.id, Force::No).await.unwrap_err();
     assert!(error.message.contains("-force"), "{error}");
@@ -103,12 +103,12 @@ async fn a_claim_on_a_node_that_is_down_moves_only_by_force_if_nothing_can_fence
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_controller_fences_a_node_that_is_down_after_the_grace() {
-    let (host, node, controller) = cut_off(Attach::Yes).await;
+    let (host, node, controller) = claim_on_down_node(Attach::Yes).await;
     controller.take_operations();
     assert!(csi::detach(&host.server, &Caller::anonymous(), "default", "v", node.id, Force::No).await.is_err());
     assert!(controller.take_operations().is_empty());
     host.server.runtime().clock.advance(Duration::from_secs(121));
-    freed(&host).await;
+    wait_for_no_claims(&host).await;
     assert_eq!(controller.take_operations(), ["detach host2"]);
 }
 
@@ -125,8 +125,8 @@ async fn a_volume_is_created_expanded_and_deleted_and_a_failed_deletion_keeps_it
     let node = StorageNode::start(&host, 1, Attach::Yes).await;
     assert_eq!(csi::create(server, caller, vec![volume("../v")]).await.unwrap_err().status, 400);
     for (min, capacity) in [(10, 10), (20, 20), (5, 20)] {
-        let made = csi::create(server, caller, sized(min)).await.unwrap().1.remove(0);
-        assert_eq!((made.external_id.as_str(), made.capacity, made.secrets.len()), ("made-v", capacity, 0));
+        let created = csi::create(server, caller, sized(min)).await.unwrap().1.remove(0);
+        assert_eq!((created.external_id.as_str(), created.capacity, created.secrets.len()), ("made-v", capacity, 0));
     }
     node.fail(Some(("delete", false)));
     assert_eq!(
@@ -152,17 +152,17 @@ async fn create_blocks_make_missing_volumes_once() {
         Some(VolumeCreate { plugin_id: PLUGIN.into(), capacity_min: "1KiB".into(), ..VolumeCreate::default() });
     let id = node.place(&host, 1, VolumeRequest { create, ..csi_request("es-${NOMAD_ALLOC_INDEX}") }).await;
     for _ in 0..2 {
-        let made = node.claim(id).await.volume.unwrap();
-        assert_eq!((made.id.as_str(), made.capacity), ("es-0", 1024));
+        let created = node.claim(id).await.volume.unwrap();
+        assert_eq!((created.id.as_str(), created.capacity), ("es-0", 1024));
     }
     assert_eq!(node.take_operations(), ["create default.es-0"]);
     let request = VolumeRequest { kind: "host".into(), create: Some(VolumeCreate::default()), ..csi_request("logs") };
     let id = node.place(&host, 2, request).await;
-    let made = node.claim(id).await.host_volume.unwrap();
-    assert_eq!(made.host_path, format!("/volumes/{}", made.id));
-    assert_eq!(node.claim(id).await.host_volume.unwrap().id, made.id);
+    let created = node.claim(id).await.host_volume.unwrap();
+    assert_eq!(created.host_path, format!("/volumes/{}", created.id));
+    assert_eq!(node.claim(id).await.host_volume.unwrap().id, created.id);
     let error =
-        host_volumes::delete(&host.server, &Caller::anonymous(), "default", &made.id, Force::Yes).await.unwrap_err();
+        host_volumes::delete(&host.server, &Caller::anonymous(), "default", &created.id, Force::Yes).await.unwrap_err();
     assert!(error.message.contains("is in use"), "{error}");
 }
 
@@ -220,7 +220,7 @@ async fn a_job_that_waits_for_a_volume_is_placed_when_it_is_registered() {
 async fn a_drain_ends_only_when_the_nodes_volumes_are_unpublished() {
     let host = Host::start(without_scheduler).await;
     let node = StorageNode::start(&host, 1, Attach::No).await;
-    let id = claimed(&host, &node).await;
+    let id = register_and_claim(&host, &node).await;
     node.fail(Some(("unpublish", true)));
     let drain_spec = Some(nomadd_model::DrainSpec { deadline: Duration(-1), ..Default::default() });
     let request = nomadd_model::NodeUpdateDrainRequest { drain_spec, ..Default::default() };

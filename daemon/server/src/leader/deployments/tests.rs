@@ -102,7 +102,7 @@ impl Fixture {
     }
 
     /// Records that an allocation disconnected or reconnected, as the scheduler does.
-    fn note(&mut self, second: i64, number: u8, client_status: ClientStatus) {
+    fn set_client_status(&mut self, second: i64, number: u8, client_status: ClientStatus) {
         let job = self.state.job("default", "j").unwrap().clone();
         let (id, client_status) = (AllocationId([number; 16]), Some(client_status));
         let plan = Plan {
@@ -117,10 +117,15 @@ impl Fixture {
     }
 
     fn decide(&self, seen: SeenIndex, second: i64) -> (Vec<Decision>, SeenIndex, Option<Time>) {
-        self.decide_led_since(0, seen, second)
+        self.decide_as_leader_since(0, seen, second)
     }
 
-    fn decide_led_since(&self, since: i64, seen: SeenIndex, second: i64) -> (Vec<Decision>, SeenIndex, Option<Time>) {
+    fn decide_as_leader_since(
+        &self,
+        since: i64,
+        seen: SeenIndex,
+        second: i64,
+    ) -> (Vec<Decision>, SeenIndex, Option<Time>) {
         decide(&self.state, self.state.deployment(DEPLOYMENT).unwrap(), seen, at(since), at(second))
     }
 }
@@ -209,9 +214,9 @@ fn a_deadline_without_progress_fails_it() {
 #[test]
 fn time_disconnected_does_not_count_against_the_progress_deadline() {
     let mut fixture = Fixture::disconnecting(Some(Duration::from_secs(3_600)), 2, unlimited(), minute());
-    fixture.note(150, 1, ClientStatus::Unknown);
+    fixture.set_client_status(150, 1, ClientStatus::Unknown);
     assert_eq!(fixture.decide(0, 500).0, []);
-    fixture.note(500, 1, ClientStatus::Running);
+    fixture.set_client_status(500, 1, ClientStatus::Running);
     assert_eq!(fixture.decide(0, 559).0, []);
     assert_eq!(fixture.decide(0, 560).0, [Decision::Fail("Failed due to progress deadline")]);
 }
@@ -220,14 +225,14 @@ fn time_disconnected_does_not_count_against_the_progress_deadline() {
 fn an_unhealthy_allocation_fails_the_deployment_while_another_is_disconnected() {
     let mut fixture = Fixture::disconnecting(Some(Duration::from_secs(3_600)), 2, unlimited(), minute());
     fixture.report(110, 2, ClientStatus::Running, false);
-    fixture.note(150, 1, ClientStatus::Unknown);
+    fixture.set_client_status(150, 1, ClientStatus::Unknown);
     assert_eq!(fixture.decide(0, 160).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
 fn a_disconnected_allocation_without_lost_after_does_not_extend_the_deadline() {
     let mut fixture = Fixture::new(2, unlimited(), minute());
-    fixture.note(150, 1, ClientStatus::Unknown);
+    fixture.set_client_status(150, 1, ClientStatus::Unknown);
     assert_eq!(fixture.decide(0, 209).0, []);
     assert_eq!(fixture.decide(0, 210).0, [Decision::Fail("Failed due to progress deadline")]);
 }
@@ -235,9 +240,9 @@ fn a_disconnected_allocation_without_lost_after_does_not_extend_the_deadline() {
 #[test]
 fn time_without_a_leader_does_not_count_against_the_progress_deadline() {
     let fixture = Fixture::new(2, unlimited(), minute());
-    let (decisions, _, next) = fixture.decide_led_since(3600, 0, 3601);
-    assert_eq!((decisions, next), (vec![], Some(at(3660))), "its nodes are just about to tell what has become of it");
-    assert_eq!(fixture.decide_led_since(3600, 0, 3660).0, [Decision::Fail("Failed due to progress deadline")]);
+    let (decisions, _, next) = fixture.decide_as_leader_since(3600, 0, 3601);
+    assert_eq!((decisions, next), (vec![], Some(at(3660))), "nodes get a full deadline to report to the new leader");
+    assert_eq!(fixture.decide_as_leader_since(3600, 0, 3660).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
@@ -299,7 +304,7 @@ fn a_rollout_in_progress_is_examined_promptly() {
         throttle(&Deployment { task_groups: [("g".into(), group)].into(), ..Deployment::default() })
     };
     assert!(group(950, 900) < Duration::from_millis(25));
-    assert_eq!(group(1000, 500), MAX_THROTTLE, "nothing follows before the last verdict");
+    assert_eq!(group(1000, 500), MAX_THROTTLE, "nothing is placed until the last health result");
     assert_eq!(group(1000, 1000), Duration::from_millis(25));
 }
 

@@ -30,7 +30,7 @@ fn node(number: u8) -> NodeId {
     NodeId([number; 16])
 }
 
-fn within(seconds: i64) -> DrainStrategy {
+fn with_deadline(seconds: i64) -> DrainStrategy {
     let deadline = Duration::from_secs(seconds);
     DrainStrategy { deadline, force_deadline: at(100).plus(deadline), started_at: at(100), ..Default::default() }
 }
@@ -86,7 +86,7 @@ impl World {
             plan.placements =
                 vec![PlacementBatch { task_group: "g".into(), placements: vec![placement], ..Default::default() }];
         });
-        assert!(self.state.allocation(id).is_some(), "the placement holds");
+        assert!(self.state.allocation(id).is_some(), "the placement was applied");
         id
     }
 
@@ -123,7 +123,7 @@ impl World {
             transitions,
             ..Default::default()
         }));
-        for (id, _) in &decision.over {
+        for (id, _) in &decision.completed {
             let of = self.state.node(*id).unwrap().drain_strategy.clone();
             self.apply(Command::NodeDrain(NodeDrainSet { id: *id, of, ..NodeDrainSet::default() }));
         }
@@ -138,14 +138,14 @@ impl World {
     fn healthy(&self, job: &str) -> i64 {
         let all = self.state.allocations_by_job("default", job);
         let healthy = all.filter(|found| {
-            let judged = found.deployment_status.as_ref().is_some_and(|status| status.healthy == Some(true));
-            judged && !is_terminal(found)
+            let is_healthy = found.deployment_status.as_ref().is_some_and(|status| status.healthy == Some(true));
+            is_healthy && !is_terminal(found)
         });
         i64::try_from(healthy.count()).unwrap()
     }
 }
 
-fn marks(ids: impl IntoIterator<Item = AllocationId>) -> Decision {
+fn migrates(ids: impl IntoIterator<Item = AllocationId>) -> Decision {
     Decision { migrate: ids.into_iter().collect(), ..Decision::default() }
 }
 
@@ -154,11 +154,11 @@ fn at_most_max_parallel_migrate_and_the_next_follow_once_replacements_are_health
     let mut world = World::new(2);
     world.job("web", JobType::Service, 3, 2);
     let ids: Vec<_> = (0..3).map(|_| world.run("web", 1)).collect();
-    world.drain(1, within(60));
+    world.drain(1, with_deadline(60));
     let first = world.decide(101);
-    assert_eq!(first, Decision { next: Some(at(160)), ..marks([ids[0], ids[1]]) });
+    assert_eq!(first, Decision { next: Some(at(160)), ..migrates([ids[0], ids[1]]) });
     world.write(&first);
-    assert_eq!(world.decide(102).migrate, BTreeSet::new(), "those that are on their way count as away");
+    assert_eq!(world.decide(102).migrate, BTreeSet::new(), "migrating allocations count as unavailable");
     let new = world.place("web", 2);
     world.stop(ids[0]);
     world.report(ids[0], ClientStatus::Complete, None);
@@ -171,64 +171,64 @@ fn at_most_max_parallel_migrate_and_the_next_follow_once_replacements_are_health
 fn an_unhealthy_allocation_does_not_block_the_drain() {
     let mut world = World::new(2);
     world.job("web", JobType::Service, 2, 1);
-    let (sick, well) = (world.place("web", 2), world.run("web", 1));
-    world.drain(1, within(60));
+    let (unhealthy, healthy) = (world.place("web", 2), world.run("web", 1));
+    world.drain(1, with_deadline(60));
     assert_eq!(world.decide(101).migrate, BTreeSet::new());
-    world.report(sick, ClientStatus::Running, Some(false));
-    assert_eq!(world.decide(101).migrate, [well].into());
+    world.report(unhealthy, ClientStatus::Running, Some(false));
+    assert_eq!(world.decide(101).migrate, [healthy].into());
 }
 
 #[test]
 fn a_disconnected_and_replaced_allocation_adds_no_migration_budget() {
     let mut world = World::new(2);
     world.job("web", JobType::Service, 2, 1);
-    let (away, here) = (world.run("web", 1), world.run("web", 2));
+    let (disconnected, draining) = (world.run("web", 1), world.run("web", 2));
     let next = AllocationId([9; 16]);
-    let placements = vec![Placement { id: next, node_id: node(2), previous: away, ..Placement::default() }];
+    let placements = vec![Placement { id: next, node_id: node(2), previous: disconnected, ..Placement::default() }];
     let client_status = Some(ClientStatus::Unknown);
     world.plan("web", |plan| {
-        plan.stops = vec![AllocationStop { id: away, client_status, ..AllocationStop::default() }];
+        plan.stops = vec![AllocationStop { id: disconnected, client_status, ..AllocationStop::default() }];
         plan.placements = vec![PlacementBatch { task_group: "g".into(), placements, ..Default::default() }];
     });
     world.report(next, ClientStatus::Running, Some(true));
-    world.drain(2, within(60));
-    assert_eq!(world.decide(101).migrate, [here].into(), "nothing would be left that anybody hears of");
+    world.drain(2, with_deadline(60));
+    assert_eq!(world.decide(101).migrate, [draining].into(), "migrating both would leave no connected allocation");
 }
 
 /// A database on three nodes, of which the first is draining and the third is disconnected. Returns the allocations on
 /// those two.
-fn one_away(lost_after: Option<Duration>) -> (World, [AllocationId; 2]) {
+fn with_one_disconnected(lost_after: Option<Duration>) -> (World, [AllocationId; 2]) {
     let mut world = World::new(4);
     world.job("db", JobType::Service, 3, 1);
     let mut job = Job::clone(world.state.job("default", "db").unwrap());
     job.task_groups[0].disconnect = Some(DisconnectStrategy { lost_after, ..DisconnectStrategy::default() });
     world.apply(Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
-    let [here, _, away] = [1, 2, 3].map(|on| world.run("db", on));
+    let [draining, _, disconnected] = [1, 2, 3].map(|on| world.run("db", on));
     let client_status = Some(ClientStatus::Unknown);
     world.plan("db", |plan| {
-        plan.stops = vec![AllocationStop { id: away, client_status, ..AllocationStop::default() }];
+        plan.stops = vec![AllocationStop { id: disconnected, client_status, ..AllocationStop::default() }];
     });
-    world.drain(1, within(60));
-    (world, [here, away])
+    world.drain(1, with_deadline(60));
+    (world, [draining, disconnected])
 }
 
 #[test]
 fn a_disconnected_allocation_without_lost_after_does_not_block_the_drain() {
-    let (world, [here, _]) = one_away(None);
-    assert_eq!(world.decide(101).migrate, [here].into());
+    let (world, [draining, _]) = with_one_disconnected(None);
+    assert_eq!(world.decide(101).migrate, [draining].into());
 }
 
 #[test]
 fn a_disconnected_allocation_that_may_return_counts_as_unavailable() {
-    let (mut world, [here, away]) = one_away(Some(Duration::from_secs(3_600)));
+    let (mut world, [draining, disconnected]) = with_one_disconnected(Some(Duration::from_secs(3_600)));
     assert_eq!(world.decide(101).migrate, BTreeSet::new(), "only one of three would be left");
-    assert_eq!(world.decide(160).migrate, [here].into(), "the deadline of the drain holds all the same");
-    world.report(away, ClientStatus::Pending, None);
-    assert_eq!(world.decide(101).migrate, BTreeSet::new(), "its host has booted, and it begins anew");
-    world.drain(3, within(60));
-    assert_eq!(world.decide(101).migrate, [away].into(), "it is away already");
-    world.report(away, ClientStatus::Running, None);
-    assert_eq!(world.decide(101).migrate, [here].into());
+    assert_eq!(world.decide(160).migrate, [draining].into(), "the drain deadline still applies");
+    world.report(disconnected, ClientStatus::Pending, None);
+    assert_eq!(world.decide(101).migrate, BTreeSet::new(), "it is restarting after a reboot");
+    world.drain(3, with_deadline(60));
+    assert_eq!(world.decide(101).migrate, [disconnected].into(), "it is already unavailable");
+    world.report(disconnected, ClientStatus::Running, None);
+    assert_eq!(world.decide(101).migrate, [draining].into());
 }
 
 #[test]
@@ -236,30 +236,31 @@ fn nothing_migrates_during_an_active_rollout() {
     let mut world = World::new(4);
     world.job("db", JobType::Service, 3, 2);
     let [first, second, third] = [1, 2, 3].map(|on| world.run("db", on));
-    world.drain(1, within(60));
+    world.drain(1, with_deadline(60));
     // The next version, whose first allocation is healthy.
     world.job("db", JobType::Service, 3, 1);
     let job = world.state.job("default", "db").unwrap().clone();
     let deployment = |id, desired_canaries, require_progress_by| {
-        let part = DeploymentState { desired_canaries, desired_total: 3, require_progress_by, ..Default::default() };
+        let group_state =
+            DeploymentState { desired_canaries, desired_total: 3, require_progress_by, ..Default::default() };
         Some(Deployment {
             id: DeploymentId([id; 16]),
             namespace: "default".into(),
             job_id: "db".into(),
             job_version: job.version,
             job_create_index: job.create_index,
-            task_groups: [("g".into(), part)].into(),
+            task_groups: [("g".into(), group_state)].into(),
             ..Deployment::default()
         })
     };
     world.plan("db", |plan| plan.deployment = deployment(7, 0, Time(0)));
-    assert_eq!(world.decide(101).migrate, [first].into(), "nothing of it is placed, and it may wait for room for ever");
+    assert_eq!(world.decide(101).migrate, [first].into(), "a rollout without placements may stay blocked indefinitely");
     world.plan("db", |plan| plan.deployment = deployment(8, 0, at(700)));
     world.stop(second);
     world.run("db", 4);
     assert_eq!(world.decide(101).migrate, BTreeSet::new(), "the update replaces the third one now");
     world.plan("db", |plan| plan.deployment = deployment(8, 1, at(700)));
-    assert_eq!(world.decide(101).migrate, [first].into(), "its canary may wait for somebody for days");
+    assert_eq!(world.decide(101).migrate, [first].into(), "a canary may wait for promotion for days");
     world.plan("db", |plan| plan.deployment = deployment(8, 0, at(700)));
     let mut set = |status| {
         let update = DeploymentStatusUpdate { deployment_id: DeploymentId([8; 16]), status, ..Default::default() };
@@ -268,10 +269,10 @@ fn nothing_migrates_during_an_active_rollout() {
     };
     assert_eq!(set(DeploymentStatus::Paused), [first].into());
     assert_eq!(set(DeploymentStatus::Running), BTreeSet::new());
-    assert_eq!(world.decide(160).migrate, [first].into(), "the deadline of the drain holds all the same");
+    assert_eq!(world.decide(160).migrate, [first].into(), "the drain deadline still applies");
     world.stop(third);
     world.run("db", 4);
-    assert_eq!(world.decide(101).migrate, [first].into(), "only drained nodes have the version before");
+    assert_eq!(world.decide(101).migrate, [first].into(), "only draining nodes run the previous version");
 }
 
 #[test]
@@ -279,14 +280,14 @@ fn two_drained_nodes_share_what_a_group_allows() {
     let mut world = World::new(3);
     world.job("web", JobType::Service, 4, 1);
     let ids: Vec<_> = [1, 1, 2, 2].into_iter().map(|on| world.run("web", on)).collect();
-    world.drain(1, within(60));
-    world.drain(2, within(50));
-    assert_eq!(world.decide(101), Decision { next: Some(at(150)), ..marks([ids[0]]) });
+    world.drain(1, with_deadline(60));
+    world.drain(2, with_deadline(50));
+    assert_eq!(world.decide(101), Decision { next: Some(at(150)), ..migrates([ids[0]]) });
     // One node's deadline stops its allocations, so those on the other node must stay.
-    let late = world.decide(150);
-    assert_eq!(late.migrate, [ids[2], ids[3]].into());
-    assert_eq!(late.over, [(node(2), Completion::Deadline)]);
-    world.write(&late);
+    let at_deadline = world.decide(150);
+    assert_eq!(at_deadline.migrate, [ids[2], ids[3]].into());
+    assert_eq!(at_deadline.completed, [(node(2), Completion::Deadline)]);
+    world.write(&at_deadline);
     assert!(world.state.node(node(2)).unwrap().drain_strategy.is_none());
 }
 
@@ -296,13 +297,16 @@ fn batch_jobs_run_until_the_deadline_and_system_jobs_go_last() {
     world.job("sums", JobType::Batch, 1, 0);
     world.job("agent", JobType::System, 1, 0);
     let (sums, agent) = (world.run("sums", 1), world.run("agent", 1));
-    world.drain(1, within(60));
+    world.drain(1, with_deadline(60));
     assert_eq!(world.decide(159), Decision { next: Some(at(160)), ..Decision::default() });
-    let late = world.decide(160);
-    assert_eq!((late.migrate, late.over), ([sums, agent].into(), vec![(node(1), Completion::Deadline)]));
+    let at_deadline = world.decide(160);
+    assert_eq!(
+        (at_deadline.migrate, at_deadline.completed),
+        ([sums, agent].into(), vec![(node(1), Completion::Deadline)])
+    );
     world.report(sums, ClientStatus::Complete, None);
     let done = world.decide(120);
-    assert_eq!((done.migrate, done.over), ([agent].into(), vec![(node(1), Completion::Empty)]));
+    assert_eq!((done.migrate, done.completed), ([agent].into(), vec![(node(1), Completion::Empty)]));
 }
 
 #[test]
@@ -313,7 +317,7 @@ fn ignored_system_jobs_stay_and_a_forced_drain_takes_everything_else_at_once() {
     let (one, two, _) = (world.run("web", 1), world.run("web", 1), world.run("agent", 1));
     world.drain(1, DrainStrategy { deadline: Duration(-1), ignore_system_jobs: true, ..DrainStrategy::default() });
     let forced = world.decide(100);
-    assert_eq!((forced.migrate, forced.over), ([one, two].into(), vec![(node(1), Completion::Deadline)]));
+    assert_eq!((forced.migrate, forced.completed), ([one, two].into(), vec![(node(1), Completion::Deadline)]));
 }
 
 #[test]
@@ -324,15 +328,19 @@ fn a_drain_without_a_deadline_waits_and_ends_when_the_node_is_empty_or_lost() {
     world.drain(1, DrainStrategy { started_at: at(100), ..DrainStrategy::default() });
     world.drain(2, DrainStrategy { started_at: at(100), ..DrainStrategy::default() });
     let decision = world.decide(1_000_000);
-    assert_eq!(decision, Decision { over: vec![(node(2), Completion::Empty)], ..Decision::default() }, "one is empty");
+    assert_eq!(
+        decision,
+        Decision { completed: vec![(node(2), Completion::Empty)], ..Decision::default() },
+        "one is empty"
+    );
     world.write(&decision);
     let down = NodeStatusSet { id: node(1), status: NodeStatus::Down, ..NodeStatusSet::default() };
     world.apply(Command::NodeStatus(down));
-    assert_eq!(world.decide(200).over, [], "a node that is down may come back while its allocations are not lost");
+    assert_eq!(world.decide(200).completed, [], "a node that is down may come back while its allocations are not lost");
     for id in ids {
         world.report(id, ClientStatus::Lost, None);
     }
-    assert_eq!(world.decide(200).over, [(node(1), Completion::Empty)]);
+    assert_eq!(world.decide(200).completed, [(node(1), Completion::Empty)]);
 }
 
 #[test]
@@ -343,7 +351,7 @@ fn a_drain_waits_for_ephemeral_disk_migration() {
     job.task_groups[0].ephemeral_disk.migrate = true;
     world.apply(Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
     let old = world.run("db", 1);
-    world.drain(1, within(60));
+    world.drain(1, with_deadline(60));
     // The first successor is stopped before it receives the disk.
     let mut previous = old;
     for number in [8, 9] {
@@ -354,21 +362,21 @@ fn a_drain_waits_for_ephemeral_disk_migration() {
         world.plan("db", |plan| {
             plan.placements = vec![PlacementBatch { task_group: "g".into(), placements, ..Default::default() }];
         });
-        assert_eq!(world.decide(101).over, [], "{number}");
+        assert_eq!(world.decide(101).completed, [], "{number}");
         previous = id;
     }
     world.report(previous, ClientStatus::Unknown, None);
-    assert_eq!(world.decide(101).over, [], "its node is out of contact");
-    assert_eq!(world.decide(160).over, [(node(1), Completion::Deadline)]);
+    assert_eq!(world.decide(101).completed, [], "its node is out of contact");
+    assert_eq!(world.decide(160).completed, [(node(1), Completion::Deadline)]);
     world.report(previous, ClientStatus::Running, None);
-    assert_eq!(world.decide(101).over, [(node(1), Completion::Empty)]);
+    assert_eq!(world.decide(101).completed, [(node(1), Completion::Empty)]);
     // It has run for so long that its start event was dropped.
     let task = TaskState { started_at: at(100), ..TaskState::default() };
     let (client_status, task_states) = (ClientStatus::Unknown, [("t".into(), task)].into());
     let update = AllocationClientUpdate { id: previous, client_status, task_states, ..Default::default() };
     let updates = AllocationClientUpdates { updates: vec![update], ..Default::default() };
     world.apply(Command::AllocationClientUpdate(updates));
-    assert_eq!(world.decide(101).over, [(node(1), Completion::Empty)]);
+    assert_eq!(world.decide(101).completed, [(node(1), Completion::Empty)]);
 }
 
 #[test]
@@ -376,14 +384,14 @@ fn a_stopped_job_is_left_to_the_scheduler_and_a_changed_drain_is_not_completed()
     let mut world = World::new(1);
     world.job("web", JobType::Service, 1, 1);
     world.run("web", 1);
-    world.drain(1, within(60));
-    let late = world.decide(160);
+    world.drain(1, with_deadline(60));
+    let at_deadline = world.decide(160);
     // An operator gives it more time before the decision is written.
-    world.drain(1, within(600));
-    let of = Some(within(60));
+    world.drain(1, with_deadline(600));
+    let of = Some(with_deadline(60));
     world.apply(Command::NodeDrain(NodeDrainSet { id: node(1), of, ..NodeDrainSet::default() }));
-    assert_eq!(late.over.len(), 1);
-    assert_eq!(world.state.node(node(1)).unwrap().drain_strategy, Some(within(600)));
+    assert_eq!(at_deadline.completed.len(), 1);
+    assert_eq!(world.state.node(node(1)).unwrap().drain_strategy, Some(with_deadline(600)));
     let job = JobDeregister { namespace: "default".into(), id: "web".into(), ..Default::default() };
     world.apply(Command::JobDeregister(job));
     assert_eq!(world.decide(161), Decision { next: Some(at(700)), ..Decision::default() });
@@ -392,21 +400,21 @@ fn a_stopped_job_is_left_to_the_scheduler_and_a_changed_drain_is_not_completed()
 #[test]
 fn the_loop_tracks_only_draining_nodes_and_wakes_on_relevant_events() {
     let mut world = World::new(2);
-    let mut watched = Watched::new(&world.state, at(1));
+    let mut watched = DrainerState::new(&world.state, at(1));
     watched.due = None;
     let event = |subject| Event { kind: nomadd_state::EventKind::NodeEvent, subject, payload: None };
-    watched.note(&world.state, &[event(Subject::Allocation(AllocationId([1; 16])))], at(2));
+    watched.apply_events(&world.state, &[event(Subject::Allocation(AllocationId([1; 16])))], at(2));
     assert_eq!(watched.due, None, "no node is drained");
-    world.drain(2, within(60));
-    watched.note(&world.state, &[event(Subject::Node(node(2))), event(Subject::Node(node(1)))], at(2));
+    world.drain(2, with_deadline(60));
+    watched.apply_events(&world.state, &[event(Subject::Node(node(2))), event(Subject::Node(node(1)))], at(2));
     assert_eq!((watched.drained.clone(), watched.due), ([node(2)].into(), Some(at(2))));
     for subject in [Subject::Allocation(AllocationId([1; 16])), Subject::Deployment(DeploymentId([1; 16]))] {
         watched.due = None;
-        watched.note(&world.state, &[event(subject)], at(3));
+        watched.apply_events(&world.state, &[event(subject)], at(3));
         assert_eq!(watched.due, Some(at(3).plus(DEBOUNCE)));
     }
     world.apply(Command::NodeDrain(NodeDrainSet { id: node(2), ..NodeDrainSet::default() }));
-    watched.note(&world.state, &[event(Subject::Node(node(2)))], at(4));
+    watched.apply_events(&world.state, &[event(Subject::Node(node(2)))], at(4));
     assert!(watched.drained.is_empty());
 }
 
@@ -497,7 +505,7 @@ proptest! {
                         world.report(id, ClientStatus::Complete, None);
                     }
                 }
-                Step::Drain(number) => world.drain(number, within(600)),
+                Step::Drain(number) => world.drain(number, with_deadline(600)),
             }
             prop_assert!(world.healthy("web") >= least, "{} of {count} are healthy", world.healthy("web"));
         }

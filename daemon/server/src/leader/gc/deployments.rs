@@ -7,13 +7,13 @@ use nomadd_state::{Command, DeploymentDelete, State};
 use super::{CHUNK, Cutoffs};
 
 pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
-    let over = state.deployments().filter(|deployment| {
+    let collectable = state.deployments().filter(|deployment| {
         !deployment.status.is_active()
             && deployment.modify_time <= cutoffs.deployments.0
             && !blocks_replacement(state, deployment)
             && state.allocations_by_deployment(deployment.id).all(|allocation| is_terminal(allocation))
     });
-    let ids: Vec<_> = over.map(|deployment| deployment.id).collect();
+    let ids: Vec<_> = collectable.map(|deployment| deployment.id).collect();
     ids.chunks(CHUNK).map(|chunk| Command::DeploymentDelete(DeploymentDelete { ids: chunk.to_vec() })).collect()
 }
 
@@ -85,7 +85,7 @@ mod tests {
         assert!(state.deployment(id).is_some() && state.allocations().count() == 1);
         // The clock has been stepped back since.
         let cutoffs = Cutoffs::new(&GcConfig::default(), AgePolicy::Any, Time(0));
-        assert_eq!(find(&state, &cutoffs), [], "else the version that has failed would replace it");
+        assert_eq!(find(&state, &cutoffs), [], "otherwise the failed version would replace the running one");
         let (job, namespace) = ("web".into(), "default".into());
         apply(&mut state, Command::JobDeregister(JobDeregister { id: job, namespace, ..JobDeregister::default() }));
         assert_eq!(find(&state, &cutoffs), [Command::DeploymentDelete(DeploymentDelete { ids: vec![id] })]);

@@ -22,23 +22,23 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
         let kind: JobType = evaluation.kind.parse().unwrap_or_default();
         let cutoff = if kind == JobType::Batch { cutoffs.batch_evaluations } else { cutoffs.evaluations };
         let job = state.job(&evaluation.namespace, &evaluation.job_id).map(AsRef::as_ref);
-        let over = is_collectable(evaluation, cutoff);
-        if !over {
+        let collectable = is_collectable(evaluation, cutoff);
+        if !collectable {
             continue;
         }
-        let mut all = true;
+        let mut all_collected = true;
         for allocation in state.allocations_by_evaluation(evaluation.id) {
-            let counts = job.is_some_and(|job| {
-                records_batch_result(job, allocation) && may_return(state, job, allocation, cutoffs.now)
+            let is_needed_result = job.is_some_and(|job| {
+                records_batch_result(job, allocation) && may_run_again(state, job, allocation, cutoffs.now)
             });
-            if is_allocation_collectable(state, allocation, job, cutoff, cutoffs.now) && !counts {
+            if is_allocation_collectable(state, allocation, job, cutoff, cutoffs.now) && !is_needed_result {
                 found.allocations.push(allocation.id);
             } else {
-                all = false;
+                all_collected = false;
             }
         }
         // An evaluation that placed nothing is collected too.
-        if all {
+        if all_collected {
             found.evaluations.push(evaluation.id);
         }
     }
@@ -54,7 +54,7 @@ fn records_batch_result(job: &Job, allocation: &Allocation) -> bool {
 
 /// Whether deleting a result could make the work run again. A sysbatch result belongs to its node, which must exist or
 /// be able to return with the same ID.
-fn may_return(state: &State, job: &Job, allocation: &Allocation, now: Time) -> bool {
+fn may_run_again(state: &State, job: &Job, allocation: &Allocation, now: Time) -> bool {
     job.kind != JobType::SystemBatch
         || state.node(allocation.node_id).is_some()
         || now.since(Time(allocation.modify_time)) < SYSBATCH_RETENTION
@@ -129,16 +129,16 @@ fn has_disk_for_successor(state: &State, job: &Job, allocation: &Allocation) -> 
         is_wanted && group.ephemeral_disk.is_sticky_or_migrated()
     });
     let next = |one: &&Allocation| state.allocation(one.next_allocation).map(AsRef::as_ref);
-    let mut line = std::iter::successors(Some(allocation), next).take(MAX_SUCCESSOR_CHAIN);
+    let mut chain = std::iter::successors(Some(allocation), next).take(MAX_SUCCESSOR_CHAIN);
     // A successor that has not started may be waiting for disk space, or be disconnected, and can still be replaced.
-    let waits = |one: &Allocation| {
+    let awaits_disk = |one: &Allocation| {
         matches!(one.client_status, ClientStatus::Pending | ClientStatus::Unknown)
             || awaits_successor(job, one)
             || has_failed_permanently(job, one)
     };
     // The successor in a system job finds the disk only on the same node.
-    let may_come = !job.kind.is_system() || state.node(allocation.node_id).is_some();
-    inherits && may_come && line.any(waits)
+    let may_have_successor = !job.kind.is_system() || state.node(allocation.node_id).is_some();
+    inherits && may_have_successor && chain.any(awaits_disk)
 }
 
 /// Whether a failed allocation is not replaced until its job changes. Batch jobs are excluded, because a new version
@@ -241,12 +241,15 @@ mod tests {
         complete(&mut state, 30, SECOND);
         assert_eq!(state.job("default", "sums").unwrap().status, JobStatus::Dead);
         let cutoffs = Cutoffs::new(&GcConfig::default(), AgePolicy::Configured, at(31));
-        assert_eq!(find(&state, &cutoffs), [], "else half of it would be done again by the next look at the job");
+        assert_eq!(find(&state, &cutoffs), [], "otherwise the next evaluation would repeat half of the work");
         let (mut later, over) = (state.clone(), Cutoffs::new(&GcConfig::default(), AgePolicy::Configured, at(40)));
         for command in super::super::jobs::find(&state, &over) {
             apply(&mut later, 40, command);
             let known = later.allocations_by_job("default", "sums").count();
-            assert!(later.job("default", "sums").is_none() || known == 2, "somebody may look at the job just then");
+            assert!(
+                later.job("default", "sums").is_none() || known == 2,
+                "the job may be evaluated between two deletions"
+            );
         }
         assert_eq!((later.jobs().count(), later.allocations().count()), (0, 0));
         let (mut looked_at, id, namespace) = (state.clone(), EvaluationId([4; 16]), job.namespace.clone());
@@ -256,10 +259,10 @@ mod tests {
             let command = super::super::jobs::retain_deleted_jobs(&looked_at, command);
             apply(&mut looked_at, 40, command);
         }
-        assert_eq!(looked_at.allocations_by_job("default", "sums").count(), 2, "the job stays, and what it has done");
+        assert_eq!(looked_at.allocations_by_job("default", "sums").count(), 2, "the job and its results are retained");
         register(&mut state, 31, JobType::Batch, 60);
         let first = EvaluationDelete { allocations: vec![FIRST], ..EvaluationDelete::default() };
-        assert_eq!(find(&state, &cutoffs), [Command::EvaluationDelete(first)], "another version does all of it anew");
+        assert_eq!(find(&state, &cutoffs), [Command::EvaluationDelete(first)], "a new version repeats all work");
     }
 
     #[test]
@@ -267,7 +270,7 @@ mod tests {
         let mut state = placed(JobType::SystemBatch, &[FIRST]);
         complete(&mut state, 2, FIRST);
         let on = |day: i64| Cutoffs::new(&GcConfig::default(), AgePolicy::Any, at(24 * day));
-        assert_eq!(find(&state, &on(365)), [], "its node may be asked to do it again");
+        assert_eq!(find(&state, &on(365)), [], "its node would run the job again");
         let removed = NodeDeregister { ids: vec![NODE], ..NodeDeregister::default() };
         apply(&mut state, 24 * 20, Command::NodeDeregister(removed));
         assert_eq!(find(&state, &on(30)), [], "the machine may come back");
@@ -282,7 +285,7 @@ mod tests {
         let earlier = Allocation { next_allocation: FIRST, ..last.clone() };
         let out_of_contact = Allocation { client_status: ClientStatus::Complete, ..earlier.clone() };
         let found = [&last, &earlier, &out_of_contact].map(|found| records_batch_result(&job, found));
-        assert_eq!(found, [true, false, true], "also one that was replaced and came back with its work done");
+        assert_eq!(found, [true, false, true], "a replaced allocation that completed also counts");
     }
 
     #[test]
@@ -313,7 +316,7 @@ mod tests {
         let found = found.map(|allocation| is_collectable(allocation, Some(&job)));
         assert_eq!(found, [false, false, false, false, true, true]);
         assert!(is_collectable(&lost, None), "the job was purged");
-        assert!(is_collectable(&lost, Some(&keeps_nothing)), "nobody takes over its files");
+        assert!(is_collectable(&lost, Some(&keeps_nothing)), "no successor inherits its disk");
         let mut state = placed(JobType::Batch, &[SECOND]);
         for status in [ClientStatus::Pending, ClientStatus::Unknown] {
             report(&mut state, 1, SECOND, status);
@@ -327,7 +330,7 @@ mod tests {
         place(&mut state, vec![Placement { id: FIRST, node_id: NODE, previous: SECOND, ..Placement::default() }]);
         assert!(
             !is_allocation_collectable(&state, &replaced, Some(&job), at(1), at(1)),
-            "or has ended without the files"
+            "its successor ended before it received the disk"
         );
         let system = Job { kind: JobType::System, ..job };
         for (node_id, over) in [(NODE, false), (NodeId([2; 16]), true)] {

@@ -28,10 +28,10 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
 pub(super) fn retain_deleted_jobs(state: &State, mut command: Command) -> Command {
     if let Command::EvaluationDelete(delete) = &mut command {
         let is_gone = |namespace: &str, id: &str| state.job(namespace, id).is_none();
-        let of = |id| state.evaluation(id).is_some_and(|found| is_gone(&found.namespace, &found.job_id));
-        delete.evaluations.retain(|id| of(*id));
-        let of = |id| state.allocation(id).is_some_and(|found| is_gone(&found.namespace, &found.job_id));
-        delete.allocations.retain(|id| of(*id));
+        let job_is_deleted = |id| state.evaluation(id).is_some_and(|found| is_gone(&found.namespace, &found.job_id));
+        delete.evaluations.retain(|id| job_is_deleted(*id));
+        let job_is_deleted = |id| state.allocation(id).is_some_and(|found| is_gone(&found.namespace, &found.job_id));
+        delete.allocations.retain(|id| job_is_deleted(*id));
     }
     command
 }

@@ -8,14 +8,14 @@ use super::{CHUNK, Cutoffs};
 pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
     // A node's status timestamp is in seconds.
     let cutoff = cutoffs.nodes.0 / 1_000_000_000;
-    let over = state.nodes().filter(|node| {
+    let collectable = state.nodes().filter(|node| {
         node.status == NodeStatus::Down
             && node.status_updated_at <= cutoff
             && state
                 .allocations_by_node(node.id)
                 .all(|allocation| allocation.client_status.is_terminal() || allocation.desired_status.is_terminal())
     });
-    let ids: Vec<_> = over.map(|node| node.id).collect();
+    let ids: Vec<_> = collectable.map(|node| node.id).collect();
     ids.chunks(CHUNK)
         .map(|chunk| Command::NodeDeregister(NodeDeregister { ids: chunk.to_vec(), ..NodeDeregister::default() }))
         .collect()
