@@ -36,7 +36,7 @@ impl Stream {
         let mut bytes = Vec::new();
         let read = tokio::time::timeout(Duration::from_secs(60), self.socket.read_to_end(&mut bytes)).await;
         // A reset is an end too.
-        drop(read.expect("the answer ends"));
+        drop(read.expect("the response ends"));
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
@@ -56,12 +56,12 @@ impl Token {
     pub async fn bootstrap(agent: &Agent) -> Self {
         until("the cluster is bootstrapped", || async {
             let reply = Self::default().send(agent, "PUT", "/v1/acl/bootstrap", &Value::Null).await;
-            if reply.status == 200 { Ok(Self::of(&reply.json())) } else { Err(String::from_utf8(reply.body)) }
+            if reply.status == 200 { Ok(Self::from_json(&reply.json())) } else { Err(String::from_utf8(reply.body)) }
         })
         .await
     }
 
-    fn of(token: &Value) -> Self {
+    fn from_json(token: &Value) -> Self {
         let text = |field: &str| token[field].as_str().expect("a token").to_owned();
         Self { secret: text("SecretID"), accessor: text("AccessorID") }
     }
@@ -74,14 +74,14 @@ impl Token {
             self.put(agent, &format!("/v1/acl/policy/{name}"), &json!({"Name": name, "Rules": rules})).await;
             names.push(name);
         }
-        Self::of(&self.put(agent, "/v1/acl/token", &json!({"Type": "client", "Policies": names})).await)
+        Self::from_json(&self.put(agent, "/v1/acl/token", &json!({"Type": "client", "Policies": names})).await)
     }
 
     /// Sends one request; a body of `Null` is none.
     pub async fn send(&self, agent: &Agent, method: &str, path: &str, body: &Value) -> Reply {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let mut connection = Connection::open_at(&agent.host, agent.port).await.expect("a connection");
-        connection.send(&request_as(&self.secret, method, path, body.as_bytes())).await.expect("an answer")
+        connection.send(&request_as(&self.secret, method, path, body.as_bytes())).await.expect("a response")
     }
 
     /// Sends one request and reads only the response head, since the body may be a stream.

@@ -10,7 +10,7 @@ use nomadd_api::{Client, Request};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::ctl::{Finished, Following, ctl};
+use crate::ctl::{BackgroundCommand, Finished, ctl};
 use crate::wait::until;
 
 /// The configuration of an agent with its state on disk.
@@ -62,14 +62,14 @@ pub fn free_port() -> u16 {
     static HELD: Mutex<Vec<File>> = Mutex::new(Vec::new());
     let directory = std::env::temp_dir().join("nomadd-test-ports");
     std::fs::create_dir_all(&directory).expect("a directory for the locks of ports");
-    let mut held = HELD.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut locks = HELD.lock().unwrap_or_else(PoisonError::into_inner);
     // Test processes start at different offsets, so that they seldom try the same ports.
-    let begin = (std::process::id() as usize * 37 + held.len()) % PORTS.len();
-    for port in PORTS.skip(begin).chain(PORTS) {
+    let offset = (std::process::id() as usize * 37 + locks.len()) % PORTS.len();
+    for port in PORTS.skip(offset).chain(PORTS) {
         let lock = File::options().create(true).truncate(false).write(true).open(directory.join(port.to_string()));
         let Ok(lock) = lock else { continue };
         if lock.try_lock().is_ok() && TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            held.push(lock);
+            locks.push(lock);
             return port;
         }
     }
@@ -170,8 +170,8 @@ impl Agent {
         let pid = self.pid();
         until("the API answers", || async {
             assert!(crate::process::runs(pid), "the agent ended; log: {}", self.log());
-            let asked = self.api().call::<Value>(Request::get("/v1/agent/self")).await;
-            match asked {
+            let response = self.api().call::<Value>(Request::get("/v1/agent/self")).await;
+            match response {
                 // With ACLs enabled, a 403 also shows that the API is up.
                 Err(error) if !error.to_string().contains("Permission denied") => {
                     Err(format!("{error}; log: {}", self.log()))
@@ -185,7 +185,7 @@ impl Agent {
     /// Kills the process with SIGKILL; its tasks keep running.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            child.kill().expect("it is ours to kill");
+            child.kill().expect("the child process is killed");
             child.wait().expect("it is reaped");
         }
     }
@@ -193,8 +193,8 @@ impl Agent {
     /// Stops the process with SIGINT and returns its exit code.
     pub fn interrupt(&mut self) -> Option<i32> {
         let mut child = self.child.take()?;
-        let sent = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
-        assert!(sent.expect("kill runs").success());
+        let status = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
+        assert!(status.expect("kill runs").success());
         child.wait().expect("it is reaped").code()
     }
 
@@ -205,18 +205,18 @@ impl Agent {
     }
 
     /// Starts nomadctl in the background. Its output goes to `NAME.out` and `NAME.err` in the agent's directory.
-    pub fn follow(&self, name: &str, arguments: &[&str]) -> Following {
-        Following::start(&self.address(), arguments, self.path(), name)
+    pub fn spawn_ctl(&self, name: &str, arguments: &[&str]) -> BackgroundCommand {
+        BackgroundCommand::start(&self.address(), arguments, self.path(), name)
     }
     /// The JSON response to a GET.
     pub async fn get(&self, path: &str) -> Value {
-        let asked = self.api().call::<Value>(Request::get(path)).await;
-        asked.unwrap_or_else(|error| panic!("GET {path}: {error}; log: {}", self.log())).value
+        let response = self.api().call::<Value>(Request::get(path)).await;
+        response.unwrap_or_else(|error| panic!("GET {path}: {error}; log: {}", self.log())).value
     }
     /// The full allocations of a job.
     pub async fn allocations(&self, job: &str) -> Vec<Value> {
-        let listed = self.get(&format!("/v1/job/{job}/allocations")).await;
-        let ids = listed.as_array().into_iter().flatten().filter_map(|stub| stub["ID"].as_str());
+        let stubs = self.get(&format!("/v1/job/{job}/allocations")).await;
+        let ids = stubs.as_array().into_iter().flatten().filter_map(|stub| stub["ID"].as_str());
         let mut all = Vec::new();
         for id in ids {
             all.push(self.get(&format!("/v1/allocation/{id}")).await);
@@ -242,7 +242,7 @@ impl Agent {
     }
     /// A client of its API.
     pub fn api(&self) -> Client {
-        Client::new(self.address().parse().expect("a sound address"))
+        Client::new(self.address().parse().expect("a valid address"))
     }
     /// `http://HOST:PORT`.
     pub fn address(&self) -> String {
@@ -254,7 +254,7 @@ impl Agent {
     }
     /// Runs nomadctl until it succeeds, since requests fail during a leader change. Returns its output.
     pub async fn ctl_with_retry(&self, arguments: &[&str]) -> String {
-        until("the order is taken", || async {
+        until("the command succeeds", || async {
             let output = self.ctl(arguments).await;
             if output.code == 0 { Ok(output.out) } else { Err(output) }
         })
@@ -302,12 +302,12 @@ impl Drop for Agent {
         }
         // Mounts of remaining allocations would prevent the removal of the directory.
         let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-        let below = mounts
+        let mount_points = mounts
             .lines()
             .filter_map(|line| line.split(' ').nth(1))
-            .filter(|place| Path::new(place).starts_with(self.directory.path()));
-        for place in below {
-            let _gone = Command::new("umount").args(["-l", place]).status();
+            .filter(|mount_point| Path::new(mount_point).starts_with(self.directory.path()));
+        for mount_point in mount_points {
+            let _gone = Command::new("umount").args(["-l", mount_point]).status();
         }
     }
 }

@@ -31,16 +31,16 @@ pub struct ExtraConfig {
     /// Inserted into the `server` block.
     pub server: String,
     /// Prepended to each server's file.
-    pub of_servers: String,
+    pub server_preamble: String,
     /// Prepended to each client's file.
-    pub of_clients: String,
+    pub client_preamble: String,
 }
 
-/// A server with `bootstrap_expect = expect`; `more` goes into its `server` block.
-pub fn server(name: &str, expect: usize, more: &str) -> Agent {
+/// A server with `bootstrap_expect = expect`; `extra` goes into its `server` block.
+pub fn server(name: &str, expect: usize, extra: &str) -> Agent {
     let host = address();
     let text = format!(
-        "name = \"{name}\"\nbind_addr = \"{host}\"\nserver {{\n  enabled = true\n  num_schedulers = 1\n  bootstrap_expect = {expect}\n{more}}}\n"
+        "name = \"{name}\"\nbind_addr = \"{host}\"\nserver {{\n  enabled = true\n  num_schedulers = 1\n  bootstrap_expect = {expect}\n{extra}}}\n"
     );
     Agent::prepare_at(&host, &[], &text)
 }
@@ -48,10 +48,10 @@ pub fn server(name: &str, expect: usize, more: &str) -> Agent {
 /// A client named `name` of the given servers.
 pub fn client(name: &str, servers: &[Agent]) -> Agent {
     let host = address();
-    let known: Vec<String> = servers.iter().map(|server| format!("\"{}\"", server.rpc_address())).collect();
+    let addresses: Vec<String> = servers.iter().map(|server| format!("\"{}\"", server.rpc_address())).collect();
     let text = format!(
         "name = \"{name}\"\nbind_addr = \"{host}\"\nclient {{\n  enabled = true\n  network_interface = \"lo\"\n  servers = [{}]\n}}\nplugin \"raw_exec\" {{\n  config {{\n    enabled = true\n  }}\n}}\n",
-        known.join(", ")
+        addresses.join(", ")
     );
     Agent::prepare_at(&host, &[], &text)
 }
@@ -74,9 +74,9 @@ impl Cluster {
     }
 
     /// The same with more configuration.
-    pub async fn form_with(servers: usize, clients: usize, more: &ExtraConfig) -> Self {
+    pub async fn form_with(servers: usize, clients: usize, extra: &ExtraConfig) -> Self {
         let mut all: Vec<Agent> =
-            (1..=servers).map(|number| server(&format!("s{number}"), servers, &more.server)).collect();
+            (1..=servers).map(|number| server(&format!("s{number}"), servers, &extra.server)).collect();
         let join: Vec<String> = all.iter().map(|server| format!("\"{}\"", server.serf_address())).collect();
         for server in &mut all {
             let file = server.path().join("agent.hcl");
@@ -86,7 +86,7 @@ impl Cluster {
                 join.join(", ")
             );
             let text = text.trim_end().strip_suffix('}').expect("the server block is the last").to_owned() + &block;
-            std::fs::write(&file, more.of_servers.clone() + &text).expect("the configuration is written");
+            std::fs::write(&file, extra.server_preamble.clone() + &text).expect("the configuration is written");
             server.spawn();
         }
         let mut cluster = Self { servers: all, clients: Vec::new() };
@@ -95,7 +95,7 @@ impl Cluster {
             let mut client = client(&format!("c{number}"), &cluster.servers);
             let file = client.path().join("agent.hcl");
             let text = std::fs::read_to_string(&file).expect("the configuration is there");
-            std::fs::write(&file, more.of_clients.clone() + &text).expect("the configuration is written");
+            std::fs::write(&file, extra.client_preamble.clone() + &text).expect("the configuration is written");
             client.restart().await;
             cluster.clients.push(client);
         }
@@ -118,16 +118,16 @@ impl Cluster {
     /// Waits until all running servers agree on a leader, and returns its index.
     pub async fn leader(&self) -> usize {
         until("the servers agree on a leader", || async {
-            let mut found = Vec::new();
+            let mut leaders = Vec::new();
             for server in self.servers.iter().filter(|server| server.is_running()) {
                 let leader = try_get(server, "/v1/status/leader").await?;
-                found.push(leader.as_str().unwrap_or_default().to_owned());
+                leaders.push(leader.as_str().unwrap_or_default().to_owned());
             }
-            let first = found.first().cloned().unwrap_or_default();
-            let place = self.servers.iter().position(|server| server.rpc_address() == first && server.is_running());
-            match place {
-                Some(place) if found.iter().all(|leader| *leader == first) => Ok(place),
-                _ => Err(format!("{found:?}")),
+            let first = leaders.first().cloned().unwrap_or_default();
+            let index = self.servers.iter().position(|server| server.rpc_address() == first && server.is_running());
+            match index {
+                Some(index) if leaders.iter().all(|leader| *leader == first) => Ok(index),
+                _ => Err(format!("{leaders:?}")),
             }
         })
         .await
@@ -136,6 +136,6 @@ impl Cluster {
 
 /// The JSON response to a GET, or the error.
 pub async fn try_get(agent: &Agent, path: &str) -> Result<Value, String> {
-    let answer = agent.api().call::<Value>(nomadd_api::Request::get(path)).await;
-    answer.map(|answer| answer.value).map_err(|error| format!("{error:?} at {}", agent.address()))
+    let response = agent.api().call::<Value>(nomadd_api::Request::get(path)).await;
+    response.map(|response| response.value).map_err(|error| format!("{error:?} at {}", agent.address()))
 }

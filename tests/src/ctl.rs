@@ -83,12 +83,12 @@ pub async fn with_input(address: &str, arguments: &[&str], directory: &Path, inp
 }
 
 /// A command in the background; killed when dropped.
-pub struct Following {
+pub struct BackgroundCommand {
     child: Child,
     out: PathBuf,
 }
 
-impl Following {
+impl BackgroundCommand {
     pub(crate) fn start(address: &str, arguments: &[&str], directory: &Path, name: &str) -> Self {
         let out = directory.join(format!("{name}.out"));
         let file = |path: &Path| std::fs::File::create(path).expect("a file for its output");
@@ -108,7 +108,7 @@ impl Following {
         std::fs::read_to_string(&self.out).unwrap_or_default()
     }
     /// Waits until it has printed a text.
-    pub async fn prints(&self, text: &str) {
+    pub async fn wait_for_output(&self, text: &str) {
         until(&format!("{text:?} is printed"), || async {
             let printed = self.printed();
             if printed.contains(text) { Ok(()) } else { Err(printed) }
@@ -117,11 +117,11 @@ impl Following {
     }
     /// Sends SIGINT.
     pub fn interrupt(&self) {
-        let sent = std::process::Command::new("kill").args(["-INT", &self.child.id().to_string()]).status();
-        assert!(sent.expect("kill runs").success());
+        let status = std::process::Command::new("kill").args(["-INT", &self.child.id().to_string()]).status();
+        assert!(status.expect("kill runs").success());
     }
     /// Waits for the command to exit.
-    pub async fn ends(&mut self) -> ExitStatus {
+    pub async fn wait_for_exit(&mut self) -> ExitStatus {
         loop {
             if let Some(status) = self.child.try_wait().expect("it is our child") {
                 return status;
@@ -131,7 +131,7 @@ impl Following {
     }
 }
 
-impl Drop for Following {
+impl Drop for BackgroundCommand {
     fn drop(&mut self) {
         let _gone = self.child.kill();
         let _ended = self.child.wait();
@@ -143,8 +143,8 @@ impl Drop for Following {
 pub fn table(text: &str, head: &str) -> Vec<std::collections::BTreeMap<String, String>> {
     let mut lines = text.lines().skip_while(|line| !line.starts_with(head));
     let header = lines.next().unwrap_or_else(|| panic!("no table that begins with {head:?} in:\n{text}"));
-    let begins = |at: &usize| *at == 0 || (header[..*at].ends_with("  ") && !header[*at..].starts_with(' '));
-    let starts: Vec<usize> = (0..header.len()).filter(begins).collect();
+    let is_column_start = |at: &usize| *at == 0 || (header[..*at].ends_with("  ") && !header[*at..].starts_with(' '));
+    let starts: Vec<usize> = (0..header.len()).filter(is_column_start).collect();
     let cell = |line: &str, column: usize| {
         let end = starts.get(column + 1).copied().unwrap_or(usize::MAX);
         line.chars().skip(starts[column]).take(end - starts[column]).collect::<String>().trim().to_owned()

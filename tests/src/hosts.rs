@@ -22,15 +22,15 @@ pub struct Host {
     pub namespace: String,
     /// Its address, which this machine can reach too.
     pub address: String,
-    cable: String,
+    veth: String,
 }
 
 fn ip(arguments: &str) -> bool {
-    let ran = Command::new("ip").args(arguments.split(' ')).output();
-    ran.is_ok_and(|ran| ran.status.success())
+    let output = Command::new("ip").args(arguments.split(' ')).output();
+    output.is_ok_and(|output| output.status.success())
 }
 
-fn must(arguments: &str) {
+fn ip_or_panic(arguments: &str) {
     assert!(ip(arguments), "ip {arguments}: failed; network namespaces need root");
 }
 
@@ -41,9 +41,9 @@ impl Network {
         let id = std::process::id();
         let subnet = format!("10.{}.{}", 64 + id % 128, (id / 128 + u32::from(number) * 7) % 250);
         let bridge = format!("nmb{id}-{number}");
-        must(&format!("link add {bridge} type bridge"));
-        must(&format!("addr add {subnet}.254/24 dev {bridge}"));
-        must(&format!("link set {bridge} up"));
+        ip_or_panic(&format!("link add {bridge} type bridge"));
+        ip_or_panic(&format!("addr add {subnet}.254/24 dev {bridge}"));
+        ip_or_panic(&format!("link set {bridge} up"));
         Self { bridge, subnet, hosts: Vec::new() }
     }
 
@@ -51,29 +51,29 @@ impl Network {
     pub fn host(&mut self) -> Host {
         let number = self.hosts.len() + 1;
         let namespace = format!("{}-{number}", self.bridge);
-        let (cable, plug) = (format!("{}h{number}", self.bridge), format!("{}p{number}", self.bridge));
+        let (veth, peer) = (format!("{}h{number}", self.bridge), format!("{}p{number}", self.bridge));
         let address = format!("{}.{number}", self.subnet);
-        must(&format!("netns add {namespace}"));
-        must(&format!("link add {cable} type veth peer name {plug}"));
-        must(&format!("link set {plug} netns {namespace}"));
-        must(&format!("link set {cable} master {} up", self.bridge));
-        must(&format!("-n {namespace} link set lo up"));
-        must(&format!("-n {namespace} link set {plug} name eth0"));
-        must(&format!("-n {namespace} addr add {address}/24 dev eth0"));
-        must(&format!("-n {namespace} link set eth0 up"));
-        let host = Host { namespace, address, cable };
+        ip_or_panic(&format!("netns add {namespace}"));
+        ip_or_panic(&format!("link add {veth} type veth peer name {peer}"));
+        ip_or_panic(&format!("link set {peer} netns {namespace}"));
+        ip_or_panic(&format!("link set {veth} master {} up", self.bridge));
+        ip_or_panic(&format!("-n {namespace} link set lo up"));
+        ip_or_panic(&format!("-n {namespace} link set {peer} name eth0"));
+        ip_or_panic(&format!("-n {namespace} addr add {address}/24 dev eth0"));
+        ip_or_panic(&format!("-n {namespace} link set eth0 up"));
+        let host = Host { namespace, address, veth };
         self.hosts.push(host.clone());
         host
     }
 
     /// Disconnects a host from the bridge.
-    pub fn pull(&self, host: &Host) {
-        must(&format!("link set {} down", host.cable));
+    pub fn disconnect(&self, host: &Host) {
+        ip_or_panic(&format!("link set {} down", host.veth));
     }
 
     /// Reconnects a host.
-    pub fn plug(&self, host: &Host) {
-        must(&format!("link set {} up", host.cable));
+    pub fn reconnect(&self, host: &Host) {
+        ip_or_panic(&format!("link set {} up", host.veth));
     }
 }
 
@@ -87,7 +87,7 @@ impl Drop for Network {
     fn drop(&mut self) {
         for host in &self.hosts {
             ip(&format!("netns del {}", host.namespace));
-            ip(&format!("link del {}", host.cable));
+            ip(&format!("link del {}", host.veth));
         }
         ip(&format!("link del {}", self.bridge));
     }

@@ -49,7 +49,7 @@ impl Registry {
 
     /// Runs a program in the registry's network namespace.
     fn run(&self, program: &str, arguments: &[&str]) -> Result<(), String> {
-        finish(command(program, self.network.as_deref()).args(arguments))
+        run_command(command(program, self.network.as_deref()).args(arguments))
     }
 
     /// Builds an image from busybox and what a script adds to its root, configures it with arguments of `umoci config`,
@@ -59,21 +59,21 @@ impl Registry {
     }
 
     /// The same with Docker's extensions to the OCI configuration, such as `{"Healthcheck": …}`.
-    pub fn push_as_docker(&self, name: &str, script: &str, config: &[&str], more: &Value) -> String {
+    pub fn push_as_docker(&self, name: &str, script: &str, config: &[&str], extensions: &Value) -> String {
         let layout = self.layout(name, script, config);
-        if let Value::Object(more) = more {
-            extend(&layout, more);
+        if let Value::Object(extensions) = extensions {
+            extend(&layout, extensions);
         }
-        let full = format!("{}/{name}", self.address);
+        let reference = format!("{}/{name}", self.address);
         let from = format!("oci:{}:1", layout.display());
-        let to = format!("docker://{full}");
+        let to = format!("docker://{reference}");
         let arguments = ["copy", "-q", "--insecure-policy", "--dest-tls-verify=false", &from, &to];
         self.run("skopeo", &arguments).expect("the image is pushed");
-        full
+        reference
     }
 
     /// Corrupts the layer that is unique to this image, directly in the registry's storage.
-    pub fn damage(&self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
+    pub fn corrupt_layer(&self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let storage = self.directory.path().join("registry/docker/registry/v2");
         let layers = std::fs::read_dir(storage.join("repositories").join(name).join("_layers/sha256"));
         // The blobs include the image configuration.
@@ -85,7 +85,7 @@ impl Registry {
         let path = largest.expect("it has a layer");
         let mut layer = std::fs::read(&path).expect("the registry has it");
         change(&mut layer);
-        std::fs::write(path, layer).expect("it is ours");
+        std::fs::write(path, layer).expect("the layer is writable");
     }
 
     /// Builds an image as an archive for the `load` key.
@@ -96,15 +96,15 @@ impl Registry {
     }
 
     fn layout(&self, name: &str, script: &str, config: &[&str]) -> PathBuf {
-        let plain = name.replace(['/', ':'], "-");
+        let file_name = name.replace(['/', ':'], "-");
         let (layout, bundle) =
-            (self.directory.path().join(format!("{plain}.layout")), self.directory.path().join(&plain));
-        let (image, at) = (format!("{}:1", layout.display()), bundle.display().to_string());
+            (self.directory.path().join(format!("{file_name}.layout")), self.directory.path().join(&file_name));
+        let (image, bundle_path) = (format!("{}:1", layout.display()), bundle.display().to_string());
         // An earlier image may have had the same name.
         [&layout, &bundle].into_iter().for_each(|old| drop(std::fs::remove_dir_all(old)));
         run("umoci", &["init", "--layout", &layout.display().to_string()]);
         run("umoci", &["new", "--image", &image]);
-        run("umoci", &["unpack", "--image", &image, &at]);
+        run("umoci", &["unpack", "--image", &image, &bundle_path]);
         let base =
             "set -e; mkdir -p bin etc tmp root; chmod 1777 tmp; cp /bin/busybox bin/; ./bin/busybox --install -s bin
             for file in bin/*; do [ -L $file ] && ln -sf busybox $file; done
@@ -116,9 +116,9 @@ impl Registry {
             .status()
             .expect("a shell runs");
         assert!(status.success(), "the script of the image {name} fails");
-        run("umoci", &["repack", "--image", &image, &at]);
-        let usual = ["config", "--image", &image, "--config.env", "PATH=/bin"];
-        run("umoci", &[&usual[..], config].concat());
+        run("umoci", &["repack", "--image", &image, &bundle_path]);
+        let base_args = ["config", "--image", &image, "--config.env", "PATH=/bin"];
+        run("umoci", &[&base_args[..], config].concat());
         layout
     }
 }
@@ -132,7 +132,7 @@ impl Drop for Registry {
 }
 
 /// Adds keys to the container configuration of a layout's only image.
-fn extend(layout: &Path, more: &serde_json::Map<String, Value>) {
+fn extend(layout: &Path, extensions: &serde_json::Map<String, Value>) {
     let read = |path: &Path| -> Value {
         let text = std::fs::read(path).expect("the layout has it");
         serde_json::from_slice(&text).expect("it is JSON")
@@ -154,7 +154,7 @@ fn extend(layout: &Path, more: &serde_json::Map<String, Value>) {
     let mut index = read(&path);
     let mut manifest = read(&blob(&index["manifests"][0]));
     let mut config = read(&blob(&manifest["config"]));
-    config["config"].as_object_mut().expect("a configuration").extend(more.clone());
+    config["config"].as_object_mut().expect("a configuration").extend(extensions.clone());
     write(&mut manifest["config"], &config);
     write(&mut index["manifests"][0], &manifest);
     std::fs::write(path, index.to_string()).expect("the layout is writable");
@@ -169,10 +169,10 @@ fn command(program: &str, network: Option<&Path>) -> Command {
 }
 
 fn run(program: &str, arguments: &[&str]) {
-    finish(Command::new(program).args(arguments)).expect("packaging/install-deps has it, and it works");
+    run_command(Command::new(program).args(arguments)).expect("packaging/install-deps has it, and it works");
 }
 
-fn finish(command: &mut Command) -> Result<(), String> {
+fn run_command(command: &mut Command) -> Result<(), String> {
     let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
     let text = String::from_utf8_lossy(&output.stderr);
     if output.status.success() { Ok(()) } else { Err(format!("{command:?}: {text}")) }

@@ -34,7 +34,7 @@ pub struct Lab {
     directory: TempDir,
     hosts: Mutex<u8>,
     /// Names of hosts that were ever disconnected.
-    cut: Mutex<BTreeSet<String>>,
+    disconnected: Mutex<BTreeSet<String>>,
 }
 
 /// Runs a test in its own network namespace, with a bridge for its hosts.
@@ -68,7 +68,7 @@ impl Lab {
         ip("link add br0 type bridge");
         ip("addr add 10.77.0.254/24 dev br0");
         ip("link set br0 up");
-        Self { directory, hosts: Mutex::default(), cut: Mutex::default() }
+        Self { directory, hosts: Mutex::default(), disconnected: Mutex::default() }
     }
 
     /// Boots a host with the next address.
@@ -76,7 +76,7 @@ impl Lab {
         Host::boot(self.directory.path(), name, self.next_number())
     }
     fn next_number(&self) -> u8 {
-        let mut last = self.hosts.lock().expect("no test panicked in here");
+        let mut last = self.hosts.lock().expect("the lock is not poisoned");
         *last += 1;
         *last
     }
@@ -95,13 +95,13 @@ impl Lab {
     /// Disconnects or reconnects a host at the bridge; its own interface keeps its address.
     pub fn link(&self, host: &Host, up: bool) {
         if !up {
-            self.cut.lock().expect("no test panicked in here").insert(host.name().to_owned());
+            self.disconnected.lock().expect("the lock is not poisoned").insert(host.name().to_owned());
         }
         ip(&format!("link set v{} {}", host.number(), if up { "up" } else { "down" }));
     }
     /// Whether the host was ever disconnected, in which case the servers may have missed its reports.
     fn was_cut(&self, host: &str) -> bool {
-        self.cut.lock().expect("no test panicked in here").contains(host)
+        self.disconnected.lock().expect("the lock is not poisoned").contains(host)
     }
 }
 
@@ -162,8 +162,8 @@ fn remove_own_cgroups(prefix: &str) {
 
 /// Removes a cgroup and its descendants once their last processes have exited.
 fn remove_tree(cgroup: &Path) {
-    let below = std::fs::read_dir(cgroup).into_iter().flatten().flatten().map(|entry| entry.path());
-    below.filter(|path| path.is_dir() && !path.is_symlink()).for_each(|path| remove_tree(&path));
+    let children = std::fs::read_dir(cgroup).into_iter().flatten().flatten().map(|entry| entry.path());
+    children.filter(|path| path.is_dir() && !path.is_symlink()).for_each(|path| remove_tree(&path));
     for _ in 0..200 {
         match std::fs::remove_dir(cgroup) {
             Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => {

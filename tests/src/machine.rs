@@ -17,14 +17,14 @@ use nomadd_api::Client;
 use crate::agent::binary;
 
 pub use debian::debian;
-pub use disk::{Cut, Disk, SECTOR, chance};
+pub use disk::{Cut, Disk, SECTOR, splitmix64};
 pub use initrd::Initrd;
 
 /// The emulator.
 const QEMU: &str = "qemu-system-x86_64";
 
 /// How many lines of the console a failing test prints.
-const LINES: usize = 60;
+const CONSOLE_TAIL_LINES: usize = 60;
 
 /// Whether machines can be emulated here. If not, the calling test is reported as skipped.
 ///
@@ -54,7 +54,7 @@ impl Kernel {
         let directory = binary("nomadd").ancestors().nth(2).expect("a directory of binaries").join("kernel");
         if !directory.exists() {
             let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/fetch-kernel");
-            let fetched = Command::new(script).arg(&directory).status().expect("the tree has its scripts");
+            let fetched = Command::new(script).arg(&directory).status().expect("the packaging script runs");
             assert!(fetched.success(), "there is no kernel for machines; `make deps` downloads it");
         }
         Self(directory)
@@ -69,14 +69,14 @@ impl Kernel {
     /// # Panics
     /// When the kernel has none.
     pub fn module(&self, name: &str) -> PathBuf {
-        let mut open = vec![self.0.join("modules/kernel")];
+        let mut pending = vec![self.0.join("modules/kernel")];
         let file = format!("{name}.ko");
-        while let Some(directory) = open.pop() {
+        while let Some(directory) = pending.pop() {
             for path in
                 std::fs::read_dir(&directory).expect("a directory of modules").flatten().map(|entry| entry.path())
             {
                 if path.is_dir() {
-                    open.push(path);
+                    pending.push(path);
                 } else if path.file_name().is_some_and(|found| *found == *file) {
                     return path;
                 }
@@ -97,7 +97,7 @@ pub struct Hardware {
     pub append: String,
     /// Memory, in MiB.
     pub memory: u32,
-    /// Sockets of disks ([`Disk::plug`]): /dev/vda and so on.
+    /// Sockets of disks ([`Disk::attach`]): /dev/vda and so on.
     pub disks: Vec<PathBuf>,
     /// Further disk images. Writes go to a temporary overlay that is discarded at power-off.
     pub images: Vec<PathBuf>,
@@ -157,8 +157,9 @@ impl Machine {
         for image in images {
             qemu.args(["-drive", &format!("file={},format=raw,if=virtio,snapshot=on", image.display())]);
         }
-        let leads = |(here, there): &(u16, u16)| format!(",hostfwd=tcp:127.0.0.1:{here}-:{there}");
-        let net: String = forwards.iter().map(leads).collect();
+        let forward_option =
+            |(host_port, guest_port): &(u16, u16)| format!(",hostfwd=tcp:127.0.0.1:{host_port}-:{guest_port}");
+        let net: String = forwards.iter().map(forward_option).collect();
         // The guest cannot open outgoing connections.
         qemu.args([
             "-netdev",
@@ -178,7 +179,7 @@ impl Machine {
 
     /// Kills the emulator with SIGKILL, and with it everything that was in the machine's memory.
     pub fn kill(&mut self) {
-        self.qemu.kill().expect("it is ours to kill");
+        self.qemu.kill().expect("the child process is killed");
         self.qemu.wait().expect("it is reaped");
     }
     /// Whether the emulator runs.
@@ -197,13 +198,13 @@ impl Machine {
     pub fn console_tail(&self) -> String {
         let text = self.console();
         let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(LINES)..].join("\n")
+        lines[lines.len().saturating_sub(CONSOLE_TAIL_LINES)..].join("\n")
     }
 }
 
 /// A client of the HTTP API that a port of loopback leads to.
 pub fn api(port: u16) -> Client {
-    Client::new(format!("http://127.0.0.1:{port}").parse().expect("a sound address"))
+    Client::new(format!("http://127.0.0.1:{port}").parse().expect("a valid address"))
 }
 
 impl Drop for Machine {

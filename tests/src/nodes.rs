@@ -53,16 +53,16 @@ pub struct Counts {
 }
 
 impl Counts {
-    fn add(counter: &AtomicU64, more: u64) {
-        counter.fetch_add(more, Ordering::Relaxed);
+    fn add(counter: &AtomicU64, amount: u64) {
+        counter.fetch_add(amount, Ordering::Relaxed);
     }
     /// The counts as one line of JSON.
     pub fn line(&self) -> String {
-        let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         serde_json::json!({
-            "registered": of(&self.registered), "subscribed": of(&self.subscribed), "assigned": of(&self.assigned),
-            "running": of(&self.running), "stopped": of(&self.stopped), "batches": of(&self.batches),
-            "messages": of(&self.messages), "bytes": of(&self.bytes), "failures": of(&self.failures),
+            "registered": load(&self.registered), "subscribed": load(&self.subscribed), "assigned": load(&self.assigned),
+            "running": load(&self.running), "stopped": load(&self.stopped), "batches": load(&self.batches),
+            "messages": load(&self.messages), "bytes": load(&self.bytes), "failures": load(&self.failures),
         })
         .to_string()
     }

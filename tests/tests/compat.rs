@@ -62,8 +62,8 @@ async fn nomads_go_client_drives_a_cluster() {
     let key = ctl("http://127.0.0.1:1", &["operator", "gossip", "keyring", "generate"], Path::new("/")).await.ok();
     let more = ExtraConfig {
         server: format!("  encrypt = \"{}\"\n", key.trim()),
-        of_servers: "enable_debug = true\n".to_owned(),
-        of_clients: "enable_debug = true\n".to_owned(),
+        server_preamble: "enable_debug = true\n".to_owned(),
+        client_preamble: "enable_debug = true\n".to_owned(),
     };
     // Each endpoint is called once; with one server the leader cannot change meanwhile.
     let alone = Cluster::form_with(1, 1, &more).await;

@@ -18,7 +18,7 @@ mod power {
 use power::ledger::Ledger;
 use power::server::{Durability, Moment, Server};
 
-use nomadd_tests::machine::{self, chance};
+use nomadd_tests::machine::{self, splitmix64};
 
 /// The default number of power cuts.
 const CUTS: u64 = 4;
@@ -28,33 +28,33 @@ const WRITES: std::ops::Range<u64> = 10..200;
 const CUTS_WITHOUT: u64 = 3;
 
 /// A number from the environment.
-fn number(name: &str, otherwise: u64) -> u64 {
+fn number(name: &str, default: u64) -> u64 {
     match std::env::var(name) {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")),
-        Err(_) => otherwise,
+        Err(_) => default,
     }
 }
 
 /// Writes until the power is cut at a moment that the seed chooses.
 async fn write_and_cut(server: &mut Server, ledger: &Ledger, seed: u64, cut: u64, moment: Moment) {
-    let seed = chance(seed ^ chance(cut));
+    let seed = splitmix64(seed ^ splitmix64(cut));
     let writes = WRITES.start + seed % (WRITES.end - WRITES.start);
-    let lanes = ledger.write(&server.api());
+    let workers = ledger.write(&server.api());
     ledger.acknowledged_more(writes, || server.console_tail()).await;
     ledger.expect_failures();
-    let begun = server.opened();
-    let took = server.cut(moment, seed).await;
-    for lane in lanes {
-        lane.await.unwrap();
+    let log_summary = server.opened();
+    let cut_result = server.cut(moment, seed).await;
+    for worker in workers {
+        worker.await.unwrap();
     }
     println!(
-        "cut {cut}: {} acknowledged in all, {} under way, {} flushes; not flushed: {} sectors kept, {} lost; it had begun with {}",
+        "cut {cut}: {} acknowledged in all, {} under way, {} flushes; not flushed: {} sectors kept, {} lost; log at boot: {}",
         ledger.acknowledged(),
         ledger.in_flight(),
         server.flushes(),
-        took.kept,
-        took.lost,
-        begun,
+        cut_result.kept,
+        cut_result.lost,
+        log_summary,
     );
 }
 
@@ -100,5 +100,5 @@ async fn without_fdatasync_power_cuts_take_what_was_acknowledged() {
             return;
         }
     }
-    panic!("{CUTS_WITHOUT} power cuts took nothing of {} writes: this test notices nothing", ledger.acknowledged());
+    panic!("{CUTS_WITHOUT} power cuts lost none of {} writes: this test cannot detect a loss", ledger.acknowledged());
 }

@@ -42,7 +42,7 @@ use simulate::run::{Outcome, catch_panics, simulate as run};
 const HELP: &str = "\
 usage: make simulate SEEDS=N [SEED=first] [MUTANT=name]
 
-Without MUTANT: runs N seeds from SEED on (1 if it is not given); exits 0 when all of them are well. With SEED and without
+Without MUTANT: runs N seeds from SEED on (1 if it is not given); exits 0 when all of them pass. With SEED and without
 SEEDS it replays that seed and prints what happened.
 With MUTANT: plants that defect and exits 0 as soon as a seed finds it, and 1 if none of the N seeds does.
 make simulate-mutants prints the names.";
@@ -55,7 +55,7 @@ fn threads() -> usize {
 }
 
 /// Runs seeds on all cores until one fails, and returns the lowest failing seed.
-fn many(first: u64, count: u64, mutant: Option<Mutant>) -> (Option<(u64, Outcome)>, BTreeMap<&'static str, u64>) {
+fn run_seeds(first: u64, count: u64, mutant: Option<Mutant>) -> (Option<(u64, Outcome)>, BTreeMap<&'static str, u64>) {
     let next = Arc::new(AtomicU64::new(first));
     let found: Arc<Mutex<Option<(u64, Outcome)>>> = Arc::default();
     let totals: Arc<Mutex<BTreeMap<&'static str, u64>>> = Arc::default();
@@ -68,8 +68,8 @@ fn many(first: u64, count: u64, mutant: Option<Mutant>) -> (Option<(u64, Outcome
                         return;
                     }
                     let outcome = run(seed, mutant);
-                    for (what, of) in &outcome.counts {
-                        *totals.lock().unwrap().entry(what).or_default() += of;
+                    for (counter, occurrences) in &outcome.counts {
+                        *totals.lock().unwrap().entry(counter).or_default() += occurrences;
                     }
                     if !outcome.violations.is_empty() {
                         let mut found = found.lock().unwrap();
@@ -94,46 +94,50 @@ fn report_outcome(seed: u64, outcome: &Outcome, mutant: Option<Mutant>, lines: u
     }
     outcome.lines.iter().skip(skipped).for_each(|line| println!("{line}"));
     let mutant = mutant.map(|mutant| format!(" MUTANT={}", mutant.name())).unwrap_or_default();
-    println!("seed {seed} is wrong (trace {:016x}); replay it with: make simulate SEED={seed}{mutant}", outcome.hash);
+    println!("seed {seed} failed (trace {:016x}); replay it with: make simulate SEED={seed}{mutant}", outcome.hash);
 }
 
-fn seeds(first: u64, count: u64) -> bool {
-    let begun = Instant::now();
-    let (found, totals) = many(first, count, None);
+fn check_seeds(first: u64, count: u64) -> bool {
+    let started_at = Instant::now();
+    let (found, totals) = run_seeds(first, count, None);
     if let Some((seed, outcome)) = found {
         report_outcome(seed, &outcome, None, 60);
         return false;
     }
-    let took = begun.elapsed().as_secs_f64();
-    println!("{count} seeds from {first} on are well: {took:.1} s, {:.1} seeds/s; {totals:?}", count as f64 / took);
+    let took = started_at.elapsed().as_secs_f64();
+    println!("{count} seeds from {first} on passed: {took:.1} s, {:.1} seeds/s; {totals:?}", count as f64 / took);
     true
 }
 
-fn finds(mutant: Mutant, first: u64, count: u64) -> bool {
-    let begun = Instant::now();
-    let (found, _) = many(first, count, Some(mutant));
+fn finds_mutant(mutant: Mutant, first: u64, count: u64) -> bool {
+    let started_at = Instant::now();
+    let (found, _) = run_seeds(first, count, Some(mutant));
     match found {
         Some((seed, outcome)) => {
             let first = outcome.violations.first().cloned().unwrap_or_default();
-            println!("{:<26} found by seed {seed} ({:.1} s): {first}", mutant.name(), begun.elapsed().as_secs_f64());
+            println!(
+                "{:<26} found by seed {seed} ({:.1} s): {first}",
+                mutant.name(),
+                started_at.elapsed().as_secs_f64()
+            );
             // A panic in the simulation itself does not count as a finding.
             !first.starts_with("a panic: panicked at tests/")
         }
         None => {
-            println!("{:<26} NOT found within {count} seeds: {}", mutant.name(), mutant.says());
+            println!("{:<26} NOT found within {count} seeds: {}", mutant.name(), mutant.description());
             false
         }
     }
 }
 
-fn replays(seed: u64) -> bool {
+fn is_deterministic(seed: u64) -> bool {
     let (first, second) = (run(seed, None), run(seed, None));
     if first.hash == second.hash {
         println!("seed {seed} gives the same trace twice ({:016x}, {} lines)", first.hash, first.lines.len());
         return true;
     }
-    let differs = first.lines.iter().zip(&second.lines).find(|(a, b)| a != b);
-    println!("seed {seed} gives two traces; they part at {differs:?} (MESSAGES=1 shows every message)");
+    let divergence = first.lines.iter().zip(&second.lines).find(|(a, b)| a != b);
+    println!("seed {seed} gives two traces; they diverge at {divergence:?} (MESSAGES=1 shows every message)");
     false
 }
 
@@ -156,7 +160,7 @@ fn main() -> ExitCode {
                 mutant = Some(found);
             }
             "--mutants" => {
-                Mutant::ALL.iter().for_each(|mutant| println!("{:<26} {}", mutant.name(), mutant.says()));
+                Mutant::ALL.iter().for_each(|mutant| println!("{:<26} {}", mutant.name(), mutant.description()));
                 return ExitCode::SUCCESS;
             }
             "--help" | "-h" => {
@@ -167,17 +171,17 @@ fn main() -> ExitCode {
             _ => quiet |= argument == "--quiet" || argument == "-q",
         }
     }
-    let well = match (count, first, mutant) {
+    let passed = match (count, first, mutant) {
         (None, None, None) => {
-            let all = seeds(1, 100) && replays(7) && replays(8);
-            all && Mutant::ALL.iter().filter(|mutant| !finds(**mutant, 1, MUTANT_SEEDS)).count() == 0
+            let all = check_seeds(1, 100) && is_deterministic(7) && is_deterministic(8);
+            all && Mutant::ALL.iter().filter(|mutant| !finds_mutant(**mutant, 1, MUTANT_SEEDS)).count() == 0
         }
         (None, Some(seed), None) => {
             let outcome = run(seed, None);
             let lines = if quiet { 60 } else { usize::MAX };
             outcome.lines.iter().for_each(|line| println!("{line}"));
             if outcome.violations.is_empty() {
-                println!("seed {seed} is well (trace {:016x}); {:?}", outcome.hash, outcome.counts);
+                println!("seed {seed} passed (trace {:016x}); {:?}", outcome.hash, outcome.counts);
             } else {
                 report_outcome(seed, &outcome, None, lines.min(1));
             }
@@ -188,8 +192,8 @@ fn main() -> ExitCode {
             report_outcome(seed, &outcome, Some(mutant), usize::MAX);
             !outcome.violations.is_empty()
         }
-        (count, first, Some(mutant)) => finds(mutant, first.unwrap_or(1), count.unwrap_or(MUTANT_SEEDS)),
-        (count, first, None) => seeds(first.unwrap_or(1), count.unwrap_or(100)),
+        (count, first, Some(mutant)) => finds_mutant(mutant, first.unwrap_or(1), count.unwrap_or(MUTANT_SEEDS)),
+        (count, first, None) => check_seeds(first.unwrap_or(1), count.unwrap_or(100)),
     };
-    if well { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -78,13 +78,13 @@ pub async fn collected() {
     send(server, vec![parent("work", "ParameterizedJob", json!({}))]).await;
     for wave in 1..=10 {
         let children = send(server, vec![dispatch(); WAVE as usize]).await;
-        assert!(nodes.reaches("running", wave * WAVE, LIMIT).await, "{}", nodes.counts());
+        assert!(nodes.until_count("running", wave * WAVE, LIMIT).await, "{}", nodes.counts());
         let stop = |child: &Vec<u8>| {
             let child: Value = serde_json::from_slice(child).expect("JSON");
             request("DELETE", &format!("/v1/job/{}", child["DispatchedJobID"].as_str().expect("an ID")), b"")
         };
         send(server, children.iter().map(stop).collect()).await;
-        assert!(nodes.reaches("stopped", wave * WAVE, LIMIT).await, "{}", nodes.counts());
+        assert!(nodes.until_count("stopped", wave * WAVE, LIMIT).await, "{}", nodes.counts());
         send(server, vec![request("PUT", "/v1/system/gc", b"")]).await;
     }
     nomadd_tests::until("only the parent is left", || async {
@@ -111,7 +111,7 @@ async fn start() -> (Cluster, Simulated) {
     const NODES: usize = 100;
     let cluster = Cluster::form(1, 0).await;
     let nodes = Simulated::start(NODES, &[cluster.servers[0].rpc_address()]);
-    assert!(nodes.reaches("subscribed", NODES as u64, LIMIT).await, "{}", nodes.counts());
+    assert!(nodes.until_count("subscribed", NODES as u64, LIMIT).await, "{}", nodes.counts());
     (cluster, nodes)
 }
 
@@ -139,7 +139,7 @@ async fn send(server: &Agent, requests: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
         senders.spawn(async move {
             let mut bodies = Vec::new();
             while let Some(request) = requests.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let reply = connection.send(request).await.expect("an answer");
+                let reply = connection.send(request).await.expect("a response");
                 assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
                 bodies.push(reply.body);
             }

@@ -39,9 +39,9 @@ fn write(number: usize, size: usize) -> Vec<u8> {
 }
 
 /// Writes through a server until one succeeds.
-async fn written(server: &Agent, number: usize) {
-    let (begun, bytes) = (Instant::now(), write(number, 0));
-    while begun.elapsed() < LIMIT {
+async fn write_until_accepted(server: &Agent, number: usize) {
+    let (started_at, bytes) = (Instant::now(), write(number, 0));
+    while started_at.elapsed() < LIMIT {
         if let Ok(mut connection) = http::Connection::open_at(&server.host, server.port).await {
             while let Ok(reply) = connection.send(&bytes).await {
                 if reply.status == 200 {
@@ -59,7 +59,7 @@ async fn written(server: &Agent, number: usize) {
 pub async fn failover() {
     let mut cluster = Cluster::form(3, 0).await;
     let mut number = 0;
-    for (signal, name, middle, most) in [
+    for (signal, name, median_goal, max_goal) in [
         ("-KILL", "leader killed with -9 → a write through a follower", 700.0, 1500.0),
         ("-INT", "leader stopped in order → a write through a follower", 200.0, 200.0),
     ] {
@@ -68,55 +68,55 @@ pub async fn failover() {
             let leader = cluster.leader().await;
             let follower = (leader + 1) % 3;
             number += 1;
-            written(&cluster.servers[follower], number).await;
+            write_until_accepted(&cluster.servers[follower], number).await;
             let pid = cluster.servers[leader].pid().to_string();
-            let begun = Instant::now();
+            let started_at = Instant::now();
             assert!(Command::new("kill").args([signal, &pid]).status().is_ok_and(|ended| ended.success()));
             // A write that the old leader still accepts does not show that failover is complete.
-            let gone = begun.elapsed();
+            let gone = started_at.elapsed();
             let mut last = gone;
             let mut longest = Duration::ZERO;
-            while begun.elapsed() < Duration::from_secs(2) || longest.is_zero() {
+            while started_at.elapsed() < Duration::from_secs(2) || longest.is_zero() {
                 number += 1;
-                written(&cluster.servers[follower], number).await;
-                longest = longest.max(begun.elapsed() - last);
-                last = begun.elapsed();
+                write_until_accepted(&cluster.servers[follower], number).await;
+                longest = longest.max(started_at.elapsed() - last);
+                last = started_at.elapsed();
             }
             samples.push(longest.as_secs_f64() * 1000.0);
             cluster.servers[leader].kill();
             cluster.servers[leader].restart().await;
         }
         let load = "3 servers on this host; the longest time between two writes of a caller that writes all the time";
-        row(&format!("{name}, p50"), "ms", Better::Lower, &samples, middle, load);
-        row(&format!("{name}, max"), "ms", Better::Lower, &[percentile(&samples, 1.0)], most, load);
+        row(&format!("{name}, p50"), "ms", Better::Lower, &samples, median_goal, load);
+        row(&format!("{name}, max"), "ms", Better::Lower, &[percentile(&samples, 1.0)], max_goal, load);
     }
 }
 
 const IN_FLIGHT: usize = 1024;
 /// How long writes are counted.
-const COUNTED: Duration = Duration::from_secs(15);
+const SAMPLE_WINDOW: Duration = Duration::from_secs(15);
 
 /// Writes of 1 KiB through a follower, 1,024 in flight: node events over RPC, and jobs over HTTP.
 pub async fn followed() {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     for command in [
         ["tls", "ca", "create"].as_slice(),
         &["tls", "cert", "create", "-server"],
         &["tls", "cert", "create", "-client"],
     ] {
-        let made = nomadd_tests::ctl::ctl("http://127.0.0.1:1", command, directory.path()).await;
-        assert_eq!(made.code, 0, "{}", made.err);
+        let output = nomadd_tests::ctl::ctl("http://127.0.0.1:1", command, directory.path()).await;
+        assert_eq!(output.code, 0, "{}", output.err);
     }
     let path = |name: &str| directory.path().join(name).display().to_string();
     let (ca, certificate, key) = ("nomad-agent-ca.pem", "global-server-nomad.pem", "global-server-nomad-key.pem");
-    let of_servers = format!(
+    let server_preamble = format!(
         "limits {{\n  http_max_conns_per_client = 0\n}}\ntls {{\n  rpc = true\n  verify_server_hostname = true\n  \
          ca_file = \"{}\"\n  cert_file = \"{}\"\n  key_file = \"{}\"\n}}\n",
         path(ca),
         path(certificate),
         path(key),
     );
-    let cluster = Cluster::form_with(3, 0, &ExtraConfig { of_servers, ..ExtraConfig::default() }).await;
+    let cluster = Cluster::form_with(3, 0, &ExtraConfig { server_preamble, ..ExtraConfig::default() }).await;
     let leader = cluster.leader().await;
     let follower = &cluster.servers[(leader + 1) % 3];
     let files = TlsFiles {
@@ -138,10 +138,10 @@ async fn events(follower: &str, files: TlsFiles) {
         let id = NodeId::from_random(std::array::from_fn(|at| (number >> (at % 2 * 8)) as u8));
         let node = Node { id, name: format!("n{number}").into(), datacenter: "dc1".into(), ..Node::default() };
         let request = NodeRegisterRequest { node, secret: NodeSecret([1; 16]) };
-        let _: NodeRegisterResponse = taken(&*connection, Method::NodeRegister, &request).await;
+        let _: NodeRegisterResponse = call_with_retry(&*connection, Method::NodeRegister, &request).await;
         nodes.push(id);
     }
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut all = Vec::new();
     for node_id in nodes {
         let connection = Arc::clone(&connection);
@@ -149,8 +149,8 @@ async fn events(follower: &str, files: TlsFiles) {
         let request = NodeEventsRequest { node_id, secret: NodeSecret([1; 16]), events: vec![event] };
         all.push(tokio::spawn(async move {
             let mut done = 0_usize;
-            while begun.elapsed() < COUNTED {
-                let _: Acknowledged = taken(&*connection, Method::NodeEvents, &request).await;
+            while started_at.elapsed() < SAMPLE_WINDOW {
+                let _: Acknowledged = call_with_retry(&*connection, Method::NodeEvents, &request).await;
                 done += 1;
             }
             done
@@ -160,17 +160,21 @@ async fn events(follower: &str, files: TlsFiles) {
     for one in all {
         done += one.await.expect("no panic");
     }
-    let rate = done as f64 / begun.elapsed().as_secs_f64();
+    let rate = done as f64 / started_at.elapsed().as_secs_f64();
     let load =
         "events of 1 KiB of 1,024 nodes over RPC, mutual TLS everywhere, 3 servers on one disk, all on this host";
     row("1 KiB durable writes through a follower", "writes/s", Better::Higher, &[rate], 40_000.0, load);
 }
 
 /// Retries a call until it is accepted, since leadership may move on a busy host.
-async fn taken<Q: Serialize + Sync, A: DeserializeOwned>(to: &dyn Connection, method: Method, request: &Q) -> A {
+async fn call_with_retry<Q: Serialize + Sync, A: DeserializeOwned>(
+    to: &dyn Connection,
+    method: Method,
+    request: &Q,
+) -> A {
     loop {
         match call(to, method, request).await {
-            Ok(answer) => return answer,
+            Ok(response) => return response,
             Err(error) => assert!(error.is_transient(), "{method}: {error}"),
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -181,16 +185,16 @@ async fn jobs(follower: &Agent) {
     const TOTAL: usize = 40_000;
     let requests: Arc<Vec<Vec<u8>>> = Arc::new((0..TOTAL).map(|number| write(number, 600)).collect());
     let next = Arc::new(AtomicUsize::new(0));
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut all = Vec::new();
     for _ in 0..IN_FLIGHT {
         let mut connection = http::Connection::open_at(&follower.host, follower.port).await.expect("a connection");
         let (requests, next) = (Arc::clone(&requests), Arc::clone(&next));
         all.push(tokio::spawn(async move {
             let mut done = 0_usize;
-            while begun.elapsed() < COUNTED {
+            while started_at.elapsed() < SAMPLE_WINDOW {
                 let Some(bytes) = requests.get(next.fetch_add(1, Ordering::Relaxed)) else { break };
-                let reply = connection.send(bytes).await.expect("an answer");
+                let reply = connection.send(bytes).await.expect("a response");
                 assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
                 done += 1;
             }
@@ -201,7 +205,7 @@ async fn jobs(follower: &Agent) {
     for one in all {
         done += one.await.expect("no panic");
     }
-    let rate = done as f64 / begun.elapsed().as_secs_f64();
+    let rate = done as f64 / started_at.elapsed().as_secs_f64();
     let load = "jobs of 1 KiB over HTTP, 1,024 in flight, mutual TLS between the 3 servers, all on this host";
     row("jobs of 1 KiB through a follower", "jobs/s", Better::Higher, &[rate], 5_000.0, load);
 }
@@ -211,19 +215,19 @@ pub async fn client() {
     let mut cluster = Cluster::form(3, 0).await;
     let rpc: Vec<String> = cluster.servers.iter().map(Agent::rpc_address).collect();
     let nodes = Simulated::start(NODES, &rpc);
-    assert!(nodes.reaches("subscribed", NODES as u64, Duration::from_secs(180)).await, "{}", nodes.counts());
+    assert!(nodes.until_count("subscribed", NODES as u64, Duration::from_secs(180)).await, "{}", nodes.counts());
     let mut client = nomadd_tests::cluster::client("c1", &cluster.servers);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     client.spawn();
     until("the client is ready", || async {
-        let about = nomadd_tests::cluster::try_get(&client, "/v1/agent/self").await?;
-        let id = about["stats"]["client"]["node_id"].as_str().unwrap_or_default().to_owned();
+        let agent_self = nomadd_tests::cluster::try_get(&client, "/v1/agent/self").await?;
+        let id = agent_self["stats"]["client"]["node_id"].as_str().unwrap_or_default().to_owned();
         let node = nomadd_tests::cluster::try_get(&cluster.servers[0], &format!("/v1/node/{id}?stale=true")).await?;
         if node["Status"] == "ready" { Ok(()) } else { Err(node["Status"].to_string()) }
     })
     .await;
     let load = format!("3 servers, {NODES} simulated nodes without gossip, all on this host");
-    let took = begun.elapsed().as_secs_f64() * 1000.0;
+    let took = started_at.elapsed().as_secs_f64() * 1000.0;
     row("a new client joins a cluster of 5,000 nodes → ready", "ms", Better::Lower, &[took], 1000.0, &load);
     tokio::time::sleep(Duration::from_secs(10)).await;
     let (before, started) = (cpu_nanoseconds(client.pid()), Instant::now());

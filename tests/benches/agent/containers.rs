@@ -27,8 +27,8 @@ pub async fn start_and_memory() {
     let registry = Registry::start().await;
     let image = registry.push("bench:1", "", &[]);
     let path = directory.path().join("started");
-    let made = std::process::Command::new("mkfifo").arg("-m666").arg(&path).status();
-    assert!(made.is_ok_and(|status| status.success()), "mkfifo works");
+    let mkfifo = std::process::Command::new("mkfifo").arg("-m666").arg(&path).status();
+    assert!(mkfifo.is_ok_and(|status| status.success()), "mkfifo works");
     let mut started = pipe::OpenOptions::new().read_write(true).open_receiver(&path).expect("the pipe opens");
     let mut connection = Connection::open(agent.port).await.expect("a connection");
     let mut samples = Vec::new();
@@ -36,7 +36,7 @@ pub async fn start_and_memory() {
         let name = format!("container-{number}");
         let body = request("PUT", "/v1/jobs", container_job(&name, &image).to_string().as_bytes());
         let start = Instant::now();
-        let reply = connection.send(&body).await.expect("an answer");
+        let reply = connection.send(&body).await.expect("a response");
         assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
         started.read_u8().await.expect("the task writes");
         if number >= WARM {
@@ -45,7 +45,7 @@ pub async fn start_and_memory() {
         // The first job stays, so that the image is never collected.
         if (1..=JOBS - RUNNING).contains(&number) {
             let purge = request("DELETE", &format!("/v1/job/{name}?purge=true"), b"");
-            connection.send(&purge).await.expect("an answer");
+            connection.send(&purge).await.expect("a response");
         }
     }
     let load = format!("{} jobs one after the other; image present, host network, one volume", JOBS - WARM);

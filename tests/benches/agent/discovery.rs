@@ -114,7 +114,7 @@ pub async fn dns() {
             }
             for _ in 0..WINDOW {
                 let received = tokio::time::timeout(Duration::from_secs(1), socket.recv(&mut packet)).await;
-                received.expect("an answer in time").expect("an answer");
+                received.expect("an answer in time").expect("a response");
                 // Only answers with records count.
                 answers += u32::from(packet[7] > 0);
             }

@@ -12,9 +12,9 @@ use super::rows::{Better, percentile, row};
 const HOSTS: usize = 50;
 /// Time for join broadcasts to die down; the next constant is the window in which traffic is counted.
 const SETTLE: Duration = Duration::from_secs(10);
-const COUNTED: Duration = Duration::from_secs(9);
+const SAMPLE_WINDOW: Duration = Duration::from_secs(9);
 /// How long each kind of bad network lasts.
-const DISTURBED: Duration = Duration::from_secs(10);
+const FAULT_DURATION: Duration = Duration::from_secs(10);
 
 /// One server and its clients, all ready. `prepare` sees each client's host before its agent starts.
 async fn form(lab: &Lab, clients: usize, prepare: impl Fn(usize, &Host, &Host)) -> (Host, Vec<Host>) {
@@ -57,7 +57,7 @@ pub async fn vanished() {
         tokio::time::sleep(Duration::from_secs(5)).await;
         let mut samples = Vec::new();
         for client in &clients[..6] {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             lab.link(client, false);
             while !with_status(&server, "down")
                 .await
@@ -65,10 +65,10 @@ pub async fn vanished() {
                 .iter()
                 .any(|name| name == client.name())
             {
-                assert!(begun.elapsed() < Duration::from_secs(60), "{} is not marked down", client.name());
+                assert!(started_at.elapsed() < Duration::from_secs(60), "{} is not marked down", client.name());
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
-            samples.push(begun.elapsed().as_secs_f64());
+            samples.push(started_at.elapsed().as_secs_f64());
         }
         let (name, load) =
             ("a host vanishes → down, with its HTTP port unreachable from the servers", "1 server, 12 clients");
@@ -92,7 +92,7 @@ pub async fn lossy() {
                 client.drop_in(dropped);
                 client.drop_out(dropped);
             }
-            tokio::time::sleep(DISTURBED).await;
+            tokio::time::sleep(FAULT_DURATION).await;
             let load = "8 clients with the HTTP port closed, for 10 s";
             row(&format!("false down {name}"), "nodes", Better::Lower, &[(downs() - before) as f64], 0.0, load);
         }
@@ -123,7 +123,7 @@ pub async fn traffic() {
             (Instant::now(), count.and_then(|count| count.parse::<f64>().ok()).expect("nft prints the counter"))
         };
         let before: Vec<_> = counted.iter().map(bytes).collect();
-        tokio::time::sleep(COUNTED).await;
+        tokio::time::sleep(SAMPLE_WINDOW).await;
         let rate = |((end, after), (start, before)): ((Instant, f64), (Instant, f64))| {
             (after - before) / (end - start).as_secs_f64() / 1e3
         };

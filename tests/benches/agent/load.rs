@@ -48,7 +48,7 @@ pub async fn read(connections: Vec<Connection>, path: &str, token: &str) -> (f64
         all.push(tokio::spawn(async move {
             let mut done = 0_usize;
             while started.elapsed() < ROUND {
-                let reply = connection.send(&bytes).await.expect("an answer");
+                let reply = connection.send(&bytes).await.expect("a response");
                 assert_eq!(reply.status, 200);
                 done += 1;
             }
@@ -112,7 +112,7 @@ pub async fn send(port: u16, connections: usize, requests: Vec<Vec<u8>>) {
         let mut connection = Connection::open(port).await.expect("a connection");
         all.push(tokio::spawn(async move {
             while let Some(request) = requests.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let reply = connection.send(request).await.expect("an answer");
+                let reply = connection.send(request).await.expect("a response");
                 assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
             }
         }));

@@ -20,8 +20,8 @@ pub async fn started_and_adopted() {
     let mut agent = Agent::start(&[], DURABLE).await;
     agent.node_ready().await;
     let (path, directory) = (agent.path().join("started"), agent.path().display().to_string());
-    let made = std::process::Command::new("mkfifo").arg("-m666").arg(&path).status();
-    assert!(made.is_ok_and(|status| status.success()), "mkfifo works");
+    let mkfifo = std::process::Command::new("mkfifo").arg("-m666").arg(&path).status();
+    assert!(mkfifo.is_ok_and(|status| status.success()), "mkfifo works");
     let mut started = pipe::OpenOptions::new().read_write(true).open_receiver(&path).expect("the pipe opens");
     let (mut starts, mut adoptions) = (Vec::new(), Vec::new());
     for round in 0..ROUNDS {
@@ -29,13 +29,13 @@ pub async fn started_and_adopted() {
         let script = format!("echo >{}; exec sleep 100000", path.display());
         let body = job(&name, "service", TASKS, &script).to_string();
         let mut connection = Connection::open(agent.port).await.expect("a connection");
-        let begun = Instant::now();
-        let reply = connection.send(&request("PUT", "/v1/jobs", body.as_bytes())).await.expect("an answer");
+        let started_at = Instant::now();
+        let reply = connection.send(&request("PUT", "/v1/jobs", body.as_bytes())).await.expect("a response");
         assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
         for _ in 0..TASKS {
             started.read_u8().await.expect("each task writes a byte");
         }
-        starts.push(TASKS as f64 / begun.elapsed().as_secs_f64());
+        starts.push(TASKS as f64 / started_at.elapsed().as_secs_f64());
         let running =
             |all: &[serde_json::Value]| all.iter().filter(|one| one["ClientStatus"] == "running").count() == TASKS;
         let allocations = agent.allocations_until(&name, "all are running", running).await;
@@ -44,7 +44,7 @@ pub async fn started_and_adopted() {
         let sleeping = || process::with_environment(&directory);
         let before = sleeping();
         agent.kill();
-        let begun = Instant::now();
+        let started_at = Instant::now();
         agent.spawn();
         let mut connection = loop {
             if let Ok(connection) = Connection::open(agent.port).await {
@@ -54,15 +54,15 @@ pub async fn started_and_adopted() {
         };
         for id in &ids {
             // Only an adopted task has statistics.
-            let ask = request("GET", &format!("/v1/client/allocation/{id}/stats"), b"");
-            while !connection.send(&ask).await.is_ok_and(|reply| {
+            let stats_request = request("GET", &format!("/v1/client/allocation/{id}/stats"), b"");
+            while !connection.send(&stats_request).await.is_ok_and(|reply| {
                 reply.status == 200 && reply.json()["Tasks"].as_object().is_some_and(|tasks| tasks.len() == 1)
             }) {
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
                 connection = Connection::open(agent.port).await.expect("a connection");
             }
         }
-        adoptions.push(begun.elapsed().as_secs_f64() * 1000.0);
+        adoptions.push(started_at.elapsed().as_secs_f64() * 1000.0);
         assert!(sleeping() == before, "a task was disturbed");
         agent.node_ready().await;
         agent.ctl(&["job", "stop", "-purge", "-detach", &name]).await.ok();

@@ -20,7 +20,7 @@ pub async fn rolling_update() {
     cluster.leader().await;
     let server = &cluster.servers[0];
     let nodes = Simulated::start(NODES, &[server.rpc_address()]);
-    assert!(nodes.reaches("subscribed", NODES as u64, LIMIT).await, "{}", nodes.counts());
+    assert!(nodes.until_count("subscribed", NODES as u64, LIMIT).await, "{}", nodes.counts());
     let mut connection = Connection::open_at(&server.host, server.port).await.expect("a connection");
     let mut samples = Vec::new();
     for version in 0..=UPDATES {
@@ -31,8 +31,8 @@ pub async fn rolling_update() {
                 "Env": { "VERSION": version.to_string() }, "Resources": { "CPU": 20, "MemoryMB": 32 },
             }],
         }]}});
-        let begun = Instant::now();
-        let reply = connection.send(&request("PUT", "/v1/jobs", job.to_string().as_bytes())).await.expect("an answer");
+        let started_at = Instant::now();
+        let reply = connection.send(&request("PUT", "/v1/jobs", job.to_string().as_bytes())).await.expect("a response");
         assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
         let mut index = reply.index;
         loop {
@@ -42,11 +42,11 @@ pub async fn rolling_update() {
                 assert_eq!(deployment["TaskGroups"]["g"]["HealthyAllocs"], ALLOCATIONS);
                 break;
             }
-            assert!(begun.elapsed() < LIMIT, "the deployment does not end: {deployment}");
+            assert!(started_at.elapsed() < LIMIT, "the deployment does not end: {deployment}");
             index = reply.index;
         }
         // The first version replaces nothing.
-        samples.extend((version > 0).then(|| begun.elapsed().as_secs_f64()));
+        samples.extend((version > 0).then(|| started_at.elapsed().as_secs_f64()));
     }
     let load = "one durable server, 100 simulated nodes, max_parallel 50, min_healthy_time 0";
     row("rolling update of 1,000 allocations", "s", Better::Lower, &samples, 3.0, load);

@@ -37,9 +37,9 @@ fn print(name: &str, unit: &str, better: Better, samples: &[f64], value: f64, go
 }
 
 /// The sample at the given quantile.
-pub fn percentile(samples: &[f64], part: f64) -> f64 {
+pub fn percentile(samples: &[f64], quantile: f64) -> f64 {
     let mut sorted = samples.to_vec();
     sorted.sort_by(f64::total_cmp);
-    let at = (sorted.len() as f64 * part).ceil() as usize;
-    sorted.get(at.max(1) - 1).copied().unwrap_or(f64::NAN)
+    let rank = (sorted.len() as f64 * quantile).ceil() as usize;
+    sorted.get(rank.max(1) - 1).copied().unwrap_or(f64::NAN)
 }

@@ -37,7 +37,7 @@ pub async fn idle() {
         let reply = connection.send(&request("DELETE", &format!("/v1/job/gone-{number}?purge=true"), b"")).await;
         assert!(reply.is_ok_and(|reply| reply.status == 200), "the job is purged");
     }
-    connection.send(&request("PUT", "/v1/system/gc", b"")).await.expect("an answer");
+    connection.send(&request("PUT", "/v1/system/gc", b"")).await.expect("a response");
     until("everything is collected", || async {
         let mut connection = Connection::open(agent.port).await.map_err(|error| error.to_string())?;
         let evaluations = connection.get("/v1/evaluations").await.json();
@@ -65,18 +65,18 @@ pub async fn idle() {
 
 /// Memory of the helper processes of each running task.
 pub async fn helpers() {
-    of_driver("raw_exec", 1.0).await;
-    of_driver("exec", 2.0).await;
+    measure_driver("raw_exec", 1.0).await;
+    measure_driver("exec", 2.0).await;
 }
 
-async fn of_driver(driver: &str, goal: f64) {
+async fn measure_driver(driver: &str, goal: f64) {
     let agent = Agent::dev().await;
     let job = json!({"Job": {"ID": "many", "Name": "many", "Type": "service", "Datacenters": ["*"], "TaskGroups": [{
         "Name": "g", "Count": TASKS, "EphemeralDisk": {"SizeMB": 10}, "Tasks": [{
             "Name": "t", "Driver": driver, "LogConfig": {"MaxFiles": 1, "MaxFileSizeMB": 5}, "Config": {"command": "/bin/sleep", "args": ["1000"]},
             "Resources": {"CPU": 10, "MemoryMB": 16}}]}]}});
     let mut connection = Connection::open(agent.port).await.expect("a connection");
-    let reply = connection.send(&request("PUT", "/v1/jobs", job.to_string().as_bytes())).await.expect("an answer");
+    let reply = connection.send(&request("PUT", "/v1/jobs", job.to_string().as_bytes())).await.expect("a response");
     assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
     // A development agent's data directory is temporary, so tasks are identified by the job in their environment and by
     // their parents.
@@ -88,8 +88,8 @@ async fn of_driver(driver: &str, goal: f64) {
         if tasks.len() == TASKS { Ok(helpers) } else { Err(tasks.len()) }
     })
     .await;
-    let each: Vec<f64> = helpers.iter().map(|pid| proportional(*pid)).collect();
-    let mean = each.iter().sum::<f64>() / TASKS as f64;
+    let sizes: Vec<f64> = helpers.iter().map(|pid| proportional(*pid)).collect();
+    let mean = sizes.iter().sum::<f64>() / TASKS as f64;
     let load = format!("{TASKS} tasks, {} helper processes, mean PSS per task", helpers.len());
     let what = format!("each running {driver} task: memory of all helper processes");
     row(&what, "MB", Better::Lower, &[mean], goal, &load);
@@ -116,8 +116,8 @@ fn name(pid: u32) -> String {
 /// CPU time of all live threads, in nanoseconds.
 pub fn cpu_nanoseconds(pid: u32) -> u64 {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the agent runs").flatten();
-    let of = |path: std::path::PathBuf| {
+    let cpu_time = |path: std::path::PathBuf| {
         std::fs::read_to_string(path.join("schedstat")).ok()?.split(' ').next()?.parse::<u64>().ok()
     };
-    threads.filter_map(|thread| of(thread.path())).sum()
+    threads.filter_map(|thread| cpu_time(thread.path())).sum()
 }

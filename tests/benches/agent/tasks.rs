@@ -17,7 +17,7 @@ const WARM: usize = 20;
 /// Latency from PUT /v1/jobs to the running process, and to `running` in the API.
 pub async fn latency() {
     let load = format!("{} jobs one after the other, each a shell in raw_exec; blocking query", JOBS - WARM);
-    let (process, api) = of_driver("raw_exec").await;
+    let (process, api) = measure_driver("raw_exec").await;
     print_latency("PUT /v1/jobs to the task's process running", &process, 15.0, &load);
     print_latency("PUT /v1/jobs to the API saying running", &api, 40.0, &load);
 }
@@ -25,20 +25,20 @@ pub async fn latency() {
 /// The same for the exec driver.
 pub async fn isolated() {
     let load = format!("{} jobs one after the other, each a shell in exec with a volume of the host", JOBS - WARM);
-    let (process, _) = of_driver("exec").await;
+    let (process, _) = measure_driver("exec").await;
     print_latency("PUT /v1/jobs to the process of an exec task running", &process, 60.0, &load);
 }
 
 /// Each job's milliseconds until its process ran, and until the API reported it.
-async fn of_driver(driver: &str) -> (Vec<f64>, Vec<f64>) {
+async fn measure_driver(driver: &str) -> (Vec<f64>, Vec<f64>) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let volume =
         format!("client {{\n  host_volume \"pipes\" {{\n    path = \"{}\"\n  }}\n}}\n", directory.path().display());
     let agent = Agent::start(&["-dev"], &volume).await;
     agent.node_ready().await;
     let pipe_path = directory.path().join("started");
-    let made = std::process::Command::new("mkfifo").arg("-m666").arg(&pipe_path).status();
-    assert!(made.is_ok_and(|status| status.success()), "mkfifo works");
+    let mkfifo = std::process::Command::new("mkfifo").arg("-m666").arg(&pipe_path).status();
+    assert!(mkfifo.is_ok_and(|status| status.success()), "mkfifo works");
     let mut started = pipe::OpenOptions::new().read_write(true).open_receiver(&pipe_path).expect("the pipe opens");
     let mut connection = Connection::open(agent.port).await.expect("a connection");
     let (mut process, mut api) = (Vec::new(), Vec::new());
@@ -54,7 +54,7 @@ async fn of_driver(driver: &str) -> (Vec<f64>, Vec<f64>) {
         }
         let body = request("PUT", "/v1/jobs", job.to_string().as_bytes());
         let start = Instant::now();
-        let reply = connection.send(&body).await.expect("an answer");
+        let reply = connection.send(&body).await.expect("a response");
         assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
         let mut port = Connection::open(agent.port).await.expect("a connection");
         let runs = async {
@@ -72,7 +72,7 @@ async fn of_driver(driver: &str) -> (Vec<f64>, Vec<f64>) {
             api.push(output);
         }
         let purge = request("DELETE", &format!("/v1/job/{name}?purge=true"), b"");
-        connection.send(&purge).await.expect("an answer");
+        connection.send(&purge).await.expect("a response");
     }
     (process, api)
 }
@@ -87,7 +87,7 @@ pub async fn batch() {
         job["Job"]["TaskGroups"][0]["Tasks"][0]["Config"] = json!({"command": "/bin/true"});
         let mut connection = Connection::open(agent.port).await.expect("a connection");
         let start = Instant::now();
-        let reply = connection.send(&request("PUT", "/v1/jobs", job.to_string().as_bytes())).await.expect("an answer");
+        let reply = connection.send(&request("PUT", "/v1/jobs", job.to_string().as_bytes())).await.expect("a response");
         assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
         let path = format!("/v1/job/{name}/summary");
         wait(&mut connection, &path, |value| value["Summary"]["g"]["Complete"] == 200).await;

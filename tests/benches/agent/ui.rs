@@ -38,7 +38,7 @@ async fn register(port: u16, numbers: impl Iterator<Item = usize>) {
         });
         let group = json!({ "Name": "main", "Count": 1, "Tasks": [task] });
         let body = json!({ "Job": { "ID": format!("job-{number:05}"), "TaskGroups": [group] } }).to_string();
-        let reply = connection.send(&request("PUT", "/v1/jobs", body.as_bytes())).await.expect("an answer");
+        let reply = connection.send(&request("PUT", "/v1/jobs", body.as_bytes())).await.expect("a response");
         assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
     }
 }
@@ -56,13 +56,13 @@ pub async fn job_list() {
     // Only simulated nodes take the rest, so that no processes compete with the browser.
     agent.ctl_with_retry(&["node", "eligibility", "-disable", "-self"]).await;
     let nodes = Simulated::start(NODES, &[agent.rpc_address()]);
-    assert!(nodes.reaches("subscribed", NODES as u64, SETUP_LIMIT).await, "{}", nodes.counts());
+    assert!(nodes.until_count("subscribed", NODES as u64, SETUP_LIMIT).await, "{}", nodes.counts());
     let writers =
         (0..CONNECTIONS).map(|lane| tokio::spawn(register(agent.port, (FEW + lane..JOBS).step_by(CONNECTIONS))));
     for writer in writers.collect::<Vec<_>>() {
         writer.await.expect("the jobs are registered");
     }
-    assert!(nodes.reaches("running", (JOBS - FEW) as u64, SETUP_LIMIT).await, "{}", nodes.counts());
+    assert!(nodes.until_count("running", (JOBS - FEW) as u64, SETUP_LIMIT).await, "{}", nodes.counts());
     let load = "10,000 jobs, 5,000 simulated nodes";
     let large = measure(&agent, "load").await;
     row("UI: cold load to job list, 10,000 jobs", "s", Better::Lower, &large["seconds"], 1.5, load);

@@ -36,17 +36,17 @@ pub async fn distinct() {
     drop(waiting);
     tokio::time::sleep(Duration::from_secs(3)).await;
     // Each round is compared with a round without watchers before and after it, because more jobs make writes slower.
-    let mut alone = rate(agent.port, "alone").await;
+    let mut baseline = rate(agent.port, "alone").await;
     let mut ratios = Vec::new();
     for round in 0..ROUNDS {
         let waiting = wait_for_all(agent.port, watched).await;
         tokio::time::sleep(Duration::from_secs(2)).await;
-        let beside = rate(agent.port, &format!("beside{round}")).await;
+        let with_watchers = rate(agent.port, &format!("beside{round}")).await;
         drop(waiting);
         tokio::time::sleep(Duration::from_secs(3)).await;
         let after = rate(agent.port, &format!("alone{round}")).await;
-        ratios.push(200.0 * beside / (alone + after));
-        alone = after;
+        ratios.push(200.0 * with_watchers / (baseline + after));
+        baseline = after;
     }
     let load = "10,000 connections, each a blocking query on its own job; 20,000 durable registrations over 16 others";
     row("write rate beside 10,000 blocking queries", "% of without", Better::Higher, &ratios, 95.0, load);
@@ -65,7 +65,7 @@ pub async fn one_list() {
         register(agent.port, 1, 1, &format!("change{round}")).await;
         for mut socket in waiting {
             let mut first = [0; 16];
-            socket.read_exact(&mut first).await.expect("an answer");
+            socket.read_exact(&mut first).await.expect("a response");
             assert_eq!(&first[..12], b"HTTP/1.1 200");
         }
         times.push(started.elapsed().as_secs_f64() * 1e3);

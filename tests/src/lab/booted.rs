@@ -17,7 +17,7 @@ use crate::process;
 use crate::wait::until;
 
 /// Runs outside the host: enters the host's cgroups, boots it, and kills it when the pipe closes.
-const OUTSIDE: &str = r#"set -e
+const OUTER_SCRIPT: &str = r#"set -e
 name=$1; shift
 hierarchies=$(awk -F: '$2 != "" { sub(/^name=/, "", $2); print $2 }' /proc/self/cgroup)
 for controllers in $hierarchies; do
@@ -46,9 +46,9 @@ pub struct Booted {
     number: u8,
     directory: PathBuf,
     cgroup: String,
-    outside: Child,
+    outer_shell: Child,
     /// The PID of the host's init in this machine's PID namespace.
-    inside: u32,
+    init_pid: u32,
 }
 
 impl Booted {
@@ -56,38 +56,38 @@ impl Booted {
     pub async fn boot(lab: &Lab, name: &str) -> Self {
         let (number, directory) = (lab.next_number(), lab.directory().join(name));
         for part in ["", "disk", "root", "own"] {
-            std::fs::create_dir(directory.join(part)).expect("names of hosts differ");
+            std::fs::create_dir(directory.join(part)).expect("host names are unique");
         }
-        Self::switch_on(number, directory, format!("{}-{number}", lab.token())).await
+        Self::power_on(number, directory, format!("{}-{number}", lab.token())).await
     }
 
     /// Waits until the host has powered off, and boots it again with the same address and `/lab/own`.
-    pub async fn boot_again(self) -> Self {
-        let inside = self.inside;
-        until("the host goes off", || async {
+    pub async fn reboot(self) -> Self {
+        let init_pid = self.init_pid;
+        until("the host powers off", || async {
             // An exiting process has no command line. Nothing may enter the host now, or its exit would wait for that
             // process.
-            let command = std::fs::read(format!("/proc/{inside}/cmdline")).unwrap_or_default();
+            let command = std::fs::read(format!("/proc/{init_pid}/cmdline")).unwrap_or_default();
             let log = || std::fs::read_to_string(self.path("agent.log"));
             if command.is_empty() { Ok(()) } else { Err((String::from_utf8_lossy(&command).into_owned(), log())) }
         })
         .await;
         let (number, directory, cgroup) = (self.number, self.directory.clone(), self.cgroup.clone());
         drop(self);
-        until("its cable is gone with it", || async {
-            let shown = Command::new("ip").args(["link", "show", &format!("v{number}")]).output().expect("ip runs");
-            if shown.status.success() { Err(shown) } else { Ok(()) }
+        until("its veth pair is removed", || async {
+            let output = Command::new("ip").args(["link", "show", &format!("v{number}")]).output().expect("ip runs");
+            if output.status.success() { Err(output) } else { Ok(()) }
         })
         .await;
-        Self::switch_on(number, directory, cgroup).await
+        Self::power_on(number, directory, cgroup).await
     }
 
-    async fn switch_on(number: u8, directory: PathBuf, cgroup: String) -> Self {
+    async fn power_on(number: u8, directory: PathBuf, cgroup: String) -> Self {
         let name = directory.file_name().expect("it has a name").to_owned();
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/lab/boot.sh");
         let binaries = binary("nomadd");
-        let mut outside = Command::new("bash")
-            .args(["-c", OUTSIDE, "outside", &cgroup, "bash"])
+        let mut outer_shell = Command::new("bash")
+            .args(["-c", OUTER_SCRIPT, "outside", &cgroup, "bash"])
             .arg(script)
             .arg(&directory)
             .arg(&name)
@@ -100,27 +100,27 @@ impl Booted {
             .spawn()
             .expect("bash starts");
         let mut line = String::new();
-        let mut stdout = std::io::BufReader::new(outside.stdout.take().expect("a pipe"));
+        let mut stdout = std::io::BufReader::new(outer_shell.stdout.take().expect("a pipe"));
         std::io::BufRead::read_line(&mut stdout, &mut line).expect("bash answers");
         let unshare: u32 = line.trim().parse().expect("a process id");
-        let reported = directory.join("own/boot.log");
-        let reported = || std::fs::read_to_string(&reported).unwrap_or_default();
-        let inside = until("unshare has forked", || async {
+        let boot_log = directory.join("own/boot.log");
+        let boot_log = || std::fs::read_to_string(&boot_log).unwrap_or_default();
+        let init_pid = until("unshare has forked", || async {
             // Until it executes unshare, it is a shell with children of its own.
             let program = std::fs::read_to_string(format!("/proc/{unshare}/comm")).unwrap_or_default();
             let forked = process::children(unshare).first().copied().filter(|_| program == "unshare\n");
-            forked.ok_or_else(reported)
+            forked.ok_or_else(boot_log)
         });
-        let host = Self { number, directory: directory.clone(), cgroup, outside, inside: inside.await };
+        let host = Self { number, directory: directory.clone(), cgroup, outer_shell, init_pid: init_pid.await };
         until("systemd runs", || async {
             // Until then the host shows this machine's root, which may have its own systemd.
-            let program = std::fs::read_to_string(format!("/proc/{}/comm", host.inside)).unwrap_or_default();
+            let program = std::fs::read_to_string(format!("/proc/{}/comm", host.init_pid)).unwrap_or_default();
             let state = host.run(&["systemctl", "is-system-running"]).await;
-            let runs = program == "systemd\n" && matches!(state.out.trim(), "running" | "degraded");
-            if runs { Ok(()) } else { Err((state, reported())) }
+            let is_running = program == "systemd\n" && matches!(state.out.trim(), "running" | "degraded");
+            if is_running { Ok(()) } else { Err((state, boot_log())) }
         })
         .await;
-        super::ip(&format!("link add v{number} type veth peer name eth0 netns {inside}", inside = host.inside));
+        super::ip(&format!("link add v{number} type veth peer name eth0 netns {init_pid}", init_pid = host.init_pid));
         super::ip(&format!("link set v{number} master br0 up"));
         let address = host.address();
         host.sh(&format!("ip addr add {address}/24 dev eth0 && ip link set eth0 up")).await;
@@ -139,12 +139,12 @@ impl Booted {
 
     /// Its network namespace file. A process started in it has the test's files and the host's addresses.
     pub fn network(&self) -> PathBuf {
-        format!("/proc/{}/ns/net", self.inside).into()
+        format!("/proc/{}/ns/net", self.init_pid).into()
     }
 
     /// Runs a program on the host, as a logged-in user would.
     pub async fn run(&self, arguments: &[&str]) -> Finished {
-        let target = format!("-t{}", self.inside);
+        let target = format!("-t{}", self.init_pid);
         let output = tokio::process::Command::new("nsenter")
             .args([&target, "-a", "env", "-i", "PATH=/lab/bin:/usr/sbin:/usr/bin:/sbin:/bin"])
             .args(arguments)
@@ -200,9 +200,12 @@ impl Booted {
 
     /// The response of the API on port 4646, or the error.
     pub async fn ask<T: DeserializeOwned>(&self, request: Request) -> Result<T, String> {
-        let client = Client::new(format!("http://{}:4646", self.address()).parse().expect("a sound address"));
-        let answer = tokio::time::timeout(super::host::REQUEST_TIMEOUT, client.call::<T>(request)).await;
-        answer.map_err(|_| "no answer".to_owned())?.map(|answer| answer.value).map_err(|error| format!("{error:?}"))
+        let client = Client::new(format!("http://{}:4646", self.address()).parse().expect("a valid address"));
+        let response = tokio::time::timeout(super::host::REQUEST_TIMEOUT, client.call::<T>(request)).await;
+        response
+            .map_err(|_| "no answer".to_owned())?
+            .map(|response| response.value)
+            .map_err(|error| format!("{error:?}"))
     }
     /// The JSON response to a GET, or the error.
     pub async fn get(&self, path: &str) -> Result<Value, String> {
@@ -214,16 +217,16 @@ impl Drop for Booted {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let journal = Command::new("nsenter")
-                .args([&format!("-t{}", self.inside), "-a", "journalctl", "-n80", "--no-pager"])
+                .args([&format!("-t{}", self.init_pid), "-a", "journalctl", "-n80", "--no-pager"])
                 .output();
             if let Ok(journal) = journal {
                 println!("--- the end of the journal:\n{}", String::from_utf8_lossy(&journal.stdout));
             }
         }
         // `unshare --kill-child` kills PID 1, which ends the whole host.
-        drop(self.outside.stdin.take());
-        let _gone = Command::new("kill").args(["-KILL", &self.inside.to_string()]).stderr(Stdio::null()).status();
-        let _ended = self.outside.wait();
+        drop(self.outer_shell.stdin.take());
+        let _gone = Command::new("kill").args(["-KILL", &self.init_pid.to_string()]).stderr(Stdio::null()).status();
+        let _ended = self.outer_shell.wait();
         super::remove_own_cgroups(&self.cgroup);
     }
 }

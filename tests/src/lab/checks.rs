@@ -10,15 +10,15 @@ use crate::process;
 pub fn running(token: &str, job: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for pid in process::with_environment(token) {
-        let of = |name| process::variable(pid, name);
-        if of("LAB").as_deref() != Some(token) || of("NOMAD_JOB_ID").as_deref() != Some(job) {
+        let env_var = |name| process::variable(pid, name);
+        if env_var("LAB").as_deref() != Some(token) || env_var("NOMAD_JOB_ID").as_deref() != Some(job) {
             continue;
         }
         // Skip the task's own children, and zombies.
-        let parent =
-            process::parent(pid).is_some_and(|parent| process::variable(parent, "LAB").as_deref() == Some(token));
-        if !parent && process::runs(pid) {
-            found.extend(of("NOMAD_ALLOC_ID").zip(of("NOMAD_ALLOC_NAME")));
+        let is_child =
+            process::parent(pid).is_some_and(|is_child| process::variable(is_child, "LAB").as_deref() == Some(token));
+        if !is_child && process::runs(pid) {
+            found.extend(env_var("NOMAD_ALLOC_ID").zip(env_var("NOMAD_ALLOC_NAME")));
         }
     }
     found.sort();
@@ -44,7 +44,7 @@ impl Starts {
         self.0.iter().map(|(id, ..)| id.as_str()).filter(|id| id.len() == 36)
     }
     /// How often a task of a job was started.
-    pub fn of(&self, job: &str) -> usize {
+    pub fn count_for(&self, job: &str) -> usize {
         self.hosts(job).len()
     }
     /// Where tasks of a job were started, in order of time.
@@ -54,7 +54,7 @@ impl Starts {
     }
     /// Panics if an allocation was started more than once.
     #[track_caller]
-    pub fn none_twice(&self) {
+    pub fn assert_no_duplicates(&self) {
         let mut count: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (id, name, host) in &self.0 {
             count.entry(id).or_default().push(host);

@@ -14,11 +14,11 @@ const ARGUMENTS: &str = "-config=/tmp/agent.hcl";
 /// A client's configuration, except for its name and its servers.
 pub const CLIENT: &str = "data_dir = \"/tmp/data\"\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
 
-/// The configuration of a server with `bootstrap_expect = expect`. `more` goes into its `server` block, `top` at the
+/// The configuration of a server with `bootstrap_expect = expect`. `extra` goes into its `server` block, `top` at the
 /// top level.
-pub fn server_text(name: &str, expect: usize, more: &str, top: &str) -> String {
+pub fn server_text(name: &str, expect: usize, extra: &str, top: &str) -> String {
     format!(
-        "name = \"{name}\"\ndata_dir = \"/tmp/data\"\n{top}server {{\n  enabled = true\n  num_schedulers = 1\n  bootstrap_expect = {expect}\n{more}}}\n"
+        "name = \"{name}\"\ndata_dir = \"/tmp/data\"\n{top}server {{\n  enabled = true\n  num_schedulers = 1\n  bootstrap_expect = {expect}\n{extra}}}\n"
     )
 }
 
@@ -38,16 +38,16 @@ impl LabCluster {
     pub async fn form(lab: Lab, servers: usize, clients: usize, prepare: impl Fn(&Host)) -> Self {
         let servers: Vec<Host> = (1..=servers).map(|number| lab.host(&format!("s{number}"))).collect();
         let clients: Vec<Host> = (1..=clients).map(|number| lab.host(&format!("c{number}"))).collect();
-        let known: Vec<String> = servers.iter().map(|server| format!("\"{}\"", server.address())).collect();
-        let known = known.join(", ");
-        let join = format!("  server_join {{\n    retry_join = [{known}]\n    retry_interval = \"1s\"\n  }}\n");
+        let addresses: Vec<String> = servers.iter().map(|server| format!("\"{}\"", server.address())).collect();
+        let addresses = addresses.join(", ");
+        let join = format!("  server_join {{\n    retry_join = [{addresses}]\n    retry_interval = \"1s\"\n  }}\n");
         for server in &servers {
             prepare(server);
             server.file("agent.hcl", &server_text(server.name(), servers.len(), &join, ""));
         }
         for client in &clients {
             let block = format!(
-                "name = \"{}\"\n{CLIENT}client {{\n  enabled = true\n  servers = [{known}]\n}}\n",
+                "name = \"{}\"\n{CLIENT}client {{\n  enabled = true\n  servers = [{addresses}]\n}}\n",
                 client.name()
             );
             client.file("agent.hcl", &block);
@@ -96,9 +96,9 @@ impl LabCluster {
                 found.push(server.get("/v1/status/leader").await?.as_str().unwrap_or_default().to_owned());
             }
             let leader = |server: &Host| format!("{}:4647", server.address()) == found[0];
-            let is_theirs = servers.iter().any(|server| leader(server));
+            let is_among_servers = servers.iter().any(|server| leader(server));
             match self.servers.iter().position(leader) {
-                Some(place) if is_theirs && found.iter().all(|other| *other == found[0]) => Ok(place),
+                Some(index) if is_among_servers && found.iter().all(|other| *other == found[0]) => Ok(index),
                 _ => Err(format!("{found:?}")),
             }
         })
@@ -153,9 +153,13 @@ impl LabCluster {
     }
     /// Registers a job, retrying after a leader change; registration is idempotent.
     pub async fn register(&self, job: &Value) {
-        until("the job is taken", || async {
-            let taken: Value = self.servers[0].ask(put("/v1/jobs", job)).await?;
-            if taken["EvalID"].as_str().is_some_and(|id| !id.is_empty()) { Ok(()) } else { Err(taken.to_string()) }
+        until("the job is registered", || async {
+            let response: Value = self.servers[0].ask(put("/v1/jobs", job)).await?;
+            if response["EvalID"].as_str().is_some_and(|id| !id.is_empty()) {
+                Ok(())
+            } else {
+                Err(response.to_string())
+            }
         })
         .await;
     }
@@ -177,11 +181,11 @@ impl LabCluster {
                 let mut names: Vec<&String> = reported.iter().map(|(_, name)| name).collect();
                 names.sort();
                 names.dedup();
-                let real = running(&token, name);
-                if reported.len() == count && names.len() == count && real == reported {
+                let processes = running(&token, name);
+                if reported.len() == count && names.len() == count && processes == reported {
                     Ok(())
                 } else {
-                    Err(format!("{} says {reported:?}; there run {real:?}", server.name()))
+                    Err(format!("{} reports {reported:?}; running: {processes:?}", server.name()))
                 }
             })
             .await;

@@ -41,7 +41,7 @@ while IFS= read -r line; do eval "$line"; echo "@end $?"; done"#;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many lines of each log a failing test prints.
-const LINES: usize = 60;
+const LOG_TAIL_LINES: usize = 60;
 
 /// A host; its power is cut when this is dropped.
 pub struct Host {
@@ -50,7 +50,7 @@ pub struct Host {
     directory: PathBuf,
     init: Child,
     /// The PID of the host's init in this machine's PID namespace.
-    inside: u32,
+    init_pid: u32,
     shell: Mutex<(ChildStdin, BufReader<ChildStdout>)>,
     /// The PIDs of the running agents in the host's namespace, by name.
     agents: Mutex<BTreeMap<String, u32>>,
@@ -59,7 +59,7 @@ pub struct Host {
 impl Host {
     pub(super) fn boot(lab: &Path, name: &str, number: u8) -> Self {
         let directory = lab.join(name);
-        std::fs::create_dir(&directory).expect("names of hosts differ");
+        std::fs::create_dir(&directory).expect("host names are unique");
         let binaries = binary("nomadd");
         let mut init = Command::new("unshare")
             .args(["--net", "--mount", "--pid", "--uts", "--fork", "--kill-child", "--mount-proc", "bash", "-c", INIT])
@@ -82,14 +82,14 @@ impl Host {
             name: name.to_owned(),
             number,
             directory,
-            inside: 0,
+            init_pid: 0,
             shell: Mutex::new((stdin, stdout)),
             agents: Mutex::new(BTreeMap::new()),
             init,
         };
         host.reply("boot");
-        host.inside = process::children(host.init.id()).first().copied().expect("unshare has forked");
-        super::ip(&format!("link add v{number} type veth peer name eth0 netns {}", host.inside));
+        host.init_pid = process::children(host.init.id()).first().copied().expect("unshare has forked");
+        super::ip(&format!("link add v{number} type veth peer name eth0 netns {}", host.init_pid));
         super::ip(&format!("link set v{number} master br0 up"));
         host.sh(&format!("ip addr add {}/24 dev eth0 && ip link set eth0 up", host.address()));
         host.sh("ip route add default via 10.77.0.254");
@@ -124,11 +124,11 @@ impl Host {
         loop {
             let mut next = String::new();
             let read = shell.read_line(&mut next).expect("init answers");
-            let reported = || std::fs::read_to_string(self.directory.join("init.log")).unwrap_or_default();
-            assert!(read > 0, "host {} ended at {line:?}: {}", self.name, reported());
+            let init_log = || std::fs::read_to_string(self.directory.join("init.log")).unwrap_or_default();
+            assert!(read > 0, "host {} ended at {line:?}: {}", self.name, init_log());
             match next.strip_prefix("@end ") {
                 Some(code) => {
-                    assert!(code.trim() == "0", "{line:?} on host {} ended with {code}: {}", self.name, reported());
+                    assert!(code.trim() == "0", "{line:?} on host {} ended with {code}: {}", self.name, init_log());
                     return printed;
                 }
                 None => printed.push_str(&next),
@@ -152,12 +152,12 @@ impl Host {
 
     /// Its network namespace file. A process started in it has the test's files and the host's addresses.
     pub fn network(&self) -> PathBuf {
-        format!("/proc/{}/ns/net", self.inside).into()
+        format!("/proc/{}/ns/net", self.init_pid).into()
     }
 
     /// Runs a program on the host, as a logged-in user would.
     pub async fn run(&self, arguments: &[&str]) -> Finished {
-        let target = format!("-t{}", self.inside);
+        let target = format!("-t{}", self.init_pid);
         let output = tokio::process::Command::new("nsenter")
             .args([&target, "-n", "-m", "-p", "-u", "env", "-i", "PATH=/tmp/bin:/usr/sbin:/usr/bin:/sbin:/bin"])
             .args(arguments)
@@ -209,18 +209,18 @@ impl Host {
         self.sh(&format!("wait {pid}; echo $?")).trim().parse().expect("a code")
     }
     /// Runs `server join`, retrying on timeouts, and returns its output.
-    pub async fn joins(&self, address: &str) -> String {
+    pub async fn join_with_retry(&self, address: &str) -> String {
         until("it joins", || async {
-            let reported = self.ctl(&["server", "join", address]).await;
-            if reported.code == 0 { Ok(reported.out) } else { Err(reported) }
+            let output = self.ctl(&["server", "join", address]).await;
+            if output.code == 0 { Ok(output.out) } else { Err(output) }
         })
         .await
     }
     /// Waits until joining the server at an address fails with this message.
-    pub async fn cannot_join(&self, address: &str, message: &str) {
-        until("it is refused", || async {
-            let reported = self.ctl(&["server", "join", address]).await;
-            if reported.code == 1 && reported.err.contains(message) { Ok(()) } else { Err(reported) }
+    pub async fn until_join_fails(&self, address: &str, message: &str) {
+        until("the join is rejected", || async {
+            let output = self.ctl(&["server", "join", address]).await;
+            if output.code == 1 && output.err.contains(message) { Ok(()) } else { Err(output) }
         })
         .await;
     }
@@ -231,12 +231,12 @@ impl Host {
 
     /// A client of the API on this port.
     pub fn api_at(&self, port: u16) -> Client {
-        Client::new(format!("http://{}:{port}", self.address()).parse().expect("a sound address"))
+        Client::new(format!("http://{}:{port}", self.address()).parse().expect("a valid address"))
     }
     /// The response of the API on port 4646, or the error or timeout.
     pub async fn ask<T: DeserializeOwned>(&self, request: Request) -> Result<T, String> {
         match tokio::time::timeout(REQUEST_TIMEOUT, self.api_at(4646).call::<T>(request)).await {
-            Ok(Ok(answer)) => Ok(answer.value),
+            Ok(Ok(response)) => Ok(response.value),
             Ok(Err(error)) => Err(format!("{}: {error:?}", self.name)),
             Err(_) => Err(format!("{}: no answer within {REQUEST_TIMEOUT:?}", self.name)),
         }
@@ -276,7 +276,7 @@ impl Host {
         ));
     }
     /// Frees the space that `fill` took.
-    pub fn unfill(&self, directory: &str) {
+    pub fn remove_filler(&self, directory: &str) {
         self.sh(&format!("rm -f {directory}/filler {directory}/filler2"));
     }
 }
@@ -289,7 +289,7 @@ impl Host {
             if path.extension().is_some_and(|extension| extension == "log") {
                 let text = std::fs::read_to_string(&path).unwrap_or_default();
                 let lines: Vec<&str> = text.lines().collect();
-                let tail = &lines[lines.len().saturating_sub(LINES)..];
+                let tail = &lines[lines.len().saturating_sub(LOG_TAIL_LINES)..];
                 println!("--- the end of {} on {}:\n{}", path.display(), self.name, tail.join("\n"));
             }
         }
@@ -302,7 +302,7 @@ impl Drop for Host {
             self.print_logs();
         }
         // `unshare --kill-child` kills PID 1, which ends the whole host.
-        let _gone = Command::new("kill").args(["-KILL", &self.inside.to_string()]).status();
+        let _gone = Command::new("kill").args(["-KILL", &self.init_pid.to_string()]).status();
         let _gone = self.init.kill();
         let _ended = self.init.wait();
     }

@@ -32,9 +32,9 @@ const PER_NODE: usize = 250;
 impl Scale {
     /// Overrides this scale from the environment: `NODES`, `JOBS`, `COUNT`, and `LIMIT` in seconds.
     pub fn from_environment(self) -> Self {
-        let number = |name: &str, or: usize| match std::env::var(name) {
+        let number = |name: &str, default: usize| match std::env::var(name) {
             Ok(text) if !text.is_empty() => text.parse().expect("NODES, JOBS, COUNT and LIMIT are numbers"),
-            _ => or,
+            _ => default,
         };
         Self {
             nodes: number("NODES", self.nodes),
@@ -86,18 +86,18 @@ impl std::fmt::Display for Outcome {
 /// Runs the load test and reports its progress through the callback.
 pub async fn run(scale: Scale, report: impl Fn(&str)) -> Outcome {
     let wanted = scale.allocations();
-    assert!(scale.nodes * PER_NODE >= wanted, "{} nodes have no room for {wanted} allocations", scale.nodes);
+    assert!(scale.nodes * PER_NODE >= wanted, "{} nodes have no capacity for {wanted} allocations", scale.nodes);
     let mut cluster = Cluster::form(3, 0).await;
     let leader = cluster.leader().await;
     let rpc: Vec<String> = cluster.servers.iter().map(Agent::rpc_address).collect();
     let nodes = Simulated::start(scale.nodes, &rpc);
-    let begun = Instant::now();
-    let known = nodes.reaches("subscribed", scale.nodes as u64, scale.limit).await;
-    assert!(known, "the nodes are not registered in time: {}", nodes.counts());
+    let started_at = Instant::now();
+    let subscribed = nodes.until_count("subscribed", scale.nodes as u64, scale.limit).await;
+    assert!(subscribed, "the nodes are not registered in time: {}", nodes.counts());
     report(&format!(
         "{} simulated nodes registered and subscribed in {:.1} s; they share connections and take no part in gossip",
         scale.nodes,
-        begun.elapsed().as_secs_f64()
+        started_at.elapsed().as_secs_f64()
     ));
 
     let pids: Vec<u32> = cluster.servers.iter().map(Agent::pid).collect();
@@ -106,25 +106,27 @@ pub async fn run(scale: Scale, report: impl Fn(&str)) -> Outcome {
     let started = Instant::now();
     let registering = tokio::spawn(register(cluster.servers[leader].host.clone(), cluster.servers[leader].port, scale));
     let mut outcome = Outcome::default();
-    let (mut last, mut shown, mut second) = ((0, 0), 0.0, Duration::ZERO);
-    let pause = if wanted > 20_000 { Duration::from_secs(1) } else { Duration::from_millis(100) };
+    let (mut last, mut last_report, mut next_poll) = ((0, 0), 0.0, Duration::ZERO);
+    let poll_interval = if wanted > 20_000 { Duration::from_secs(1) } else { Duration::from_millis(100) };
     loop {
-        second = (second + pause).max(started.elapsed());
-        tokio::time::sleep(second.saturating_sub(started.elapsed())).await;
+        next_poll = (next_poll + poll_interval).max(started.elapsed());
+        tokio::time::sleep(next_poll.saturating_sub(started.elapsed())).await;
         let Ok((placed, running)) = counts(&cluster.servers[leader]).await else { continue };
         let now = started.elapsed().as_secs_f64();
         if outcome.placed_seconds == 0.0 && placed >= wanted {
             outcome.placed_seconds = now;
         }
-        if now - shown >= 1.0 || running >= wanted {
-            let rate = |now_has: usize, had: usize| (now_has.saturating_sub(had)) as f64 / (now - shown).max(0.001);
+        if now - last_report >= 1.0 || running >= wanted {
+            let rate = |current: usize, previous: usize| {
+                (current.saturating_sub(previous)) as f64 / (now - last_report).max(0.001)
+            };
             report(&format!(
                 "{now:6.1} s  placed {placed:8} ({:7.0}/s)  running {running:8} ({:7.0}/s)  pushed {:8}",
                 rate(placed, last.0),
                 rate(running, last.1),
                 nodes.count("assigned"),
             ));
-            (last, shown) = ((placed, running), now);
+            (last, last_report) = ((placed, running), now);
         }
         if running >= wanted || started.elapsed() > scale.limit {
             outcome.allocations = running;
@@ -139,26 +141,26 @@ pub async fn run(scale: Scale, report: impl Fn(&str)) -> Outcome {
 
     let used: Vec<Cost> =
         pids.iter().chain([&nodes.pid()]).zip(&before).map(|(pid, before)| Cost::of(*pid).since(before)).collect();
-    let each = outcome.allocations.max(1) as u64;
-    for (place, cost) in used.iter().enumerate() {
-        let who = match place {
+    let allocation_count = outcome.allocations.max(1) as u64;
+    for (index, cost) in used.iter().enumerate() {
+        let label = match index {
             3 => "simulated nodes".to_owned(),
-            _ if place == leader => format!("server {} (leader)", place + 1),
-            _ => format!("server {}", place + 1),
+            _ if index == leader => format!("server {} (leader)", index + 1),
+            _ => format!("server {}", index + 1),
         };
         report(&format!(
-            "{who}: {:.1} CPU-µs per allocation ({}); memory +{:.0} MB, {} bytes per allocation; {:.0} MB written",
-            cost.cpu() as f64 / 1e3 / each as f64,
-            cost.per(each),
+            "{label}: {:.1} CPU-µs per allocation ({}); memory +{:.0} MB, {} bytes per allocation; {:.0} MB written",
+            cost.cpu() as f64 / 1e3 / allocation_count as f64,
+            cost.per(allocation_count),
             cost.resident as f64 / 1e6,
-            cost.resident / each,
+            cost.resident / allocation_count,
             cost.written as f64 / 1e6,
         ));
     }
     let all: u64 = used.iter().map(Cost::cpu).sum();
-    report(&format!("all processes: {:.1} CPU-µs per allocation", all as f64 / 1e3 / each as f64));
+    report(&format!("all processes: {:.1} CPU-µs per allocation", all as f64 / 1e3 / allocation_count as f64));
     let largest = used[..3].iter().map(|cost| cost.resident).max().unwrap_or(0);
-    outcome.rss_bytes_per_allocation = largest as f64 / each as f64;
+    outcome.rss_bytes_per_allocation = largest as f64 / allocation_count as f64;
     let leader_now = cluster.leader().await;
     outcome.elections = self::term(&cluster.servers[leader_now]).await.saturating_sub(term);
     let synced: Vec<String> =
@@ -200,10 +202,10 @@ fn pids_of(cluster: &Cluster) -> Vec<u32> {
 /// Waits until nothing is sent to the nodes and the servers are nearly idle.
 async fn until_idle(nodes: &Simulated, pids: &[u32], limit: Duration) {
     const POLL_INTERVAL: Duration = Duration::from_secs(2);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let now = || (nodes.count("bytes"), pids.iter().map(|pid| Cost::of(*pid).cpu()).sum::<u64>());
     let mut before = now();
-    while begun.elapsed() < limit {
+    while started_at.elapsed() < limit {
         tokio::time::sleep(POLL_INTERVAL).await;
         let after = now();
         if after.0 == before.0 && Duration::from_nanos(after.1 - before.1) < POLL_INTERVAL / 5 {
@@ -215,36 +217,36 @@ async fn until_idle(nodes: &Simulated, pids: &[u32], limit: Duration) {
 
 /// Kills a follower and measures how long it takes to recover all allocations.
 async fn restart_one(server: &mut Agent, report: impl Fn(&str)) {
-    let had = counts(server).await.map_or(0, |(_, running)| running);
+    let previous = counts(server).await.map_or(0, |(_, running)| running);
     server.kill();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     server.spawn();
-    while !matches!(counts(server).await, Ok((_, running)) if running >= had)
-        && begun.elapsed() < Duration::from_secs(120)
+    while !matches!(counts(server).await, Ok((_, running)) if running >= previous)
+        && started_at.elapsed() < Duration::from_secs(120)
     {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     report(&format!(
-        "one server, killed and started again, has all {had} after {:.1} s",
-        begun.elapsed().as_secs_f64()
+        "one server, killed and started again, has all {previous} after {:.1} s",
+        started_at.elapsed().as_secs_f64()
     ));
 }
 
 /// Saves and restores a snapshot, and measures the longest read in the meantime.
 async fn snapshot(server: &Agent, report: impl Fn(&str)) {
     let file = server.path().join("c1m.snap").display().to_string();
-    for what in ["save", "restore"] {
+    for action in ["save", "restore"] {
         let reading = tokio::spawn(keep_reading(server.host.clone(), server.port));
         LONGEST_READ.store(0, Ordering::Relaxed);
-        let begun = Instant::now();
-        let done = server.ctl(&["operator", "snapshot", what, &file]).await;
-        let took = begun.elapsed().as_secs_f64();
+        let started_at = Instant::now();
+        let output = server.ctl(&["operator", "snapshot", action, &file]).await;
+        let took = started_at.elapsed().as_secs_f64();
         reading.abort();
         let size = std::fs::metadata(&file).map_or(0, |metadata| metadata.len());
         report(&format!(
-            "snapshot {what}: {took:.1} s, {:.0} MB, {}; the longest read meanwhile {:.0} ms",
+            "snapshot {action}: {took:.1} s, {:.0} MB, {}; the longest read meanwhile {:.0} ms",
             size as f64 / 1e6,
-            if done.code == 0 { "succeeded" } else { &done.err },
+            if output.code == 0 { "succeeded" } else { &output.err },
             LONGEST_READ.load(Ordering::Relaxed) as f64 / 1e3,
         ));
     }
@@ -255,9 +257,9 @@ async fn keep_reading(host: String, port: u16) -> Option<()> {
     let mut connection = Connection::open_at(&host, port).await.ok()?;
     let bytes = request("GET", "/v1/job/c1m-0?stale=true", b"");
     loop {
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         connection.send(&bytes).await.ok()?;
-        LONGEST_READ.fetch_max(asked.elapsed().as_micros() as usize, Ordering::Relaxed);
+        LONGEST_READ.fetch_max(sent_at.elapsed().as_micros() as usize, Ordering::Relaxed);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -314,9 +316,9 @@ async fn counts(server: &Agent) -> Result<(usize, usize), String> {
     let (mut placed, mut running) = (0, 0);
     for job in jobs.as_array().into_iter().flatten() {
         for group in job["JobSummary"]["Summary"].as_object().into_iter().flat_map(|groups| groups.values()) {
-            let of = |name: &str| group[name].as_u64().unwrap_or(0) as usize;
-            running += of("Running");
-            placed += of("Running") + of("Starting") + of("Complete") + of("Failed") + of("Lost");
+            let count = |name: &str| group[name].as_u64().unwrap_or(0) as usize;
+            running += count("Running");
+            placed += count("Running") + count("Starting") + count("Complete") + count("Failed") + count("Lost");
         }
     }
     Ok((placed, running))
@@ -324,14 +326,14 @@ async fn counts(server: &Agent) -> Result<(usize, usize), String> {
 
 /// Polls each server's running allocations until all have the wanted number or the timeout expires.
 async fn count_all(cluster: &Cluster, wanted: usize, limit: Duration) -> Vec<usize> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut found = vec![0; cluster.servers.len()];
-    while begun.elapsed() < limit {
-        for (place, server) in cluster.servers.iter().enumerate() {
-            if found[place] < wanted
+    while started_at.elapsed() < limit {
+        for (index, server) in cluster.servers.iter().enumerate() {
+            if found[index] < wanted
                 && let Ok((_, running)) = counts(server).await
             {
-                found[place] = running;
+                found[index] = running;
             }
         }
         if found.iter().all(|count| *count >= wanted) {

@@ -28,7 +28,7 @@ impl Cost {
             let used: u64 = read("schedstat").split(' ').next().and_then(|text| text.parse().ok()).unwrap_or(0);
             let name = read("comm");
             // Numbered threads of one kind count together.
-            let name = name.trim().trim_end_matches(|sign: char| sign.is_ascii_digit() || sign == '-');
+            let name = name.trim().trim_end_matches(|c: char| c.is_ascii_digit() || c == '-');
             *stages.entry(name.to_owned()).or_insert(0) += used;
         }
         Self { stages, resident: field(pid, "status", "VmRSS:") * 1024, written: field(pid, "io", "write_bytes:") }

@@ -65,7 +65,7 @@ impl Connection {
             if let Some(at) = find(&self.bytes, b"\r\n\r\n") {
                 break at + 4;
             }
-            self.more().await?;
+            self.read_more().await?;
         };
         let head = String::from_utf8_lossy(&self.bytes[..head_end]).to_ascii_lowercase();
         let header =
@@ -75,13 +75,13 @@ impl Connection {
         let body = match header("content-length").and_then(|text| text.parse::<usize>().ok()) {
             Some(length) => {
                 while self.bytes.len() < head_end + length {
-                    self.more().await?;
+                    self.read_more().await?;
                 }
                 self.bytes[head_end..head_end + length].to_vec()
             }
             None if head.contains("transfer-encoding: chunked") => {
                 while !self.bytes.ends_with(b"0\r\n\r\n") {
-                    self.more().await?;
+                    self.read_more().await?;
                 }
                 unchunked(&self.bytes[head_end..])
             }
@@ -92,10 +92,10 @@ impl Connection {
 
     /// Sends a GET; panics if that fails.
     pub async fn get(&mut self, path: &str) -> Reply {
-        self.send(&request("GET", path, b"")).await.expect("an answer")
+        self.send(&request("GET", path, b"")).await.expect("a response")
     }
 
-    async fn more(&mut self) -> std::io::Result<()> {
+    async fn read_more(&mut self) -> std::io::Result<()> {
         if self.socket.read_buf(&mut self.bytes).await? == 0 {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }

@@ -29,12 +29,12 @@ impl Simulated {
             .expect("the simulation starts");
         let output = child.stdout.take().expect("its output is piped");
         let last = Arc::new(Mutex::new(Value::Null));
-        let kept = Arc::clone(&last);
+        let latest = Arc::clone(&last);
         tokio::spawn(async move {
             let mut lines = BufReader::new(output).lines();
             while let Ok(Some(line)) = lines.next_line().await {
                 if let Ok(counts) = serde_json::from_str(&line) {
-                    *kept.lock().unwrap_or_else(PoisonError::into_inner) = counts;
+                    *latest.lock().unwrap_or_else(PoisonError::into_inner) = counts;
                 }
             }
         });
@@ -57,10 +57,10 @@ impl Simulated {
     }
 
     /// Waits until a counter reaches a value; returns `false` on timeout.
-    pub async fn reaches(&self, name: &str, wanted: u64, limit: Duration) -> bool {
-        let begun = std::time::Instant::now();
+    pub async fn until_count(&self, name: &str, wanted: u64, limit: Duration) -> bool {
+        let started_at = std::time::Instant::now();
         while self.count(name) < wanted {
-            if begun.elapsed() > limit {
+            if started_at.elapsed() > limit {
                 return false;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;

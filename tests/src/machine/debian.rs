@@ -40,8 +40,8 @@ pub fn debian(files: &Path, work: &Path) -> Hardware {
     let kernel = Kernel::find();
     let root = binary("nomadd").ancestors().nth(2).expect("a directory of binaries").join("debian.img");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/fetch-root");
-    let made = Command::new(script).arg(&root).status().expect("the tree has its scripts");
-    assert!(made.success(), "there is no Debian for machines");
+    let status = Command::new(script).arg(&root).status().expect("the packaging script runs");
+    assert!(status.success(), "the Debian image could not be fetched");
     let (second, initrd) = (work.join("steps.img"), work.join("initrd"));
     let mut mkfs = Command::new("mke2fs");
     mkfs.args(["-q", "-t", "ext4", "-O", "^has_journal", "-d"]).arg(files).arg(&second).arg("1G");

@@ -30,9 +30,9 @@ pub(super) struct Storage {
     /// Incremented at each attach and power cut. A connection of an earlier generation is no longer served.
     pub(super) generation: u64,
     /// The seed of a power cut that is scheduled for the next flush.
-    armed: Option<u64>,
+    scheduled_cut: Option<u64>,
     /// The result of the last cut, until the disk is attached again.
-    done: Option<Cut>,
+    last_cut: Option<Cut>,
 }
 
 /// The effect of a power cut on unflushed writes, in sectors.
@@ -52,12 +52,12 @@ impl Disk {
     pub fn ext4(megabytes: u64, directory: &Path) -> Self {
         let image = directory.join("image");
         File::create(&image).and_then(|file| file.set_len(megabytes << 20)).expect("an image is made");
-        let made = Command::new("mkfs.ext4")
+        let status = Command::new("mkfs.ext4")
             .args(["-q", "-F", "-b", &SECTOR.to_string(), "-E", "lazy_itable_init=0,lazy_journal_init=0"])
             .arg(&image)
             .env("PATH", "/usr/sbin:/sbin:/usr/bin:/bin")
             .status();
-        assert!(made.expect("mkfs.ext4 runs: install e2fsprogs").success());
+        assert!(status.expect("mkfs.ext4 runs: install e2fsprogs").success());
         let disk = Self::read(File::open(&image).expect("the image opens"));
         std::fs::remove_file(&image).expect("the image is removed");
         disk
@@ -80,13 +80,13 @@ impl Disk {
 
     /// Serves the disk to one machine on a socket in a directory, until the machine exits, the power is cut, or the
     /// disk is attached elsewhere.
-    pub fn plug(&self, directory: &Path) -> PathBuf {
+    pub fn attach(&self, directory: &Path) -> PathBuf {
         static LAST: AtomicU64 = AtomicU64::new(0);
         let storage = Arc::clone(&self.0);
         let generation = {
             let mut storage = locked(&storage);
             storage.generation += 1;
-            (storage.armed, storage.done) = (None, None);
+            (storage.scheduled_cut, storage.last_cut) = (None, None);
             storage.generation
         };
         let socket = directory.join(format!("disk-{}", LAST.fetch_add(1, Ordering::Relaxed)));
@@ -106,11 +106,11 @@ impl Disk {
     }
     /// Cuts the power at the next flush request, before it completes, which is the worst moment.
     pub fn cut_at_flush(&self, seed: u64) {
-        locked(&self.0).armed = Some(seed);
+        locked(&self.0).scheduled_cut = Some(seed);
     }
     /// The result of the cut, or `None` before it.
     pub fn was_cut(&self) -> Option<Cut> {
-        locked(&self.0).done
+        locked(&self.0).last_cut
     }
 
     /// How often its cache was flushed.
@@ -128,8 +128,8 @@ impl Storage {
     pub(super) fn range(&self, offset: u64, length: u32) -> Option<std::ops::Range<u64>> {
         let sector = SECTOR as u64;
         let end = offset.checked_add(length.into())?;
-        let whole = offset.is_multiple_of(sector) && end.is_multiple_of(sector) && end <= self.size();
-        whole.then(|| offset / sector..end / sector)
+        let is_valid = offset.is_multiple_of(sector) && end.is_multiple_of(sector) && end <= self.size();
+        is_valid.then(|| offset / sector..end / sector)
     }
     pub(super) fn read(&self, sectors: std::ops::Range<u64>) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -148,7 +148,7 @@ impl Storage {
     }
     /// Flushes the cache, unless a power cut is scheduled.
     pub(super) fn flush(&mut self) {
-        if let Some(seed) = self.armed.take() {
+        if let Some(seed) = self.scheduled_cut.take() {
             return self.cut(seed);
         }
         self.flushes += 1;
@@ -158,20 +158,20 @@ impl Storage {
     fn cut(&mut self, seed: u64) {
         self.generation += 1;
         let mut cut = Cut { kept: 0, lost: 0 };
-        let eighths = match chance(seed) % 3 {
+        let eighths = match splitmix64(seed) % 3 {
             0 => 0,
             1 => 4,
             _ => 7,
         };
         for (number, sector) in std::mem::take(&mut self.cached) {
-            if chance(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15)) % 8 < eighths {
+            if splitmix64(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15)) % 8 < eighths {
                 self.durable.insert(number, sector);
                 cut.kept += 1;
             } else {
                 cut.lost += 1;
             }
         }
-        self.done = Some(cut);
+        self.last_cut = Some(cut);
     }
 }
 
@@ -180,7 +180,7 @@ pub(super) fn locked(storage: &Mutex<Storage>) -> MutexGuard<'_, Storage> {
 }
 
 /// A pseudo-random number: the finaliser of splitmix64.
-pub fn chance(seed: u64) -> u64 {
+pub fn splitmix64(seed: u64) -> u64 {
     let mut mixed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

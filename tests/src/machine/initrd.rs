@@ -51,18 +51,18 @@ pub struct Initrd {
 impl Initrd {
     /// An initramfs whose init sets up disks and network, and then runs `script` in BusyBox's shell.
     pub fn new(kernel: &Kernel, script: &str) -> Self {
-        let mut made = Self { archive: Vec::new(), directories: BTreeSet::new(), files: BTreeSet::new() };
+        let mut initrd = Self { archive: Vec::new(), directories: BTreeSet::new(), files: BTreeSet::new() };
         for directory in ["dev", "proc", "sys", "tmp"] {
-            made.directory(Path::new(directory));
+            initrd.directory(Path::new(directory));
         }
-        made.file("bin/busybox", &std::fs::read(BUSYBOX).expect("there is BusyBox: install busybox-static"));
+        initrd.file("bin/busybox", &std::fs::read(BUSYBOX).expect("there is BusyBox: install busybox-static"));
         for name in MODULES {
-            made.module(kernel, name);
+            initrd.module(kernel, name);
         }
-        made.file("modules/order", MODULES.join(" ").as_bytes());
+        initrd.file("modules/order", MODULES.join(" ").as_bytes());
         // When PID 1 exits, the kernel panics and the machine powers off.
-        made.file("init", format!("{PRELUDE}{script}\n").as_bytes());
-        made
+        initrd.file("init", format!("{PRELUDE}{script}\n").as_bytes());
+        initrd
     }
 
     /// Adds a kernel module as `/modules/NAME.ko`, for the script to load.
@@ -82,8 +82,8 @@ impl Initrd {
     /// Adds a stripped program or library, and the libraries that it links to.
     pub fn program(&mut self, path: &str, from: &Path) {
         let stripped = tempfile::NamedTempFile::new().expect("a temporary file");
-        let ran = Command::new("strip").arg("-o").arg(stripped.path()).arg(from).status();
-        assert!(ran.expect("strip runs: install binutils").success(), "strip {}", from.display());
+        let status = Command::new("strip").arg("-o").arg(stripped.path()).arg(from).status();
+        assert!(status.expect("strip runs: install binutils").success(), "strip {}", from.display());
         self.file(path, &std::fs::read(stripped.path()).expect("the program is read"));
         let linked = Command::new("ldd").arg(from).output().expect("ldd runs");
         assert!(linked.status.success(), "ldd {}", from.display());
@@ -110,7 +110,7 @@ impl Initrd {
     }
 
     fn entry(&mut self, path: &Path, mode: u32, content: &[u8]) {
-        let name = path.to_str().expect("a name of text");
+        let name = path.to_str().expect("a UTF-8 name");
         // Inode, mode, owner, group, links, time, size, device of the file (2) and in the file (2), length of the name, checksum.
         // Inodes may be equal as long as nothing has two links.
         let fields = [0, mode as usize, 0, 0, 1, 0, content.len(), 0, 0, 0, 0, name.len() + 1, 0];
@@ -137,14 +137,14 @@ mod tests {
 
     #[test]
     fn an_archive_has_each_directory_and_file_once() {
-        let mut made = Initrd { archive: Vec::new(), directories: BTreeSet::new(), files: BTreeSet::new() };
-        made.file("lib/a/one", b"1");
-        made.file("lib/a/one", b"1");
-        made.file("lib/two", b"22");
-        let text = String::from_utf8_lossy(&made.archive);
+        let mut initrd = Initrd { archive: Vec::new(), directories: BTreeSet::new(), files: BTreeSet::new() };
+        initrd.file("lib/a/one", b"1");
+        initrd.file("lib/a/one", b"1");
+        initrd.file("lib/two", b"22");
+        let text = String::from_utf8_lossy(&initrd.archive);
         for (name, times) in [("lib\0", 1), ("lib/a\0", 1), ("lib/a/one\0", 1), ("lib/two\0", 1)] {
             assert_eq!(text.matches(name).count(), times, "{name:?} in {text:?}");
         }
-        assert_eq!(made.archive.len() % 4, 0);
+        assert_eq!(initrd.archive.len() % 4, 0);
     }
 }

@@ -40,11 +40,11 @@ fn bytes<const N: usize>(stream: &mut impl Read) -> io::Result<[u8; N]> {
     Ok(bytes)
 }
 
-fn number(stream: &mut impl Read) -> io::Result<u32> {
+fn read_u32(stream: &mut impl Read) -> io::Result<u32> {
     Ok(u32::from_be_bytes(bytes(stream)?))
 }
 
-fn many(stream: &mut impl Read, length: u32) -> io::Result<Vec<u8>> {
+fn read_vec(stream: &mut impl Read, length: u32) -> io::Result<Vec<u8>> {
     if length > MAX_REQUEST {
         return Err(io::Error::other("a message that is too large"));
     }
@@ -57,19 +57,19 @@ fn many(stream: &mut impl Read, length: u32) -> io::Result<Vec<u8>> {
 pub fn serve(stream: UnixStream, storage: &Mutex<Storage>, generation: u64) -> io::Result<()> {
     let mut output = stream.try_clone()?;
     let mut input = BufReader::new(stream);
-    if !greet(&mut input, &mut output, locked(storage).size())? {
+    if !handshake(&mut input, &mut output, locked(storage).size())? {
         return Ok(());
     }
     loop {
-        if number(&mut input)? != REQUEST_MAGIC {
+        if read_u32(&mut input)? != REQUEST_MAGIC {
             return Err(io::Error::other("not a request"));
         }
         let [_, _, kind @ ..] = bytes::<4>(&mut input)?;
         let kind = u16::from_be_bytes(kind);
         let cookie: [u8; 8] = bytes(&mut input)?;
         let offset = u64::from_be_bytes(bytes(&mut input)?);
-        let length = number(&mut input)?;
-        let written = if kind == WRITE { many(&mut input, length)? } else { Vec::new() };
+        let length = read_u32(&mut input)?;
+        let written = if kind == WRITE { read_vec(&mut input, length)? } else { Vec::new() };
         let mut reply = [&REPLY_MAGIC.to_be_bytes()[..], &0_u32.to_be_bytes(), &cookie].concat();
         {
             let mut storage = locked(storage);
@@ -93,17 +93,17 @@ pub fn serve(stream: UnixStream, storage: &Mutex<Storage>, generation: u64) -> i
 }
 
 /// Performs the handshake, and returns whether requests follow.
-fn greet(input: &mut impl Read, output: &mut impl Write, size: u64) -> io::Result<bool> {
+fn handshake(input: &mut impl Read, output: &mut impl Write, size: u64) -> io::Result<bool> {
     // The fixed newstyle handshake, without zero padding.
     output.write_all(&[b"NBDMAGIC", &OPTION_MAGIC[..], &3_u16.to_be_bytes()].concat())?;
-    let _flags = number(input)?;
+    let _flags = read_u32(input)?;
     loop {
         if bytes(input)? != *OPTION_MAGIC {
             return Err(io::Error::other("not an option"));
         }
-        let option = number(input)?;
-        let length = number(input)?;
-        let _which_disk = many(input, length)?;
+        let option = read_u32(input)?;
+        let length = read_u32(input)?;
+        let _which_disk = read_vec(input, length)?;
         let mut reply = |kind: u32, data: &[u8]| {
             let head = [&OPTION_REPLY_MAGIC.to_be_bytes()[..], &option.to_be_bytes(), &kind.to_be_bytes()].concat();
             let length = u32::try_from(data.len()).map_err(io::Error::other)?;

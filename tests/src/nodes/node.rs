@@ -35,12 +35,12 @@ pub struct Node {
     counts: Arc<Counts>,
     runtime: Runtime,
     registered: watch::Sender<u64>,
-    held: Mutex<Held>,
+    state: Mutex<NodeState>,
     changed: Notify,
 }
 
 #[derive(Default)]
-struct Held {
+struct NodeState {
     /// Every allocation here, with the status that its task has.
     allocations: HashMap<AllocationId, KnownAllocation>,
     /// Updates that have yet to be sent.
@@ -63,16 +63,16 @@ impl Node {
             counts,
             runtime,
             registered: watch::Sender::new(0),
-            held: Mutex::default(),
+            state: Mutex::default(),
             changed: Notify::new(),
         })
     }
 
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, NodeState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn failed(&self) {
+    async fn back_off(&self) {
         Counts::add(&self.counts.failures, 1);
         tokio::time::sleep(RETRY_DELAY + self.runtime.seeds.jitter(RETRY_DELAY)).await;
     }
@@ -128,14 +128,14 @@ impl Node {
     pub async fn keep_registered(self: Arc<Self>) {
         let request = NodeRegisterRequest { node: self.describe(), secret: self.secret };
         loop {
-            let asked = call::<_, NodeRegisterResponse>(&*self.servers, Method::NodeRegister, &request).await;
-            let mut ttl = match asked {
-                Ok(answer) => answer.heartbeat_ttl.to_std(),
+            let result = call::<_, NodeRegisterResponse>(&*self.servers, Method::NodeRegister, &request).await;
+            let mut ttl = match result {
+                Ok(response) => response.heartbeat_ttl.to_std(),
                 Err(error) => {
                     if !error.is_transient() && self.number == 0 {
                         eprintln!("a server refuses a node: {error}");
                     }
-                    self.failed().await;
+                    self.back_off().await;
                     continue;
                 }
             };
@@ -146,14 +146,14 @@ impl Node {
                 *count += 1;
             });
             loop {
-                let rest = (ttl / 2).max(RETRY_DELAY);
-                tokio::time::sleep(rest + self.runtime.seeds.jitter(rest / 8)).await;
+                let interval = (ttl / 2).max(RETRY_DELAY);
+                tokio::time::sleep(interval + self.runtime.seeds.jitter(interval / 8)).await;
                 let request = NodeHeartbeatRequest { node_id: self.id, secret: self.secret, status: NodeStatus::Ready };
                 match call::<_, NodeHeartbeatResponse>(&*self.servers, Method::NodeHeartbeat, &request).await {
-                    Ok(answer) if answer.unknown => break,
-                    Ok(answer) => ttl = answer.heartbeat_ttl.to_std(),
+                    Ok(response) if response.unknown => break,
+                    Ok(response) => ttl = response.heartbeat_ttl.to_std(),
                     Err(_) => {
-                        self.failed().await;
+                        self.back_off().await;
                         ttl = RETRY_DELAY;
                     }
                 }
@@ -161,7 +161,7 @@ impl Node {
         }
     }
 
-    async fn is_registered(&self) {
+    async fn until_registered(&self) {
         let mut registered = self.registered.subscribe();
         // The sender lives as long as the node.
         let _known = registered.wait_for(|count| *count > 0).await;
@@ -169,9 +169,9 @@ impl Node {
 
     /// Receives the allocations that servers push.
     pub async fn keep_subscribed(self: Arc<Self>) {
-        self.is_registered().await;
+        self.until_registered().await;
         loop {
-            let known = self.held().allocations.values().cloned().collect();
+            let known = self.state().allocations.values().cloned().collect();
             let (node_id, secret) = (self.id, self.secret);
             let request = NodeAllocationsRequest { node_id, secret, lean: true, address: "".into(), known };
             let Ok(request) = encode(&request) else { return };
@@ -180,7 +180,7 @@ impl Node {
                     Counts::add(&self.counts.messages, 1);
                     Counts::add(&self.counts.bytes, bytes.len() as u64);
                     match nomadd_rpc::decode::<Pushed>(&bytes) {
-                        Ok(pushed) => self.take(pushed),
+                        Ok(pushed) => self.apply_push(pushed),
                         Err(error) => {
                             eprintln!("a message of a server cannot be read: {error}");
                             break;
@@ -188,58 +188,58 @@ impl Node {
                     }
                 }
             }
-            self.failed().await;
+            self.back_off().await;
         }
     }
 
-    fn take(&self, pushed: Pushed) {
-        let mut held = self.held();
-        let had = held.allocations.len();
-        if !std::mem::replace(&mut held.seen, true) {
+    fn apply_push(&self, pushed: Pushed) {
+        let mut state = self.state();
+        let count_before = state.allocations.len();
+        if !std::mem::replace(&mut state.seen, true) {
             Counts::add(&self.counts.subscribed, 1);
         }
         if pushed.full {
             let all: HashSet<_> = pushed.changed.iter().map(|one| one.allocation.id).chain(pushed.same).collect();
-            held.allocations.retain(|id, _| all.contains(id));
+            state.allocations.retain(|id, _| all.contains(id));
         }
         for id in &pushed.removed {
-            held.allocations.remove(id);
+            state.allocations.remove(id);
         }
         let now = self.runtime.clock.now();
         for one in pushed.changed {
             let assignment = one.allocation;
             let wanted = assignment.desired_status == DesiredStatus::Run;
-            let client_status = match held.allocations.get(&assignment.id).map(|known| known.client_status) {
+            let client_status = match state.allocations.get(&assignment.id).map(|known| known.client_status) {
                 Some(ClientStatus::Running) if !wanted => {
-                    held.waiting.push(allocation_update(&assignment, ClientStatus::Complete, now));
+                    state.waiting.push(allocation_update(&assignment, ClientStatus::Complete, now));
                     Counts::add(&self.counts.stopped, 1);
                     ClientStatus::Complete
                 }
                 Some(status) => status,
                 None if wanted && !assignment.client_status.is_terminal() => {
-                    held.waiting.push(allocation_update(&assignment, ClientStatus::Running, now));
+                    state.waiting.push(allocation_update(&assignment, ClientStatus::Running, now));
                     ClientStatus::Running
                 }
                 None => assignment.client_status,
             };
             let Assignment { id, alloc_modify_index, desired_status, .. } = assignment;
-            held.allocations.insert(id, KnownAllocation { id, alloc_modify_index, desired_status, client_status });
+            state.allocations.insert(id, KnownAllocation { id, alloc_modify_index, desired_status, client_status });
         }
-        let has = held.allocations.len();
-        drop(held);
-        self.counts.assigned.fetch_add((has as u64).wrapping_sub(had as u64), Ordering::Relaxed);
+        let count_after = state.allocations.len();
+        drop(state);
+        self.counts.assigned.fetch_add((count_after as u64).wrapping_sub(count_before as u64), Ordering::Relaxed);
         self.changed.notify_one();
     }
 
     /// Sends allocation updates to the servers, one batch at a time.
     pub async fn send_updates(self: Arc<Self>) {
-        self.is_registered().await;
+        self.until_registered().await;
         loop {
             let changed = self.changed.notified();
             let updates: Vec<_> = {
-                let mut held = self.held();
-                let most = held.waiting.len().min(BATCH);
-                held.waiting.drain(..most).collect()
+                let mut state = self.state();
+                let batch_size = state.waiting.len().min(BATCH);
+                state.waiting.drain(..batch_size).collect()
             };
             if updates.is_empty() {
                 changed.await;
@@ -250,7 +250,7 @@ impl Node {
             let request = NodeAllocationUpdateRequest { node_id: self.id, secret: self.secret, updates, number: 0 };
             let method = Method::NodeUpdateAllocations;
             while call::<_, NodeAllocationUpdateResponse>(&*self.servers, method, &request).await.is_err() {
-                self.failed().await;
+                self.back_off().await;
             }
             Counts::add(&self.counts.batches, 1);
             Counts::add(&self.counts.running, running as u64);
@@ -259,13 +259,13 @@ impl Node {
 
     /// Holds the control stream. It opens no tunnels, since the node has no API.
     pub async fn hold_control_stream(self: Arc<Self>) {
-        self.is_registered().await;
+        self.until_registered().await;
         let Ok(request) = encode(&NodeControlRequest { node_id: self.id, secret: self.secret }) else { return };
         loop {
-            if let Ok(mut orders) = self.servers.subscribe(Method::NodeControl, request.clone()).await {
-                while orders.next_encoded().await.is_some() {}
+            if let Ok(mut commands) = self.servers.subscribe(Method::NodeControl, request.clone()).await {
+                while commands.next_encoded().await.is_some() {}
             }
-            self.failed().await;
+            self.back_off().await;
         }
     }
 }

@@ -5,7 +5,7 @@ use nomadd_tests::lab::{Lab, on_hosts};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-use super::units::{becomes, boot, job, register};
+use super::units::{boot, job, register, until_status};
 
 const AGENT: &str = r#"server {
   enabled = true
@@ -62,7 +62,7 @@ sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 "#;
 
 /// A job for this driver, named after it.
-fn of(driver: &str, config: &Value, memory: u32) -> Value {
+fn driver_job(driver: &str, config: &Value, memory: u32) -> Value {
     let mut body = job(driver, "service", &[("t", "")]);
     let group = &mut body["Job"]["TaskGroups"][0];
     group["Volumes"] = json!({ "files": { "Name": "files", "Type": "host", "Source": "files" } });
@@ -92,14 +92,14 @@ async fn adopted(lab: Lab) {
     host.run(&["python3", "-c", ARCHIVE]).await.ok();
     host.sh("mkfifo -m 666 /srv/never && truncate -s 1M /srv/disk.img").await;
     let shell = json!({ "command": "/bin/sh", "args": ["-c", MEMORY_HOG] });
-    let contained = json!({ "image": image, "command": "/bin/sh", "args": ["-c", MEMORY_HOG] });
+    let container_config = json!({ "image": image, "command": "/bin/sh", "args": ["-c", MEMORY_HOG] });
     // It waits for a certificate that never comes.
     let java = json!({ "jar_path": "/files/waits.jar", "args": ["-printcert", "-file", "/files/never"] });
     // The signal that each task is sent, and what it then prints.
     let mut tasks = vec![
         ("raw_exec", shell.clone(), 32, "SIGUSR1", "signalled"),
         ("exec", shell, 32, "SIGUSR1", "signalled"),
-        ("docker", contained, 32, "SIGUSR1", "signalled"),
+        ("docker", container_config, 32, "SIGUSR1", "signalled"),
         ("java", java, 300, "SIGQUIT", "Full thread dump"),
     ];
     // Where its emulator is installed.
@@ -110,17 +110,17 @@ async fn adopted(lab: Lab) {
         tasks.push(("qemu", disk, 64, "SIGCONT", ""));
     }
     for (driver, config, memory, ..) in &tasks {
-        register(&host, &of(driver, config, *memory)).await;
+        register(&host, &driver_job(driver, config, *memory)).await;
     }
     let mut ids = Vec::new();
     for (driver, ..) in &tasks {
-        ids.push(becomes(&host, driver, "running").await["ID"].as_str().unwrap().to_owned());
+        ids.push(until_status(&host, driver, "running").await["ID"].as_str().unwrap().to_owned());
     }
     let units = host.units().await;
     host.kill_agent().await;
 
-    for ((driver, _, _, signal, word), id) in tasks.iter().zip(&ids) {
-        until(&format!("{driver} has figures"), || async {
+    for ((driver, _, _, signal, expected_output), id) in tasks.iter().zip(&ids) {
+        until(&format!("{driver} reports statistics"), || async {
             let stats = host.get(&format!("/v1/client/allocation/{id}/stats")).await?;
             let used = stats["ResourceUsage"]["MemoryStats"]["Usage"].as_u64();
             if used.is_some_and(|bytes| bytes > 0) { Ok(()) } else { Err(stats.to_string()) }
@@ -133,11 +133,11 @@ async fn adopted(lab: Lab) {
         host.run(&["nomadctl", "alloc", "signal", "-s", signal, id]).await.ok();
         until(&format!("the signal has reached {driver}"), || async {
             let logs = host.run(&["nomadctl", "alloc", "logs", id]).await;
-            if logs.code == 0 && logs.out.contains(word) { Ok(()) } else { Err(logs) }
+            if logs.code == 0 && logs.out.contains(expected_output) { Ok(()) } else { Err(logs) }
         })
         .await;
     }
-    assert_eq!(host.units().await, units, "none was started anew");
+    assert_eq!(host.units().await, units, "no task was restarted");
     for ((driver, ..), id) in tasks.iter().zip(&ids) {
         host.run(&["nomadctl", "alloc", "restart", id]).await.ok();
         until(&format!("{driver} runs again"), || async {
@@ -150,15 +150,15 @@ async fn adopted(lab: Lab) {
 
     host.kill_agent().await;
     for ((driver, ..), id) in tasks.iter().zip(&ids).take(3) {
-        let eat =
+        let trigger_oom =
             ["nomadctl", "alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", "touch $NOMAD_TASK_DIR/eat"];
-        until(&format!("{driver} is told"), || async {
-            let reported = host.run(&eat).await;
+        until(&format!("the OOM of {driver} is triggered"), || async {
+            let reported = host.run(&trigger_oom).await;
             // The command may be killed along with the task that it triggered.
             if matches!(reported.code, 0 | 137) { Ok(()) } else { Err(reported) }
         })
         .await;
-        let failed = becomes(&host, driver, "failed").await;
+        let failed = until_status(&host, driver, "failed").await;
         assert!(failed["TaskStates"]["t"]["Events"].to_string().contains("OOM Killed"), "{driver}: {failed}");
     }
 }

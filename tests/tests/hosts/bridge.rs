@@ -56,7 +56,7 @@ async fn register(host: &Host, job: &Value) {
 }
 
 /// Waits until the newest allocation of a group satisfies a predicate, and returns it.
-async fn becomes(host: &Host, job: &str, group: &str, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+async fn until_status(host: &Host, job: &str, group: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
     until(&format!("{job}.{group} {what}"), || async {
         let stubs = host.get(&format!("/v1/job/{job}/allocations")).await?;
         let mut stubs: Vec<Value> = stubs.as_array().cloned().unwrap_or_default();
@@ -64,7 +64,7 @@ async fn becomes(host: &Host, job: &str, group: &str, what: &str, is_so: impl Fn
         stubs.sort_by_key(|stub| stub["CreateIndex"].as_u64());
         let id = stubs.last().and_then(|stub| stub["ID"].as_str()).ok_or("no allocation yet")?;
         let allocation = host.get(&format!("/v1/allocation/{id}")).await?;
-        if is_so(&allocation) { Ok(allocation) } else { Err(format!("{}", allocation["TaskStates"])) }
+        if condition(&allocation) { Ok(allocation) } else { Err(format!("{}", allocation["TaskStates"])) }
     })
     .await
 }
@@ -74,12 +74,12 @@ fn runs(allocation: &Value) -> bool {
 }
 
 /// Waits until a connection from outside the host to its port receives the word.
-async fn receives(host: &Host, port: u16, word: &str) {
+async fn until_receives(host: &Host, port: u16, word: &str) {
     let url = format!("http://{}:{port}/", host.address());
     until(&format!("{url} says {word}"), || async {
-        let asked =
+        let output =
             tokio::process::Command::new("curl").args(["-sS", "--http0.9", "--max-time", "5", &url]).output().await;
-        let received = String::from_utf8_lossy(&asked.unwrap().stdout).into_owned();
+        let received = String::from_utf8_lossy(&output.unwrap().stdout).into_owned();
         if received == word { Ok(()) } else { Err(received) }
     })
     .await;
@@ -98,7 +98,7 @@ fn leftovers(host: &Host) -> String {
     host.sh(&format!("{{ {}; }} 2>/dev/null; true", lines.join("; ")))
 }
 
-async fn clean(host: &Host) {
+async fn until_clean(host: &Host) {
     until("nothing is left", || async {
         let left = leftovers(host);
         if left.is_empty() { Ok(()) } else { Err(format!("{left}\n{}", host.log("agent"))) }
@@ -112,26 +112,26 @@ async fn stop(host: &Host, job: &str) {
 
 #[test]
 fn groups_on_the_bridge_are_reached_by_their_ports_and_apart_from_each_other() {
-    on_hosts(apart);
+    on_hosts(bridge_isolation);
 }
 
-async fn apart(lab: Lab) {
+async fn bridge_isolation(lab: Lab) {
     let host = boot(&lab, "").await;
     let fixed = json!({ "Mode": "bridge", "ReservedPorts": [{ "Label": "http", "Value": 8080, "To": 80 }] });
-    let drawn = json!({ "Mode": "bridge", "DynamicPorts": [{ "Label": "http", "To": -1 }] });
-    let everywhere = |word: &str| greeter("", "${NOMAD_PORT_http}", word);
+    let dynamic = json!({ "Mode": "bridge", "DynamicPorts": [{ "Label": "http", "To": -1 }] });
+    let greeter_on_all = |word: &str| greeter("", "${NOMAD_PORT_http}", word);
     let groups = [
-        group(&lab, "fixed", &fixed, &everywhere("first")),
-        group(&lab, "drawn", &drawn, &everywhere("second")),
+        group(&lab, "fixed", &fixed, &greeter_on_all("first")),
+        group(&lab, "drawn", &dynamic, &greeter_on_all("second")),
         group(&lab, "inner", &json!({ "Mode": "bridge" }), &greeter("127.0.0.1", "80", "third")),
     ];
     register(&host, &job("web", &groups)).await;
-    let first = becomes(&host, "web", "fixed", "runs", runs).await;
-    let second = becomes(&host, "web", "drawn", "runs", runs).await;
-    let third = becomes(&host, "web", "inner", "runs", runs).await;
-    receives(&host, 8080, "first").await;
-    let drawn = second["AllocatedResources"]["Shared"]["Ports"][0]["Value"].as_u64().unwrap();
-    receives(&host, u16::try_from(drawn).unwrap(), "second").await;
+    let first = until_status(&host, "web", "fixed", "runs", runs).await;
+    let second = until_status(&host, "web", "drawn", "runs", runs).await;
+    let third = until_status(&host, "web", "inner", "runs", runs).await;
+    until_receives(&host, 8080, "first").await;
+    let dynamic = second["AllocatedResources"]["Shared"]["Ports"][0]["Value"].as_u64().unwrap();
+    until_receives(&host, u16::try_from(dynamic).unwrap(), "second").await;
 
     let address = first["NetworkStatus"]["Address"].as_str().unwrap().to_owned();
     assert!(address.starts_with("172.26.") && first["NetworkStatus"]["InterfaceName"] == "eth0", "{first}");
@@ -165,14 +165,14 @@ async fn apart(lab: Lab) {
 
     // The agent is killed; its networks keep working, and the next agent adopts them.
     host.kill("agent");
-    receives(&host, 8080, "first").await;
+    until_receives(&host, 8080, "first").await;
     host.start("agent", "-config=/tmp/agent.hcl");
-    let again = becomes(&host, "web", "fixed", "runs", runs).await;
+    let again = until_status(&host, "web", "fixed", "runs", runs).await;
     assert_eq!((id(&again), &again["NetworkStatus"]), (id(&first), &first["NetworkStatus"]));
-    receives(&host, 8080, "first").await;
+    until_receives(&host, 8080, "first").await;
     let node = host.get("/v1/nodes").await.unwrap()[0]["ID"].as_str().unwrap().to_owned();
     host.ctl(&["alloc", "restart", &id(&first)]).await.ok();
-    receives(&host, 8080, "first").await;
+    until_receives(&host, 8080, "first").await;
     let node = host.get(&format!("/v1/node/{node}")).await.unwrap();
     let modes: Vec<_> =
         node["NodeResources"]["Networks"].as_array().unwrap().iter().map(|n| n["Mode"].clone()).collect();
@@ -180,11 +180,11 @@ async fn apart(lab: Lab) {
 
     stop(&host, "web").await;
     until("it is stopped", || async {
-        let real = running(&lab.token(), "web");
-        if real.is_empty() { Ok(()) } else { Err(real) }
+        let processes = running(&lab.token(), "web");
+        if processes.is_empty() { Ok(()) } else { Err(processes) }
     })
     .await;
-    clean(&host).await;
+    until_clean(&host).await;
 }
 
 #[test]
@@ -203,9 +203,9 @@ async fn unit(lab: Lab) {
     })
     .await;
     let url = format!("http://{}:8080/", host.address());
-    until("it is heard", || async {
-        let asked = tokio::process::Command::new("curl").args(["-sS", "--http0.9", "--max-time", "5", &url]).output();
-        let received = String::from_utf8_lossy(&asked.await.unwrap().stdout).into_owned();
+    until("the task responds", || async {
+        let output = tokio::process::Command::new("curl").args(["-sS", "--http0.9", "--max-time", "5", &url]).output();
+        let received = String::from_utf8_lossy(&output.await.unwrap().stdout).into_owned();
         if received == "unit" { Ok(()) } else { Err((received, host.agent_log().await)) }
     })
     .await;
@@ -239,42 +239,47 @@ async fn named(lab: Lab) {
     let mut group = group(&lab, "g", &network, &greeter("", "${NOMAD_PORT_http}", "isolated"));
     group["Tasks"][0]["Driver"] = json!("exec");
     register(&host, &job("web", &[group])).await;
-    let allocation = becomes(&host, "web", "g", "runs", runs).await;
-    receives(&host, 8081, "isolated").await;
+    let allocation = until_status(&host, "web", "g", "runs", runs).await;
+    until_receives(&host, 8081, "isolated").await;
     let id = allocation["ID"].as_str().unwrap();
     let address = allocation["NetworkStatus"]["Address"].as_str().unwrap();
-    let asked = ["/etc/hosts", "/etc/resolv.conf", "/etc/hostname", "/proc/sys/kernel/hostname"];
+    let files = ["/etc/hosts", "/etc/resolv.conf", "/etc/hostname", "/proc/sys/kernel/hostname"];
     let mut seen = String::new();
-    for file in asked {
+    for file in files {
         seen.push_str(&host.ctl(&["alloc", "exec", id, "/bin/cat", file]).await.ok());
     }
-    let own = format!("{address} web-0.lan web-0");
-    for wanted in
-        [&own, "127.0.0.1 localhost", "nameserver 10.1.2.3", "search example.org", "options ndots:2", "web-0.lan"]
-    {
+    let hosts_line = format!("{address} web-0.lan web-0");
+    for wanted in [
+        &hosts_line,
+        "127.0.0.1 localhost",
+        "nameserver 10.1.2.3",
+        "search example.org",
+        "options ndots:2",
+        "web-0.lan",
+    ] {
         assert!(seen.lines().any(|line| line == wanted), "no {wanted:?} in:\n{seen}");
     }
     assert_eq!(seen.lines().filter(|line| *line == "web-0.lan").count(), 2, "{seen}");
     assert_eq!(allocation["NetworkStatus"]["DNS"]["Servers"], json!(["10.1.2.3"]));
     stop(&host, "web").await;
-    clean(&host).await;
+    until_clean(&host).await;
 }
 
 /// Waits until a connection from the host to one of its own addresses receives the word.
-async fn receives_locally(host: &Host, address: &str, word: &str) {
+async fn until_receives_locally(host: &Host, address: &str, word: &str) {
     until(&format!("{address} says {word}"), || async {
-        let asked = host.run(&["curl", "-sS", "--http0.9", "--max-time", "5", &format!("http://{address}/")]).await;
-        if asked.out == word { Ok(()) } else { Err(asked) }
+        let output = host.run(&["curl", "-sS", "--http0.9", "--max-time", "5", &format!("http://{address}/")]).await;
+        if output.out == word { Ok(()) } else { Err(output) }
     })
     .await;
 }
 
 #[test]
 fn groups_are_on_the_networks_and_their_ports_on_the_addresses_that_the_job_names() {
-    on_hosts(chosen);
+    on_hosts(selected_networks);
 }
 
-async fn chosen(lab: Lab) {
+async fn selected_networks(lab: Lab) {
     let host = lab.host("one");
     host.sh("ip link add inner type bridge && ip addr add 10.88.0.1/24 dev inner && ip link set inner up");
     host.sh("ip -6 addr add fd00:88::1/64 dev inner nodad && mkdir /tmp/cni");
@@ -302,46 +307,46 @@ async fn chosen(lab: Lab) {
     register(&host, &job("web", &all)).await;
     let mut found = Vec::new();
     for (name, ..) in &groups {
-        found.push(becomes(&host, "web", name, "runs", runs).await);
+        found.push(until_status(&host, "web", name, "runs", runs).await);
     }
     let [alias, _, six, mine, alone] = &found[..] else { panic!("{found:?}") };
 
-    receives_locally(&host, "10.88.0.1:8082", "alias").await;
-    receives_locally(&host, "10.88.0.1:8083", "led").await;
+    until_receives_locally(&host, "10.88.0.1:8082", "alias").await;
+    until_receives_locally(&host, "10.88.0.1:8083", "led").await;
     for port in [8082, 8083] {
         let elsewhere = host.run(&["curl", "-sS", "--max-time", "5", &format!("http://10.77.0.1:{port}/")]).await;
         assert_ne!(elsewhere.code, 0, "{elsewhere:?}");
     }
     assert_eq!(alias["AllocatedResources"]["Shared"]["Ports"][0]["HostIP"], "10.88.0.1");
-    let drawn = &six["AllocatedResources"]["Shared"]["Ports"][0]["Value"];
+    let dynamic = &six["AllocatedResources"]["Shared"]["Ports"][0]["Value"];
     let environment = host.ctl(&["alloc", "exec", six["ID"].as_str().unwrap(), "/usr/bin/env"]).await.ok();
-    let address = format!("NOMAD_ADDR_http=[fd00:88::1]:{drawn}");
+    let address = format!("NOMAD_ADDR_http=[fd00:88::1]:{dynamic}");
     for wanted in ["NOMAD_IP_http=fd00:88::1", "NOMAD_HOST_IP_http=fd00:88::1", &address] {
         assert!(environment.lines().any(|line| line == wanted), "no {wanted} in:\n{environment}");
     }
     let inside = mine["NetworkStatus"]["Address"].as_str().unwrap();
     assert!(inside.starts_with("172.26.200."), "{inside}");
-    receives_locally(&host, &format!("{inside}:80"), "mine").await;
+    until_receives_locally(&host, &format!("{inside}:80"), "mine").await;
     let devices = host.ctl(&["alloc", "exec", alone["ID"].as_str().unwrap(), "/bin/cat", "/proc/net/dev"]).await.ok();
     assert!(devices.lines().count() == 3 && devices.contains("lo:"), "only a loopback device: {devices}");
     stop(&host, "web").await;
-    clean(&host).await;
+    until_clean(&host).await;
 }
 
 #[test]
 fn a_port_in_use_is_reported_before_the_task_starts() {
-    on_hosts(taken);
+    on_hosts(port_conflict);
 }
 
-async fn taken(lab: Lab) {
+async fn port_conflict(lab: Lab) {
     let host = boot(&lab, "").await;
     let holder = "import socket as s, time\nl=s.socket(); l.bind((\"\", 9090)); l.listen()\n\
         u=[s.socket(type=s.SOCK_DGRAM) for _ in (0,1)]; u[0].bind((\"\", 9091)); u[1].bind((\"\", 9092)); time.sleep(100000)";
     host.file("holder.py", holder);
     let pid = host.sh("setsid python3 /tmp/holder.py </dev/null >/dev/null 2>&1 & echo $!");
     until("the ports are held", || async {
-        let held = host.sh("ss -lunH 'sport = 9092'");
-        if held.is_empty() { Err("not yet") } else { Ok(()) }
+        let listeners = host.sh("ss -lunH 'sport = 9092'");
+        if listeners.is_empty() { Err("not yet") } else { Ok(()) }
     })
     .await;
     let ports = [("tcp", 9090, "host", ""), ("udp", 9091, "host", "udp"), ("inner", 9092, "bridge", " for UDP")];
@@ -367,13 +372,13 @@ async fn taken(lab: Lab) {
                     && text.contains(&format!("{listens}{protocol}"))
             })
         };
-        becomes(&host, "web", group, "tells who has its port", is_reported).await;
+        until_status(&host, "web", group, "names the process that holds its port", is_reported).await;
     }
     // After the program exits, the next attempt gets the port.
     host.sh(&format!("kill {}", pid.trim()));
     for (group, port) in [("tcp", 9090), ("udp", 9091)] {
-        becomes(&host, "web", group, "runs", runs).await;
-        receives(&host, port, group).await;
+        until_status(&host, "web", group, "runs", runs).await;
+        until_receives(&host, port, group).await;
     }
     stop(&host, "web").await;
 }
@@ -393,18 +398,18 @@ async fn failing(lab: Lab) {
     let host = boot(&lab, "  cni_path = \"/tmp/shared/cni:/usr/lib/cni:/opt/cni/bin:/usr/libexec/cni\"\n").await;
     let network = json!({ "Mode": "bridge", "ReservedPorts": [{ "Label": "http", "Value": 8080 }] });
     register(&host, &job("web", &[group(&lab, "g", &network, &greeter("", "80", "never"))])).await;
-    let failed = becomes(&host, "web", "g", "fails", |allocation| allocation["ClientStatus"] == "failed").await;
+    let failed = until_status(&host, "web", "g", "fails", |allocation| allocation["ClientStatus"] == "failed").await;
     let events = failed["TaskStates"]["t"]["Events"].as_array().unwrap();
     let event = events.iter().find(|event| event["Type"] == "Setup Failure").unwrap_or_else(|| panic!("{failed}"));
     let text = event["DisplayMessage"].as_str().unwrap();
     assert!(text.contains("\"portmap\" failed: the firewall is closed"), "{text}");
-    clean(&host).await;
+    until_clean(&host).await;
     // A group without a network is unaffected.
     register(
         &host,
         &job("plain", &[group(&lab, "g", &json!({}), &json!({ "command": "/bin/sleep", "args": ["1000"] }))]),
     )
     .await;
-    becomes(&host, "plain", "g", "runs", runs).await;
+    until_status(&host, "plain", "g", "runs", runs).await;
     stop(&host, "plain").await;
 }

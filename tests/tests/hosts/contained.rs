@@ -64,7 +64,7 @@ async fn contained(lab: Lab) {
     host.kill_agent().await;
     assert_eq!(host.units().await, [&*unit]);
     host.sh(&format!("systemctl stop {unit}")).await;
-    until("its end is told", || async {
+    until("its exit is reported", || async {
         let all = host.get("/v1/job/web/allocations").await?;
         let events = all[0]["TaskStates"]["t"]["Events"].to_string();
         if events.contains("Exit Code: 3") { Ok(()) } else { Err(events) }
@@ -100,13 +100,13 @@ async fn allowed(lab: Lab) {
     })
     .await;
     let unit = host.units().await.remove(0);
-    assert_eq!(host.property(&unit, "TasksMax").await, "78", "and the executor");
+    assert_eq!(host.property(&unit, "TasksMax").await, "78", "the limit plus one for the executor");
     let labels = host.sh("cat /lab/own/data/images/roots/*/labels.json").await;
     assert!(labels.contains("\"com.hashicorp.nomad.job_name\":\"free\""), "{labels}");
 
     let config = json!({ "image": image, "command": "/bin/true", "pid_mode": "host" });
     register(&host, &job("looks", &config)).await;
-    until("it is refused the host's processes", || async {
+    until("the host PID mode is rejected", || async {
         let all = host.get("/v1/job/looks/allocations").await?;
         if all.to_string().contains("which the agent's allowed_modes does not allow") {
             Ok(())

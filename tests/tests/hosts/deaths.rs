@@ -10,15 +10,15 @@ use super::network::assert_stable_for;
 /// How many tasks of the service there are.
 const TASKS: usize = 10;
 /// Longer than the grace period of a missing node.
-const LATE: Duration = Duration::from_secs(25);
+const PAST_GRACE_PERIOD: Duration = Duration::from_secs(25);
 
 /// Asserts that the desired tasks still run in the same processes, and that no acknowledged write is lost.
-pub async fn undisturbed(fleet: &LabCluster, writer: &Writer, what: &str) {
-    settled(fleet, writer, what, TASKS).await;
+pub async fn assert_undisturbed(fleet: &LabCluster, writer: &Writer, what: &str) {
+    assert_settled(fleet, writer, what, TASKS).await;
 }
 
 /// The same, given the total number of starts of the service's tasks.
-pub async fn settled(fleet: &LabCluster, writer: &Writer, what: &str, starts: usize) {
+pub async fn assert_settled(fleet: &LabCluster, writer: &Writer, what: &str, starts: usize) {
     println!("== {what}: checking");
     fleet.leader().await;
     fleet.ready().await;
@@ -26,13 +26,13 @@ pub async fn settled(fleet: &LabCluster, writer: &Writer, what: &str, starts: us
     fleet.voters(3).await;
     fleet.members().await;
     fleet.runs("web", TASKS).await;
-    until("the tasks have noted their start", || async {
-        let noted = fleet.starts().of("web");
-        if noted >= starts { Ok(()) } else { Err(noted) }
+    until("the tasks have recorded their start", || async {
+        let recorded = fleet.starts().count_for("web");
+        if recorded >= starts { Ok(()) } else { Err(recorded) }
     })
     .await;
-    fleet.starts().none_twice();
-    assert_eq!(fleet.starts().of("web"), starts, "after {what}: a task was replaced: {:?}", fleet.starts());
+    fleet.starts().assert_no_duplicates();
+    assert_eq!(fleet.starts().count_for("web"), starts, "after {what}: a task was replaced: {:?}", fleet.starts());
     writer.verify(fleet).await;
     println!("== {what}: {} acknowledged, {} not", writer.count(), writer.failures().len());
 }
@@ -46,19 +46,19 @@ async fn deaths(lab: Lab) {
     let fleet = LabCluster::form(lab, 3, 5, |_| ()).await;
     fleet.service("web", TASKS).await;
     let writer = Writer::start(&fleet);
-    undisturbed(&fleet, &writer, "the beginning").await;
+    assert_undisturbed(&fleet, &writer, "the beginning").await;
 
     let leader = fleet.leader().await;
     LabCluster::kill(&fleet.servers[leader]);
     writer.until_acknowledged().await;
     LabCluster::start(&fleet.servers[leader]);
-    undisturbed(&fleet, &writer, "the death of the leader").await;
+    assert_undisturbed(&fleet, &writer, "the death of the leader").await;
 
     let follower = (fleet.leader().await + 1) % 3;
     LabCluster::kill(&fleet.servers[follower]);
     writer.until_acknowledged().await;
     LabCluster::start(&fleet.servers[follower]);
-    undisturbed(&fleet, &writer, "the death of a follower").await;
+    assert_undisturbed(&fleet, &writer, "the death of a follower").await;
 
     for host in fleet.all() {
         LabCluster::kill(host);
@@ -66,15 +66,15 @@ async fn deaths(lab: Lab) {
     for host in fleet.all() {
         LabCluster::start(host);
     }
-    undisturbed(&fleet, &writer, "the death of all").await;
+    assert_undisturbed(&fleet, &writer, "the death of all").await;
     fleet.voters(3).await;
 
     fleet.all().for_each(LabCluster::kill);
     fleet.servers.iter().for_each(LabCluster::start);
     fleet.leader().await;
-    assert_stable_for(&fleet, LATE).await;
+    assert_stable_for(&fleet, PAST_GRACE_PERIOD).await;
     fleet.clients.iter().for_each(LabCluster::start);
-    undisturbed(&fleet, &writer, "a start of the servers long before the clients").await;
+    assert_undisturbed(&fleet, &writer, "a start of the servers long before the clients").await;
 
     for host in fleet.all() {
         LabCluster::stop(host).await;
@@ -83,7 +83,7 @@ async fn deaths(lab: Lab) {
         fleet.leader().await;
         fleet.ready().await;
     }
-    undisturbed(&fleet, &writer, "a rolling restart").await;
+    assert_undisturbed(&fleet, &writer, "a rolling restart").await;
     fleet.voters(3).await;
 
     let (count, failures) = writer.finish(&fleet).await;
@@ -100,14 +100,14 @@ async fn full_disk(lab: Lab) {
     let fleet = LabCluster::form(lab, 3, 1, |server| server.disk("/tmp/data", 300)).await;
     fleet.service("web", 2).await;
     let writer = Writer::start(&fleet);
-    for which in ["follower", "leader"] {
-        println!("== the disk of a {which} is full");
+    for role in ["follower", "leader"] {
+        println!("== the disk of a {role} is full");
         let leader = fleet.leader().await;
-        let full = &fleet.servers[if which == "leader" { leader } else { (leader + 1) % 3 }];
+        let full = &fleet.servers[if role == "leader" { leader } else { (leader + 1) % 3 }];
         full.fill("/tmp/data");
         // It still serves reads.
         until("the full server answers a read", || full.get("/v1/namespaces?stale")).await;
-        if which == "follower" {
+        if role == "follower" {
             writer.until_acknowledged().await;
         } else {
             let failed = writer.failures().len();
@@ -125,12 +125,12 @@ async fn full_disk(lab: Lab) {
             until("the full server answers a read", || full.get("/v1/namespaces?stale")).await;
         }
         assert_eq!(full.sh("pgrep -c -x nomadd").trim(), "1", "it has ended: {}", full.log("agent"));
-        full.unfill("/tmp/data");
+        full.remove_filler("/tmp/data");
         writer.until_acknowledged().await;
         fleet.leader().await;
         fleet.ready().await;
         fleet.runs("web", 2).await;
-        fleet.starts().none_twice();
+        fleet.starts().assert_no_duplicates();
         writer.verify(&fleet).await;
     }
     // The full disk left no damage: all servers restart.

@@ -35,22 +35,22 @@ async fn doctor(lab: Lab) {
 
     let pid = host.sh("setsid python3 -m http.server 4646 </dev/null >/dev/null 2>&1 & echo $!");
     until("the port is held", || async {
-        let held = host.sh("ss -ltnH 'sport = 4646'");
-        if held.is_empty() { Err("not yet") } else { Ok(()) }
+        let listeners = host.sh("ss -ltnH 'sport = 4646'");
+        if listeners.is_empty() { Err("not yet") } else { Ok(()) }
     })
     .await;
     let output = host.ctl(&DOCTOR).await.code(1).out;
-    let taken = format!("problem  ports          http 0.0.0.0:4646 is in use: process {} (python3)", pid.trim());
-    assert!(output.contains(&taken) && output.contains("repair: stop that process"), "{output}");
+    let in_use_line = format!("problem  ports          http 0.0.0.0:4646 is in use: process {} (python3)", pid.trim());
+    assert!(output.contains(&in_use_line) && output.contains("repair: stop that process"), "{output}");
     let json = host.ctl(&[DOCTOR[0], DOCTOR[1], "-json"]).await.code(1).out;
-    let answer: Value = serde_json::from_str(&json).unwrap();
+    let response: Value = serde_json::from_str(&json).unwrap();
     let problems: Vec<&Value> =
-        answer["Findings"].as_array().unwrap().iter().filter(|finding| finding["Verdict"] == "problem").collect();
-    assert_eq!((problems.len(), &answer["ExitCode"]), (1, &Value::from(1)), "{problems:?}");
+        response["Findings"].as_array().unwrap().iter().filter(|finding| finding["Verdict"] == "problem").collect();
+    assert_eq!((problems.len(), &response["ExitCode"]), (1, &Value::from(1)), "{problems:?}");
     host.sh(&format!("kill {}", pid.trim()));
     until("the port is free", || async {
-        let held = host.sh("ss -ltnH 'sport = 4646'");
-        if held.is_empty() { Ok(()) } else { Err(held) }
+        let listeners = host.sh("ss -ltnH 'sport = 4646'");
+        if listeners.is_empty() { Ok(()) } else { Err(listeners) }
     })
     .await;
 

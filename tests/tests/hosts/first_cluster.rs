@@ -79,32 +79,32 @@ async fn first_cluster(lab: Lab) {
         server.start("agent", "-config=server.hcl");
     }
     for server in &servers {
-        answers(server, &[]).await;
+        until_api_up(server, &[]).await;
     }
     // There is no leader before the servers have joined, and the error says so.
     let alone = servers[0].ctl(&["job", "status"]).await.code(1);
     assert!(alone.err.contains("No cluster leader"), "{}", alone.err);
     for server in &servers[1..] {
-        assert_eq!(server.joins("10.77.0.1").await.trim(), "Joined 1 servers successfully");
+        assert_eq!(server.join_with_retry("10.77.0.1").await.trim(), "Joined 1 servers successfully");
     }
     for server in &servers {
         until("one of three leads", || async {
-            let shown = server.ctl(&["server", "members"]).await;
-            let members = shown.rows("Name");
+            let output = server.ctl(&["server", "members"]).await;
+            let members = output.rows("Name");
             let leaders = members.iter().filter(|row| row["Leader"] == "true").count();
             let alive = members.iter().filter(|row| row["Status"] == "alive").count();
-            if (leaders, alive) == (1, 3) { Ok(()) } else { Err(format!("{shown:?}")) }
+            if (leaders, alive) == (1, 3) { Ok(()) } else { Err(format!("{output:?}")) }
         })
         .await;
     }
 
     // A duplicate name.
-    let twin = lab.host("twin");
-    twin.file("server.hcl", SERVER);
-    twin.start("agent", "-config=server.hcl");
-    answers(&twin, &[]).await;
-    twin.cannot_join("10.77.0.2", "the name server1.global is taken").await;
-    drop(twin);
+    let duplicate = lab.host("twin");
+    duplicate.file("server.hcl", SERVER);
+    duplicate.start("agent", "-config=server.hcl");
+    until_api_up(&duplicate, &[]).await;
+    duplicate.until_join_fails("10.77.0.2", "the name server1.global is taken").await;
+    drop(duplicate);
 
     // Two clients, and the example with a count of three.
     let clients = ["client1", "client2"].map(|name| lab.host(name));
@@ -117,10 +117,10 @@ async fn first_cluster(lab: Lab) {
         let server = &servers[1];
         async move {
             until("the nodes are ready", || async {
-                let shown = server.ctl(&["node", "status"]).await;
-                let nodes = shown.rows("ID");
-                let there = nodes.iter().filter(|row| row["Status"] == "ready").count();
-                if there == count { Ok(nodes) } else { Err(shown) }
+                let output = server.ctl(&["node", "status"]).await;
+                let nodes = output.rows("ID");
+                let ready_count = nodes.iter().filter(|row| row["Status"] == "ready").count();
+                if ready_count == count { Ok(nodes) } else { Err(output) }
             })
             .await
         }
@@ -129,27 +129,27 @@ async fn first_cluster(lab: Lab) {
     let id_of = |name: &str| nodes.iter().find(|row| row["Name"] == name).unwrap()["ID"].clone();
     let token = lab.token();
     clients[1].file("example.nomad.hcl", &example(&token));
-    let ran = clients[1].ctl(&["job", "run", on_client[0], "example.nomad.hcl"]).await.ok();
-    assert!(ran.contains("finished with status \"complete\""), "{ran}");
+    let run_output = clients[1].ctl(&["job", "run", on_client[0], "example.nomad.hcl"]).await.ok();
+    assert!(run_output.contains("finished with status \"complete\""), "{run_output}");
     let placed = |count: usize, hosts: usize| {
         let (server, token) = (&servers[2], token.clone());
         async move {
             until("the example runs", || async {
-                let shown = server.ctl(&["job", "status", "-verbose", "example"]).await;
-                if shown.code != 0 {
-                    return Err(format!("{shown:?}"));
+                let output = server.ctl(&["job", "status", "-verbose", "example"]).await;
+                if output.code != 0 {
+                    return Err(format!("{output:?}"));
                 }
-                let rows = table(shown.out.split("Allocations\n").last().unwrap(), "ID");
+                let rows = table(output.out.split("Allocations\n").last().unwrap(), "ID");
                 let rows: Vec<_> =
                     rows.into_iter().filter(|row| row["Status"] == "running" && row["Desired"] == "run").collect();
                 let mut names: Vec<_> = rows.iter().map(|row| row["Node Name"].clone()).collect();
                 names.sort();
                 names.dedup();
-                let real = running(&token, "example");
-                if rows.len() == count && names.len() == hosts && real.len() == count {
+                let processes = running(&token, "example");
+                if rows.len() == count && names.len() == hosts && processes.len() == count {
                     Ok(rows)
                 } else {
-                    Err(format!("{}\nthere run {real:?}", shown.out))
+                    Err(format!("{}\nrunning: {processes:?}", output.out))
                 }
             })
             .await
@@ -161,10 +161,10 @@ async fn first_cluster(lab: Lab) {
     let [first, _second] = clients;
     drop(first);
     until("the lost client is down", || async {
-        let shown = servers[0].ctl(&["node", "status"]).await;
-        let nodes = shown.rows("ID");
+        let output = servers[0].ctl(&["node", "status"]).await;
+        let nodes = output.rows("ID");
         let down = nodes.iter().any(|row| row["Name"] == "client1" && row["Status"] == "down");
-        if down { Ok(()) } else { Err(shown) }
+        if down { Ok(()) } else { Err(output) }
     })
     .await;
     placed(3, 1).await;
@@ -185,16 +185,16 @@ async fn first_cluster(lab: Lab) {
     assert_eq!(value(&status, "Client Status"), "running");
 
     // The leader is killed; running tasks are unaffected.
-    let leader = until("somebody leads", || async {
-        let shown = servers[0].ctl(&["server", "members"]).await;
-        let members = shown.rows("Name");
-        members.iter().find(|row| row["Leader"] == "true").map(|row| row["Name"].clone()).ok_or(shown)
+    let leader = until("a leader is elected", || async {
+        let output = servers[0].ctl(&["server", "members"]).await;
+        let members = output.rows("Name");
+        members.iter().find(|row| row["Leader"] == "true").map(|row| row["Name"].clone()).ok_or(output)
     })
     .await;
     let leader = servers.iter().find(|server| leader.starts_with(server.name())).unwrap();
     leader.kill("agent");
     let other = servers.iter().find(|server| server.name() != leader.name()).unwrap();
-    until("another leads", || async {
+    until("a new leader is elected", || async {
         let found = other.get("/v1/status/leader").await?;
         if found.as_str().is_some_and(|found| !found.is_empty() && !found.starts_with(&leader.address())) {
             Ok(())
@@ -204,7 +204,7 @@ async fn first_cluster(lab: Lab) {
     })
     .await;
     leader.start("agent", "-config=server.hcl");
-    answers(leader, &[]).await;
+    until_api_up(leader, &[]).await;
     ready(2).await;
     let ids = |rows: &[std::collections::BTreeMap<String, String>]| {
         let mut ids: Vec<String> = rows.iter().map(|row| row["ID"].clone()).collect();
@@ -214,45 +214,45 @@ async fn first_cluster(lab: Lab) {
     assert_eq!(ids(&placed(3, 1).await), ids(&before));
 
     // A server leaves gracefully and rejoins.
-    let leaves = servers.iter().find(|server| server.name() != leader.name()).unwrap();
-    leaves.file("server.hcl", &format!("leave_on_interrupt = true\n{}", SERVER.replace("server1", leaves.name())));
-    leaves.stop("agent", "INT").await;
-    leaves.start("agent", "-config=server.hcl");
-    answers(leaves, &[]).await;
+    let leaving = servers.iter().find(|server| server.name() != leader.name()).unwrap();
+    leaving.file("server.hcl", &format!("leave_on_interrupt = true\n{}", SERVER.replace("server1", leaving.name())));
+    leaving.stop("agent", "INT").await;
+    leaving.start("agent", "-config=server.hcl");
+    until_api_up(leaving, &[]).await;
     // A server can announce its leave only after it has rejoined the others.
     until("it has met the others again", || async {
-        let rows = leaves.ctl(&["server", "members"]).await;
+        let rows = leaving.ctl(&["server", "members"]).await;
         if rows.out.matches(" alive ").count() == 3 { Ok(()) } else { Err(rows) }
     })
     .await;
-    assert_eq!(leaves.stop("agent", "INT").await, 0);
+    assert_eq!(leaving.stop("agent", "INT").await, 0);
     until("it shows as left", || async {
-        let shown = leader.ctl(&["server", "members"]).await;
-        let members = shown.rows("Name");
-        let left = members.iter().any(|row| row["Name"].starts_with(leaves.name()) && row["Status"] == "left");
-        if left { Ok(()) } else { Err(shown) }
+        let output = leader.ctl(&["server", "members"]).await;
+        let members = output.rows("Name");
+        let left = members.iter().any(|row| row["Name"].starts_with(leaving.name()) && row["Status"] == "left");
+        if left { Ok(()) } else { Err(output) }
     })
     .await;
-    leaves.start("agent", "-config=server.hcl");
-    answers(leaves, &[]).await;
-    leaves.joins(&leader.address()).await;
+    leaving.start("agent", "-config=server.hcl");
+    until_api_up(leaving, &[]).await;
+    leaving.join_with_retry(&leader.address()).await;
     until("three vote again", || async {
-        let shown = leaves.ctl(&["operator", "raft", "list-peers"]).await;
-        let peers = shown.rows("Node");
+        let output = leaving.ctl(&["operator", "raft", "list-peers"]).await;
+        let peers = output.rows("Node");
         let voters = peers.iter().filter(|row| row["Voter"] == "true").count();
-        if voters == 3 { Ok(()) } else { Err(shown) }
+        if voters == 3 { Ok(()) } else { Err(output) }
     })
     .await;
     servers[1].ctl(&["job", "stop", "example"]).await.ok();
     until("nothing of it runs", || async {
-        let real = running(&token, "example");
-        if real.is_empty() { Ok(()) } else { Err(real) }
+        let processes = running(&token, "example");
+        if processes.is_empty() { Ok(()) } else { Err(processes) }
     })
     .await;
 }
 
 /// Waits until an agent's API responds on its host.
-async fn answers(host: &Host, flags: &[&str]) {
+async fn until_api_up(host: &Host, flags: &[&str]) {
     until("the API answers", || async {
         let mut command = vec!["agent-info"];
         command.extend(flags);

@@ -38,27 +38,27 @@ async fn hello(lab: Lab) {
         host.start(agent, &format!("-config={agent}.hcl"));
     }
     until("both clients are ready", || async {
-        let shown = host.ctl(&["node", "status"]).await;
-        let nodes = shown.rows("ID");
+        let status_output = host.ctl(&["node", "status"]).await;
+        let nodes = status_output.rows("ID");
         let ready = nodes.iter().filter(|row| row["Status"] == "ready").count();
-        if ready == 2 { Ok(()) } else { Err(format!("{shown:?} {}", host.log("client1"))) }
+        if ready == 2 { Ok(()) } else { Err(format!("{status_output:?} {}", host.log("client1"))) }
     })
     .await;
 
     host.file("hello.nomad", &job);
-    let ran = host.ctl(&["run", "hello.nomad"]).await;
-    let output = format!("{}{}", ran.out, ran.err);
-    assert_eq!(ran.code, 0, "{output}");
+    let run_output = host.ctl(&["run", "hello.nomad"]).await;
+    let output = format!("{}{}", run_output.out, run_output.err);
+    assert_eq!(run_output.code, 0, "{output}");
     assert!(
         output.contains("mbits") || output.to_lowercase().contains("deprecated"),
         "no warning about the old block: {output}"
     );
-    let shown = host.ctl(&["job", "status", "hello"]).await.ok();
-    let rows = table(shown.split("Allocations\n").last().unwrap(), "ID");
+    let status_output = host.ctl(&["job", "status", "hello"]).await.ok();
+    let rows = table(status_output.split("Allocations\n").last().unwrap(), "ID");
     let id = &rows.iter().find(|row| row["Status"] == "running").unwrap()["ID"];
     let body = until("it answers", || async {
-        let asked = host.run(&["curl", "-sS", "http://10.77.0.1:5678/"]).await;
-        if asked.code == 0 { Ok(asked.out) } else { Err(asked.err) }
+        let response = host.run(&["curl", "-sS", "http://10.77.0.1:5678/"]).await;
+        if response.code == 0 { Ok(response.out) } else { Err(response.err) }
     })
     .await;
     assert_eq!(body, "hello\n");
@@ -69,7 +69,7 @@ async fn hello(lab: Lab) {
         if wanted.iter().all(|word| status.contains(word)) && used { Ok(()) } else { Err(status) }
     })
     .await;
-    until("its log tells of the request", || async {
+    until("the request is logged", || async {
         let logs = host.ctl(&["alloc", "logs", "-stderr", id]).await.ok();
         let reported = logs.starts_with("[INFO] server is listening on :5678\n") && logs.contains("url:/");
         if reported { Ok(()) } else { Err(logs) }
@@ -77,13 +77,13 @@ async fn hello(lab: Lab) {
     .await;
 
     host.ctl(&["stop", "hello"]).await.ok();
-    until("nobody answers any more", || async {
-        let asked = host.run(&["curl", "-sS", "http://10.77.0.1:5678/"]).await;
-        if asked.code == 0 { Err(asked.out) } else { Ok(()) }
+    until("the port is closed", || async {
+        let response = host.run(&["curl", "-sS", "http://10.77.0.1:5678/"]).await;
+        if response.code == 0 { Err(response.out) } else { Ok(()) }
     })
     .await;
-    let shown = host.ctl(&["job", "status", "hello"]).await.ok();
-    assert!(shown.contains("dead (stopped)"), "{shown}");
+    let status_output = host.ctl(&["job", "status", "hello"]).await.ok();
+    assert!(status_output.contains("dead (stopped)"), "{status_output}");
     for client in ["client1", "client2"] {
         until("no root of a container is left", || async {
             let left = host.sh(&format!("ls /tmp/{client}/images/roots; grep /tmp/{client}/images /proc/mounts; true"));

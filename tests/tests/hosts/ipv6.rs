@@ -12,23 +12,23 @@ fn address(host: &Host) -> String {
 /// A host that accepts IPv4 only from the test, and the start of its agent's configuration.
 fn host(lab: &Lab, name: &str) -> (Host, String) {
     let host = lab.host(name);
-    let own = address(&host);
-    host.sh(&format!("ip addr add {own}/64 dev eth0 nodad"));
+    let ipv6 = address(&host);
+    host.sh(&format!("ip addr add {ipv6}/64 dev eth0 nodad"));
     host.drop_in("ip saddr != 10.77.0.254");
-    let text = format!("advertise {{\n  http = \"{own}\"\n  rpc = \"{own}\"\n  serf = \"[{own}]:4648\"\n}}\n");
+    let text = format!("advertise {{\n  http = \"{ipv6}\"\n  rpc = \"{ipv6}\"\n  serf = \"[{ipv6}]:4648\"\n}}\n");
     (host, text)
 }
 
 /// Waits until all running servers agree on a leader, and returns its index.
 async fn leader(fleet: &LabCluster) -> usize {
     until("the servers agree on a leader", || async {
-        let mut named = Vec::new();
+        let mut leaders = Vec::new();
         for server in fleet.up() {
-            named.push(server.get("/v1/status/leader").await?);
+            leaders.push(server.get("/v1/status/leader").await?);
         }
-        let leads = |server: &Host| named.iter().all(|one| *one == format!("[{}]:4647", address(server)));
-        let place = fleet.servers.iter().position(|server| server.is_up("agent") && leads(server));
-        place.ok_or_else(|| format!("{named:?}"))
+        let leads = |server: &Host| leaders.iter().all(|one| *one == format!("[{}]:4647", address(server)));
+        let index = fleet.servers.iter().position(|server| server.is_up("agent") && leads(server));
+        index.ok_or_else(|| format!("{leaders:?}"))
     })
     .await
 }
@@ -41,7 +41,7 @@ fn a_cluster_on_ipv6_alone_loses_its_leader_and_a_node_and_goes_on() {
 async fn cluster(lab: Lab) {
     let servers = ["s1", "s2", "s3"].map(|name| host(&lab, name));
     let clients = ["c1", "c2"].map(|name| host(&lab, name));
-    let [first, second, third] = [0, 1, 2].map(|place| address(&servers[place].0));
+    let [first, second, third] = [0, 1, 2].map(|index| address(&servers[index].0));
     for (server, top) in &servers {
         // All ways to write an address.
         let join = format!(

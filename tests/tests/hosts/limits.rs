@@ -5,7 +5,7 @@ use nomadd_tests::lab::{Booted, Lab, on_hosts};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-use super::units::{AGENT, becomes, boot, event, job, register, unit_of};
+use super::units::{AGENT, boot, event, job, register, unit_of, until_status};
 
 #[test]
 fn the_limits_of_a_tasks_configuration_are_those_of_its_unit() {
@@ -28,26 +28,26 @@ async fn limits(lab: Lab) {
         config[key] = value;
     }
     register(&host, &body).await;
-    let allocation = becomes(&host, "held", "running").await;
+    let allocation = until_status(&host, "held", "running").await;
     let unit = unit_of(&host, &allocation, "t").await;
     let node = host.get(&format!("/v1/node/{}", allocation["NodeID"].as_str().unwrap())).await.unwrap();
-    let of_core = node["NodeResources"]["Cpu"]["CpuShares"].as_u64().unwrap()
+    let mhz_per_core = node["NodeResources"]["Cpu"]["CpuShares"].as_u64().unwrap()
         / node["NodeResources"]["Cpu"]["TotalCpuCores"].as_u64().unwrap();
-    let quota = 50 * 1_000_000 / of_core;
+    let quota = 50 * 1_000_000 / mhz_per_core;
     let path = host.property(&unit, "ControlGroup").await;
     let read = async |v1: &str, v2: &str| {
         let line =
             format!("cat /sys/fs/cgroup/{}{path}/{} 2>/dev/null || cat /sys/fs/cgroup{path}/{v2}", parent(v1), v1);
         host.sh(&line).await.trim().to_owned()
     };
-    let most = read("cpu.cfs_quota_us", "cpu.max").await;
-    assert_eq!(most.split(' ').next(), Some(&*(quota / 10).max(1000).to_string()), "{quota} us a second");
-    assert_eq!(read("pids.max", "pids.max").await, "21", "and the executor");
+    let cpu_max = read("cpu.cfs_quota_us", "cpu.max").await;
+    assert_eq!(cpu_max.split(' ').next(), Some(&*(quota / 10).max(1000).to_string()), "{quota} us a second");
+    assert_eq!(read("pids.max", "pids.max").await, "21", "the limit plus one for the executor");
     let written = read("blkio.throttle.write_bps_device", "io.max").await;
     assert!(written.contains("5000000"), "{written}");
     let reads = read("blkio.throttle.read_iops_device", "io.max").await;
     assert!(reads.contains("900"), "{reads}");
-    until("the task says how it was started", || async {
+    until("the task prints its nice value and ulimits", || async {
         let output = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
         if output.trim() == "7 100 200" { Ok(()) } else { Err(output) }
     })
@@ -73,10 +73,10 @@ async fn cores(lab: Lab) {
     let mut body = job("alone", "service", &[("t", "grep Cpus_allowed_list /proc/self/status; exec sleep 1000")]);
     body["Job"]["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({ "Cores": 1, "MemoryMB": 32, "MemoryMaxMB": 48 });
     register(&host, &body).await;
-    let allocation = becomes(&host, "alone", "running").await;
-    let whole = host.get(&format!("/v1/allocation/{}", allocation["ID"].as_str().unwrap())).await.unwrap();
-    let core = whole["AllocatedResources"]["Tasks"]["t"]["Cpu"]["ReservedCores"][0].as_u64().unwrap();
-    until("it says where it runs", || async {
+    let allocation = until_status(&host, "alone", "running").await;
+    let full_allocation = host.get(&format!("/v1/allocation/{}", allocation["ID"].as_str().unwrap())).await.unwrap();
+    let core = full_allocation["AllocatedResources"]["Tasks"]["t"]["Cpu"]["ReservedCores"][0].as_u64().unwrap();
+    until("the task prints its allowed CPUs", || async {
         let output = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
         if output == format!("Cpus_allowed_list:\t{core}\n") { Ok(()) } else { Err(output) }
     })
@@ -108,7 +108,7 @@ async fn shares(lab: Lab) {
 /// An allocation whose tasks `one` and `other` both run, and its slice.
 async fn pair(host: &Booted) -> (Value, String) {
     register(host, &job("pair", "service", &[("one", "exec sleep 1000"), ("other", "exec sleep 1000")])).await;
-    let allocation = becomes(host, "pair", "running").await;
+    let allocation = until_status(host, "pair", "running").await;
     let path = format!("/v1/allocation/{}", allocation["ID"].as_str().unwrap());
     until("both tasks run", || async {
         let found = host.get(&path).await?;
@@ -130,8 +130,9 @@ async fn kept_share(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     let (allocation, slice) = pair(&host).await;
     // Where releases before 252 have it.
-    let kept = format!("/run/systemd/system.control/{slice}.d");
-    host.sh(&format!("mkdir -p {kept} && printf '[Slice]\\nCPUWeight=9\\n' >{kept}/50-CPUWeight.conf")).await;
+    let drop_in_dir = format!("/run/systemd/system.control/{slice}.d");
+    host.sh(&format!("mkdir -p {drop_in_dir} && printf '[Slice]\\nCPUWeight=9\\n' >{drop_in_dir}/50-CPUWeight.conf"))
+        .await;
     let [one, other] = [unit_of(&host, &allocation, "one").await, unit_of(&host, &allocation, "other").await];
     host.sh(&format!("systemctl stop nomadd && systemctl kill -s KILL --kill-whom=main {one}")).await;
     until("one task is gone", || async {
@@ -142,12 +143,12 @@ async fn kept_share(lab: Lab) {
     host.sh("systemctl start nomadd").await;
     // Its leftovers were removed first.
     unit_of(&host, &allocation, "one").await;
-    host.run(&["ls", &kept]).await.ok();
+    host.run(&["ls", &drop_in_dir]).await.ok();
 
     let _: Value = host.ask(Request::delete("/v1/job/pair")).await.unwrap();
     until("it goes with the allocation", || async {
         let _: Value = host.ask(Request::put("/v1/client/gc")).await?;
-        let left = host.run(&["ls", &kept]).await;
+        let left = host.run(&["ls", &drop_in_dir]).await;
         if left.code == 0 { Err(left.out) } else { Ok(()) }
     })
     .await;

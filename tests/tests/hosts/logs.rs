@@ -5,7 +5,7 @@ use nomadd_tests::lab::{Booted, Lab, on_hosts};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-use super::units::{AGENT, becomes, boot, job, register};
+use super::units::{AGENT, boot, job, register, until_status};
 
 /// For tasks that wait until the test has made a file.
 const AWAIT: &str = "await() { until [ -e /lab/own/$1 ]; do sleep 0.1; done; }";
@@ -29,7 +29,7 @@ async fn by_time(lab: Lab) {
     .await;
     let nodes = first.get("/v1/nodes").await.unwrap();
     let other = nodes.as_array().unwrap().iter().find(|node| node["Address"] == second.address()).unwrap();
-    let there = |mut job: Value| {
+    let pin_to_second = |mut job: Value| {
         job["Job"]["Constraints"] = json!([{ "LTarget": "${node.unique.id}", "RTarget": other["ID"], "Operand": "=" }]);
         job
     };
@@ -41,7 +41,7 @@ async fn by_time(lab: Lab) {
 
     // A job of the same name in another namespace, whose lines must not appear.
     first.run(&["nomadctl", "namespace", "apply", "other"]).await.ok();
-    let mut foreign = there(job("web", "batch", &[("t", "echo of another namespace")]));
+    let mut foreign = pin_to_second(job("web", "batch", &[("t", "echo of another namespace")]));
     foreign["Job"]["Namespace"] = json!("other");
     register(&first, &foreign).await;
     let arrived = async |arguments: &[&str], count: usize| {
@@ -53,12 +53,12 @@ async fn by_time(lab: Lab) {
     };
     // Writes each line after the previous one has arrived, so that their timestamps differ.
     let script = format!("{AWAIT}; echo early; await bad; echo bad >&2; await late; echo late");
-    register(&first, &there(job("web", "batch", &[("t", &*script)]))).await;
+    register(&first, &pin_to_second(job("web", "batch", &[("t", &*script)]))).await;
     for (count, next) in [(1, "bad"), (2, "late")] {
         arrived(&["-journal", "web"], count).await;
         std::fs::write(second.path(next), "").unwrap();
     }
-    becomes(&first, "web", "complete").await;
+    until_status(&first, "web", "complete").await;
     let printed = arrived(&["-journal", "web"], 3).await;
     arrived(&["-journal", "-namespace=other", "web"], 1).await;
     let line = |text: &str| printed.lines().find(|line| line.ends_with(text)).unwrap_or_else(|| panic!("{printed}"));
@@ -81,11 +81,11 @@ async fn by_time(lab: Lab) {
 
     // What comes later is followed until the job has ended.
     let script = format!("{AWAIT}; echo one; await followed; echo two; await read");
-    register(&first, &there(job("goes-on", "batch", &[("t", &*script)]))).await;
-    becomes(&first, "goes-on", "running").await;
+    register(&first, &pin_to_second(job("goes-on", "batch", &[("t", &*script)]))).await;
+    until_status(&first, "goes-on", "running").await;
     let followed = || std::fs::read_to_string(first.path("followed.out")).unwrap_or_default();
-    let goes_on = async {
-        until("somebody follows", || async {
+    let drive_task = async {
+        until("journalctl follows the log", || async {
             let reader = second.run(&["pgrep", "-f", "journalctl.*--follow"]).await;
             if reader.code == 0 { Ok(()) } else { Err(reader) }
         })
@@ -97,7 +97,7 @@ async fn by_time(lab: Lab) {
         .await;
         std::fs::write(second.path("read"), "").unwrap();
     };
-    tokio::join!(first.sh("nomadctl job logs -f -since=1h goes-on >/lab/own/followed.out"), goes_on);
+    tokio::join!(first.sh("nomadctl job logs -f -since=1h goes-on >/lab/own/followed.out"), drive_task);
     assert!(followed().lines().map(|line| line.rsplit(' ').next().unwrap()).eq(["one", "two"]), "{}", followed());
 
     // Without its journal, the other host reports that, and where the lines can be found.
@@ -133,9 +133,9 @@ async fn full(lab: Lab) {
     // The disk is a tmpfs, so writes count as the task's memory.
     task["Resources"] = json!({ "CPU": 50, "MemoryMB": 200 });
     register(&host, &body).await;
-    let allocation = becomes(&host, "floods", "running").await;
+    let allocation = until_status(&host, "floods", "running").await;
     let id = allocation["ID"].as_str().unwrap();
-    until("the task is told while it runs", || async {
+    until("an event reports the lost output while the task runs", || async {
         let found = host.get(&format!("/v1/allocation/{id}")).await?.to_string();
         let reported = found.contains("of output could not be written to the log files so far: the disk is full");
         if reported { Ok(()) } else { Err(found) }
@@ -146,7 +146,7 @@ async fn full(lab: Lab) {
     assert!(!left.contains("t.stdout.0\n"), "the oldest went first: {left}");
     let data = format!("/lab/full/{id}/alloc/data");
     host.sh(&format!("touch {data}/enough")).await;
-    until("its log goes on, and says what it lacks", || async {
+    until("logging resumes with a marker for the lost output", || async {
         let end = host.sh(&format!("rm -f {data}/filler; cat {files}/t.stdout.* | grep -v '^1'; true")).await;
         let marked = end.contains("bytes) of this log could not be written]\n") && end.ends_with("\ngoes on\n");
         if marked { Ok(()) } else { Err(end) }

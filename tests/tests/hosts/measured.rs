@@ -37,35 +37,35 @@ async fn vanished(lab: Lab, simulated: usize) {
     };
     let server = &fleet.servers[0];
     let known = server.get("/v1/nodes?stale").await.unwrap();
-    let (mut took, mut replaced) = (Vec::new(), Vec::new());
+    let (mut durations, mut replaced) = (Vec::new(), Vec::new());
     for (number, client) in fleet.clients.iter().enumerate() {
         let name = format!("of-{}", client.name());
-        prefers(&fleet, &name, client, &fleet.clients[(number + 1) % ROUNDS]).await;
+        run_preferring(&fleet, &name, client, &fleet.clients[(number + 1) % ROUNDS]).await;
         let node = known.as_array().unwrap().iter().find(|node| node["Name"] == client.name()).unwrap();
         let path = format!("/v1/node/{}?stale", node["ID"].as_str().unwrap());
         fleet.lab.link(client, false);
-        let begun = Instant::now();
-        is(server, &path, "down").await;
-        took.push(begun.elapsed().as_secs_f64());
-        let begun = Instant::now();
+        let started_at = Instant::now();
+        until_node_status(server, &path, "down").await;
+        durations.push(started_at.elapsed().as_secs_f64());
+        let started_at = Instant::now();
         until_within(LIMIT, "the replacement runs", || async {
-            let starts = fleet.starts().of(&name);
+            let starts = fleet.starts().count_for(&name);
             if starts == 2 { Ok(()) } else { Err(starts) }
         })
         .await;
-        replaced.push(begun.elapsed().as_secs_f64());
+        replaced.push(started_at.elapsed().as_secs_f64());
         let _: Value = server.ask(Request::delete(format!("/v1/job/{name}"))).await.unwrap();
         fleet.lab.link(client, true);
-        is(server, &path, "ready").await;
+        until_node_status(server, &path, "ready").await;
     }
     let what = format!("one of {} nodes vanishes → down", simulated + ROUNDS);
-    rows(&what, took, [3.0, 5.0]);
+    rows(&what, durations, [3.0, 5.0]);
     rows(&format!("{what} → its task's replacement runs"), replaced, [1.0, 1.0]);
 }
 
 /// Runs a service of one task that prefers one host and may also run on another. The constraint checks every node's
 /// name.
-async fn prefers(fleet: &LabCluster, name: &str, first: &Host, second: &Host) {
+async fn run_preferring(fleet: &LabCluster, name: &str, first: &Host, second: &Host) {
     let named = |operand, text: &str| json!({ "LTarget": "${node.unique.name}", "Operand": operand, "RTarget": text });
     let mut job = fleet.job(name, "service", 1, "exec sleep 100000");
     let group = &mut job["Job"]["TaskGroups"][0];
@@ -78,21 +78,21 @@ async fn prefers(fleet: &LabCluster, name: &str, first: &Host, second: &Host) {
 }
 
 /// Prints two rows: the median and the maximum of durations in seconds.
-fn rows(name: &str, took: Vec<f64>, [median, most]: [f64; 2]) {
-    let longest = took.iter().copied().fold(0.0, f64::max);
-    row(&format!("{name}, p50"), "s", "lower", took, median);
-    row(&format!("{name}, max"), "s", "lower", vec![longest], most);
+fn rows(name: &str, durations: Vec<f64>, [median, max_goal]: [f64; 2]) {
+    let longest = durations.iter().copied().fold(0.0, f64::max);
+    row(&format!("{name}, p50"), "s", "lower", durations, median);
+    row(&format!("{name}, max"), "s", "lower", vec![longest], max_goal);
 }
 
 /// Adds `count` simulated nodes.
 async fn simulate(fleet: &LabCluster, count: usize) -> Simulated {
     let rpc: Vec<String> = fleet.servers.iter().map(|server| format!("{}:4647", server.address())).collect();
     let nodes = Simulated::start(count, &rpc);
-    assert!(nodes.reaches("subscribed", count as u64, LIMIT).await, "{}", nodes.counts());
+    assert!(nodes.until_count("subscribed", count as u64, LIMIT).await, "{}", nodes.counts());
     nodes
 }
 
-async fn is(server: &Host, path: &str, wanted: &str) {
+async fn until_node_status(server: &Host, path: &str, wanted: &str) {
     until_within(LIMIT, "the node has the status", || async {
         let node = server.get(path).await?;
         if node["Status"] == wanted { Ok(()) } else { Err(format!("{} is not {wanted}", node["Status"])) }
@@ -121,7 +121,7 @@ fn measured_a_leader_whose_packets_are_dropped() {
 
 async fn dropped(lab: Lab) {
     let fleet = LabCluster::form(lab, 3, 0, |_| ()).await;
-    let mut took = Vec::new();
+    let mut durations = Vec::new();
     for round in 0..ROUNDS {
         fleet.voters(3).await;
         let leader = fleet.leader().await;
@@ -129,15 +129,15 @@ async fn dropped(lab: Lab) {
         let body = json!({ "Name": format!("round{round}") });
         fleet.servers[leader].drop_in("ip saddr 10.77.0.0/24");
         fleet.servers[leader].drop_out("ip daddr 10.77.0.0/24");
-        let begun = Instant::now();
-        until_within(LIMIT, "a write is taken", || async {
+        let started_at = Instant::now();
+        until_within(LIMIT, "a write is accepted", || async {
             follower.ask::<Option<Value>>(Request::put("/v1/namespace").json(&body).unwrap()).await
         })
         .await;
-        took.push(begun.elapsed().as_secs_f64());
+        durations.push(started_at.elapsed().as_secs_f64());
         fleet.servers[leader].heal();
     }
-    rows("leader's packets dropped → a write through a follower", took, [2.0, 2.0]);
+    rows("leader's packets dropped → a write through a follower", durations, [2.0, 2.0]);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn measured_the_traffic_of_an_idle_client_of_5000() {
 }
 
 async fn traffic(lab: Lab) {
-    const WATCHED: Duration = Duration::from_secs(60);
+    const SAMPLE_WINDOW: Duration = Duration::from_secs(60);
     let fleet = LabCluster::form(lab, 3, 1, |_| ()).await;
     let _nodes = simulate(&fleet, 5000).await;
     let bytes = || -> u64 {
@@ -157,7 +157,7 @@ async fn traffic(lab: Lab) {
     // The load of 5,000 registrations has passed by then.
     tokio::time::sleep(Duration::from_secs(10)).await;
     let before = bytes();
-    tokio::time::sleep(WATCHED).await;
-    let rate = (bytes() - before) as f64 / 1000.0 / WATCHED.as_secs_f64();
+    tokio::time::sleep(SAMPLE_WINDOW).await;
+    let rate = (bytes() - before) as f64 / 1000.0 / SAMPLE_WINDOW.as_secs_f64();
     row("idle client among 5,000 nodes: traffic", "KB/s", "lower", vec![rate], 5.0);
 }

@@ -22,10 +22,10 @@ async fn migrate(lab: Lab) {
     let mut job = fleet.job("keeps", "service", 1, SCRIPT);
     job["Job"]["TaskGroups"][0]["EphemeralDisk"] = json!({ "SizeMB": 20, "Migrate": true, "Sticky": true });
     job["Job"]["TaskGroups"][0]["Migrate"] = json!({ "MaxParallel": 1, "HealthCheck": "task_states", "MinHealthyTime": 0, "HealthyDeadline": 60_000_000_000_u64 });
-    until("the job is taken", || put(server, "/v1/jobs".to_owned(), job.clone())).await;
+    until("the job is registered", || put(server, "/v1/jobs".to_owned(), job.clone())).await;
     fleet.runs("keeps", 1).await;
     let (first_id, first) = runs_on(&fleet).await;
-    finds(&fleet, &format!("{first} finds")).await;
+    until_found(&fleet, &format!("{first} finds")).await;
 
     // More than one chunk of the stream, and a symbolic link.
     let data = host(&fleet, &first).sh(&format!("find /tmp/data -path '*{first_id}/alloc/data'"));
@@ -34,9 +34,9 @@ async fn migrate(lab: Lab) {
     let sum = host(&fleet, &first).sh(&format!("sha256sum <{data}/large"));
 
     drain(&fleet, &first).await;
-    let (second_id, second) = moved(&fleet, &first_id).await;
+    let (second_id, second) = until_replaced(&fleet, &first_id).await;
     assert_ne!(first, second);
-    finds(&fleet, &format!("{second} finds {first} mine-{first}")).await;
+    until_found(&fleet, &format!("{second} finds {first} mine-{first}")).await;
     let data = host(&fleet, &second).sh(&format!("find /tmp/data -path '*{second_id}/alloc/data'"));
     let data = data.trim();
     assert_eq!(host(&fleet, &second).sh(&format!("sha256sum <{data}/large")), sum, "the same bytes");
@@ -45,9 +45,9 @@ async fn migrate(lab: Lab) {
     // On the same node they are moved, not copied.
     let inode = host(&fleet, &second).sh(&format!("stat -c %i {data}/large"));
     until("it is replaced", || put(server, format!("/v1/allocation/{second_id}/stop"), json!({}))).await;
-    let (third_id, third) = moved(&fleet, &second_id).await;
+    let (third_id, third) = until_replaced(&fleet, &second_id).await;
     assert_eq!(third, second);
-    finds(&fleet, &format!("{second} finds {first} {second} mine-{first} mine-{second}")).await;
+    until_found(&fleet, &format!("{second} finds {first} {second} mine-{first} mine-{second}")).await;
     let data = host(&fleet, &third).sh(&format!("find /tmp/data -path '*{third_id}/alloc/data'"));
     let data = data.trim();
     assert_eq!(host(&fleet, &third).sh(&format!("stat -c %i {data}/large")), inode);
@@ -60,13 +60,13 @@ async fn migrate(lab: Lab) {
     })
     .await;
     drain(&fleet, &third).await;
-    let (fourth_id, fourth) = moved(&fleet, &third_id).await;
+    let (fourth_id, fourth) = until_replaced(&fleet, &third_id).await;
     assert_eq!(fourth, first);
-    finds(&fleet, &format!("{first} finds \n")).await;
-    let reported = until("the event is told", || async {
-        let shown = server.get(&format!("/v1/allocation/{fourth_id}")).await?;
-        let events = shown["TaskStates"]["t"]["Events"].to_string();
-        if events.contains("could not be migrated") { Ok(events) } else { Err(shown.to_string()) }
+    until_found(&fleet, &format!("{first} finds \n")).await;
+    let reported = until("the event is emitted", || async {
+        let allocation = server.get(&format!("/v1/allocation/{fourth_id}")).await?;
+        let events = allocation["TaskStates"]["t"]["Events"].to_string();
+        if events.contains("could not be migrated") { Ok(events) } else { Err(allocation.to_string()) }
     })
     .await;
     assert!(reported.contains("exceed the ephemeral_disk size"), "{reported}");
@@ -83,11 +83,11 @@ async fn put(server: &Host, path: String, body: Value) -> Result<Value, String> 
 
 /// The id of the running allocation and the name of its node.
 async fn runs_on(fleet: &LabCluster) -> (String, String) {
-    moved(fleet, "").await
+    until_replaced(fleet, "").await
 }
 
 /// Waits until another allocation than `old` runs, and `old` does not.
-async fn moved(fleet: &LabCluster, old: &str) -> (String, String) {
+async fn until_replaced(fleet: &LabCluster, old: &str) -> (String, String) {
     until("the replacement runs", || async {
         let stubs = fleet.servers[0].get("/v1/job/keeps/allocations").await?;
         let running: Vec<&Value> =
@@ -101,8 +101,8 @@ async fn moved(fleet: &LabCluster, old: &str) -> (String, String) {
 }
 
 /// Waits until a task has recorded this.
-async fn finds(fleet: &LabCluster, what: &str) {
-    until("the task has noted what it found", || async {
+async fn until_found(fleet: &LabCluster, what: &str) {
+    until("the task has recorded what it found", || async {
         let found = std::fs::read_to_string(fleet.lab.shared().join("found")).unwrap_or_default();
         if found.contains(what) { Ok(()) } else { Err(format!("{found}; wanted {what:?}")) }
     })

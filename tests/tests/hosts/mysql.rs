@@ -64,20 +64,23 @@ async fn mysql(lab: Lab) {
     host.file("without.nomad", &without(&without(&job, "volume_mount {"), "volume \"mysql-vol\" {"));
 
     until("the job is run", || async {
-        let ran = host.ctl(&["job", "run", "-hcl1", "mysql.nomad"]).await;
-        if ran.code == 0 { Ok(()) } else { Err(ran) }
+        let output = host.ctl(&["job", "run", "-hcl1", "mysql.nomad"]).await;
+        if output.code == 0 { Ok(()) } else { Err(output) }
     })
     .await;
-    ask(&host, "create database kept; create table kept.t (n int); insert into kept.t values (42)").await;
+    query(&host, "create database kept; create table kept.t (n int); insert into kept.t values (42)").await;
     stop(&host).await;
     host.ctl(&["job", "run", "-hcl1", "mysql.nomad"]).await.ok();
-    assert_eq!(ask(&host, "select n from kept.t").await, "42");
+    assert_eq!(query(&host, "select n from kept.t").await, "42");
     stop(&host).await;
 
     for _ in 0..2 {
         host.ctl(&["job", "run", "-hcl1", "without.nomad"]).await.ok();
-        assert_eq!(ask(&host, "select count(*) from information_schema.schemata where schema_name='kept'").await, "0");
-        ask(&host, "create database kept").await;
+        assert_eq!(
+            query(&host, "select count(*) from information_schema.schemata where schema_name='kept'").await,
+            "0"
+        );
+        query(&host, "create database kept").await;
         stop(&host).await;
     }
 }
@@ -89,13 +92,13 @@ fn without(job: &str, block: &str) -> String {
 }
 
 /// Runs a statement over the network once the server is up, and returns the result.
-async fn ask(host: &Host, statement: &str) -> String {
+async fn query(host: &Host, statement: &str) -> String {
     until("the server answers", || async {
         let client = ["mariadb", "--no-defaults", "-h10.77.0.1", "-uroot", "-prooooot", "-N", "-e", statement];
-        let asked = host.run(&client).await;
+        let output = host.run(&client).await;
         // Retry only connection failures.
-        let silent = asked.err.contains("Can't connect") || asked.err.contains("Lost connection");
-        if silent { Err((asked, host.log("agent"))) } else { Ok(asked.ok().trim().to_owned()) }
+        let is_unreachable = output.err.contains("Can't connect") || output.err.contains("Lost connection");
+        if is_unreachable { Err((output, host.log("agent"))) } else { Ok(output.ok().trim().to_owned()) }
     })
     .await
 }
@@ -104,8 +107,8 @@ async fn stop(host: &Host) {
     host.ctl(&["job", "stop", "mysql-5.7"]).await.ok();
     until("it has ended, and its port is free", || async {
         let all = host.get("/v1/job/mysql-5.7/allocations").await?;
-        let over = all.as_array().into_iter().flatten().all(|one| one["ClientStatus"] == "complete");
-        if over { Ok(()) } else { Err(all.to_string()) }
+        let all_complete = all.as_array().into_iter().flatten().all(|one| one["ClientStatus"] == "complete");
+        if all_complete { Ok(()) } else { Err(all.to_string()) }
     })
     .await;
 }

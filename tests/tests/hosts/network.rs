@@ -6,19 +6,19 @@ use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, on_hosts, running};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-use super::deaths::{settled, undisturbed};
+use super::deaths::{assert_settled, assert_undisturbed};
 
 /// How long the cluster must stay stable on a bad network; longer than a node may be silent.
-const WATCHED: Duration = Duration::from_secs(15);
+const STABLE_PERIOD: Duration = Duration::from_secs(15);
 
-fn others(fleet: &LabCluster, place: usize) -> Vec<&Host> {
-    (0..fleet.servers.len()).filter(|other| *other != place).map(|other| &fleet.servers[other]).collect()
+fn others(fleet: &LabCluster, index: usize) -> Vec<&Host> {
+    (0..fleet.servers.len()).filter(|other| *other != index).map(|other| &fleet.servers[other]).collect()
 }
 
 /// Asserts that the remaining servers elect a new leader and accept writes.
-async fn another_leads(fleet: &LabCluster, writer: &Writer, leader: usize) {
+async fn until_new_leader(fleet: &LabCluster, writer: &Writer, leader: usize) {
     let rest = others(fleet, leader);
-    until("another leads", || async {
+    until("a new leader is elected", || async {
         let new = fleet.leader_of(&rest).await;
         if new == leader { Err(new) } else { Ok(()) }
     })
@@ -28,16 +28,16 @@ async fn another_leads(fleet: &LabCluster, writer: &Writer, leader: usize) {
 
 /// Asserts that all servers keep reporting a leader and all nodes as ready.
 async fn assert_stable(fleet: &LabCluster) {
-    assert_stable_for(fleet, WATCHED).await;
+    assert_stable_for(fleet, STABLE_PERIOD).await;
 }
 
 /// The same for a given duration.
-pub async fn assert_stable_for(fleet: &LabCluster, watched: Duration) {
+pub async fn assert_stable_for(fleet: &LabCluster, duration: Duration) {
     let begin = Instant::now();
     let mut samples = 0;
     // A busy machine needs longer to take enough samples.
-    while begin.elapsed() < watched || samples <= 10 {
-        assert!(begin.elapsed() < 4 * watched, "the servers hardly answer");
+    while begin.elapsed() < duration || samples <= 10 {
+        assert!(begin.elapsed() < 4 * duration, "too few responses from the servers");
         for server in &fleet.servers {
             let Ok(nodes) = server.get("/v1/nodes?stale").await else { continue };
             let bad: Vec<_> = nodes.as_array().unwrap().iter().filter(|node| node["Status"] != "ready").collect();
@@ -69,47 +69,47 @@ async fn partitions(lab: Lab) {
     let fleet = LabCluster::form(lab, 3, 5, |_| ()).await;
     fleet.service("web", 10).await;
     let writer = Writer::start(&fleet);
-    undisturbed(&fleet, &writer, "the beginning").await;
+    assert_undisturbed(&fleet, &writer, "the beginning").await;
 
     println!("== the leader is cut off");
-    let waiting = leader_loops(&fleet).await.unwrap()[0];
+    let idle_loops = leader_loops(&fleet).await.unwrap()[0];
     let leader = fleet.leader().await;
     fleet.lab.link(&fleet.servers[leader], false);
-    another_leads(&fleet, &writer, leader).await;
+    until_new_leader(&fleet, &writer, leader).await;
     fleet.lab.link(&fleet.servers[leader], true);
-    undisturbed(&fleet, &writer, "a full partition of the leader").await;
+    assert_undisturbed(&fleet, &writer, "a full partition of the leader").await;
 
     println!("== the leader hears no server");
     let leader = fleet.leader().await;
     for other in others(&fleet, leader) {
         fleet.servers[leader].drop_in(&format!("ip saddr {}", other.address()));
     }
-    another_leads(&fleet, &writer, leader).await;
+    until_new_leader(&fleet, &writer, leader).await;
     fleet.servers[leader].heal();
-    undisturbed(&fleet, &writer, "a leader that is deaf").await;
+    assert_undisturbed(&fleet, &writer, "a leader that receives no packets").await;
 
     println!("== no server hears the leader");
     let leader = fleet.leader().await;
     for other in others(&fleet, leader) {
         fleet.servers[leader].drop_out(&format!("ip daddr {}", other.address()));
     }
-    another_leads(&fleet, &writer, leader).await;
+    until_new_leader(&fleet, &writer, leader).await;
     fleet.servers[leader].heal();
-    undisturbed(&fleet, &writer, "a leader that is mute").await;
+    assert_undisturbed(&fleet, &writer, "a leader whose packets are dropped").await;
 
     println!("== the leader is paused");
     let leader = fleet.leader().await;
     LabCluster::signal(&fleet.servers[leader], "STOP");
-    another_leads(&fleet, &writer, leader).await;
+    until_new_leader(&fleet, &writer, leader).await;
     LabCluster::signal(&fleet.servers[leader], "CONT");
-    undisturbed(&fleet, &writer, "a paused leader").await;
+    assert_undisturbed(&fleet, &writer, "a paused leader").await;
 
     println!("== two servers do not hear each other, the third hears both");
     // Retry if the leader was starved for half a second, since an election is then correct.
-    until("the leader stays, as all hear it", || async {
-        let place = fleet.leader().await;
-        let leader = &fleet.servers[place];
-        let [first, second] = others(&fleet, place).try_into().ok().unwrap();
+    until("the leader stays, since it reaches all servers", || async {
+        let index = fleet.leader().await;
+        let leader = &fleet.servers[index];
+        let [first, second] = others(&fleet, index).try_into().ok().unwrap();
         first.drop_in(&format!("ip saddr {}", second.address()));
         first.drop_out(&format!("ip daddr {}", second.address()));
         assert_stable(&fleet).await;
@@ -118,11 +118,11 @@ async fn partitions(lab: Lab) {
         if leads == Ok(format!("{}:4647", leader.address()).into()) { Ok(()) } else { Err(leads) }
     })
     .await;
-    undisturbed(&fleet, &writer, "a broken link between followers").await;
+    assert_undisturbed(&fleet, &writer, "a broken link between followers").await;
     fleet.voters(3).await;
-    until("whoever led before has no duties left", || async {
+    until("former leaders run no leader loops", || async {
         let found = leader_loops(&fleet).await?;
-        if found[..2] == [waiting; 2] { Ok(()) } else { Err(format!("{found:?}, not {waiting} on two of them")) }
+        if found[..2] == [idle_loops; 2] { Ok(()) } else { Err(format!("{found:?}, not {idle_loops} on two of them")) }
     })
     .await;
     let (count, failures) = writer.finish(&fleet).await;
@@ -161,18 +161,18 @@ async fn lossy(lab: Lab) {
     })
     .await;
     until("its tasks are replaced", || async {
-        let real = running(&token, "web");
-        if real.len() == 12 { Ok(()) } else { Err(real) }
+        let processes = running(&token, "web");
+        if processes.len() == 12 { Ok(()) } else { Err(processes) }
     })
     .await;
     until("the task that must not run alone has ended", || async {
-        let real = running(&token, "stops");
-        if real.is_empty() { Ok(()) } else { Err(real) }
+        let processes = running(&token, "stops");
+        if processes.is_empty() { Ok(()) } else { Err(processes) }
     })
     .await;
     fleet.lab.link(cut, true);
     // Two were replaced, once each.
-    settled(&fleet, &writer, "the cut of a client", 12).await;
+    assert_settled(&fleet, &writer, "the cut of a client", 12).await;
     fleet.runs("stops", 1).await;
 
     println!("== a client is cut off whose task may outlast that");
@@ -180,26 +180,26 @@ async fn lossy(lab: Lab) {
     pinned(&fleet, "lasts", "c2", &disconnect).await;
     let before = running(&token, "lasts");
     let web = fleet.servers[0].get("/v1/job/web/allocations").await.unwrap();
-    let there = |one: &&Value| one["NodeName"] == "c2" && one["ClientStatus"] == "running";
-    let replaced = web.as_array().unwrap().iter().filter(there).count();
+    let runs_on_c2 = |one: &&Value| one["NodeName"] == "c2" && one["ClientStatus"] == "running";
+    let replaced = web.as_array().unwrap().iter().filter(runs_on_c2).count();
     let starts = 12 + replaced;
     fleet.lab.link(&fleet.clients[1], false);
-    until("its node is disconnected, and nobody knows of the task", || async {
+    until("the node is disconnected and its allocation is unknown", || async {
         let nodes = fleet.servers[0].get("/v1/nodes").await?;
         let all = fleet.servers[0].get("/v1/job/lasts/allocations").await?;
-        let is = |node: &Value| node["Name"] == "c2" && node["Status"] == "disconnected";
-        let found = nodes.as_array().unwrap().iter().any(is) && all[0]["ClientStatus"] == "unknown";
+        let is_disconnected = |node: &Value| node["Name"] == "c2" && node["Status"] == "disconnected";
+        let found = nodes.as_array().unwrap().iter().any(is_disconnected) && all[0]["ClientStatus"] == "unknown";
         if found { Ok(()) } else { Err(format!("{nodes} {all}")) }
     })
     .await;
     // If the node reconnected before its job was evaluated, the tasks would stay.
     until("the tasks of the other job are replaced", || async {
-        let real = running(&token, "web");
-        if real.len() == 10 + replaced { Ok(()) } else { Err(real) }
+        let processes = running(&token, "web");
+        if processes.len() == 10 + replaced { Ok(()) } else { Err(processes) }
     })
     .await;
     fleet.lab.link(&fleet.clients[1], true);
-    settled(&fleet, &writer, "the cut of another client", starts).await;
+    assert_settled(&fleet, &writer, "the cut of another client", starts).await;
     fleet.runs("lasts", 1).await;
     assert_eq!(running(&token, "lasts"), before, "it is the same one");
 
@@ -210,7 +210,7 @@ async fn lossy(lab: Lab) {
     assert_stable(&fleet).await;
     fleet.members().await;
     fleet.voters(3).await;
-    settled(&fleet, &writer, "UDP dropped altogether", starts).await;
+    assert_settled(&fleet, &writer, "UDP dropped altogether", starts).await;
     fleet.all().for_each(Host::heal);
 
     println!("== a tenth of all packets is lost");
@@ -219,7 +219,7 @@ async fn lossy(lab: Lab) {
     }
     assert_stable(&fleet).await;
     fleet.all().for_each(Host::heal);
-    settled(&fleet, &writer, "10 % loss", starts).await;
+    assert_settled(&fleet, &writer, "10 % loss", starts).await;
     let (count, failures) = writer.finish(&fleet).await;
     println!("{count} writes were acknowledged; these were not: {failures:#?}");
 }
@@ -235,17 +235,17 @@ async fn paused(lab: Lab) {
     let token = fleet.lab.token();
     let before = running(&token, "web");
     LabCluster::signal(&fleet.clients[0], "STOP");
-    until("its task, which goes on, has a replacement", || async {
-        let real = running(&token, "web");
-        if real.len() == 3 { Ok(()) } else { Err(real) }
+    until("its still-running task has a replacement", || async {
+        let processes = running(&token, "web");
+        if processes.len() == 3 { Ok(()) } else { Err(processes) }
     })
     .await;
     LabCluster::signal(&fleet.clients[0], "CONT");
     fleet.ready().await;
     fleet.runs("web", 2).await;
     let stayed = running(&token, "web").into_iter().filter(|one| before.contains(one)).count();
-    assert_eq!((stayed, fleet.starts().of("web")), (1, 3), "{:?}", fleet.starts());
-    fleet.starts().none_twice();
+    assert_eq!((stayed, fleet.starts().count_for("web")), (1, 3), "{:?}", fleet.starts());
+    fleet.starts().assert_no_duplicates();
 }
 
 #[test]
@@ -285,8 +285,8 @@ async fn late(lab: Lab) {
     host.sh("ip addr flush dev eth0 && ip link add docker0 type bridge && ip link set docker0 up");
     host.sh("ip addr add 172.17.0.1/16 dev docker0");
     let advertised = ["http", "rpc", "serf"].map(|key| format!("  {key} = \"{address}\"\n")).concat();
-    let halves = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n}\n";
-    host.file("agent.hcl", &format!("data_dir = \"/tmp/data\"\nadvertise {{\n{advertised}}}\n{halves}"));
+    let roles = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n}\n";
+    host.file("agent.hcl", &format!("data_dir = \"/tmp/data\"\nadvertise {{\n{advertised}}}\n{roles}"));
     host.start("agent", "-config=/tmp/agent.hcl");
     until("the node is known", || async {
         let output = host.ctl(&["node", "status", "-self"]).await;
@@ -301,5 +301,5 @@ async fn late(lab: Lab) {
         if *found == *address { Ok(()) } else { Err(found.to_string()) }
     })
     .await;
-    assert!(!host.log("agent").contains("the servers reject this node"), "it is no copy of itself");
+    assert!(!host.log("agent").contains("the servers reject this node"), "the node is not mistaken for a duplicate");
 }

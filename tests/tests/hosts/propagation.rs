@@ -5,7 +5,7 @@ use nomadd_tests::lab::{Booted, Lab, on_hosts};
 use nomadd_tests::until;
 use serde_json::json;
 
-use super::units::{becomes, job, register};
+use super::units::{job, register, until_status};
 
 const AGENT: &str = r#"server {
   enabled = true
@@ -71,7 +71,7 @@ async fn propagation(lab: Lab) {
             let out = host
                 .sh(&format!("cd {directory}; mount -t tmpfs none in && touch in/of-host && ls out && touch go"))
                 .await;
-            becomes(&host, &id, "complete").await;
+            until_status(&host, &id, "complete").await;
             let seen = host.sh(&format!("cat {directory}/seen")).await;
             assert_eq!((seen == "of-host\n", out == "of-task\n"), (comes_in, goes_out), "{id}");
         }

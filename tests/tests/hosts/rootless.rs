@@ -6,7 +6,7 @@ use nomadd_tests::lab::{Booted, Lab, on_hosts};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-use super::units::{becomes, event, job, register};
+use super::units::{event, job, register, until_status};
 
 const AGENT: &str = "data_dir = \"/home/alice/nomadd\"\nserver {\n  enabled = true\n}\nclient {\n  enabled = true\n}\n\
     plugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
@@ -34,7 +34,7 @@ async fn refuses_what_needs_root(host: &Booted) {
     let mut isolated = job("isolated", "batch", &[("t", "true")]);
     isolated["Job"]["TaskGroups"][0]["Tasks"][0]["Driver"] = json!("exec");
     register(host, &isolated).await;
-    until("why says what is missing", || async {
+    until("`job why` names the missing driver", || async {
         let why = host.run(&["nomadctl", "job", "why", "isolated"]).await;
         if why.out.contains("exec") { Ok(()) } else { Err(why) }
     })
@@ -42,7 +42,7 @@ async fn refuses_what_needs_root(host: &Booted) {
     let mut root = job("root", "batch", &[("t", "true")]);
     root["Job"]["TaskGroups"][0]["Tasks"][0]["User"] = json!("root");
     register(host, &root).await;
-    let failed = becomes(host, "root", "failed").await;
+    let failed = until_status(host, "root", "failed").await;
     let text = event(&failed, "t", "Driver Failure")["DisplayMessage"].to_string();
     assert!(text.contains("cannot run as user") && text.contains("the agent is not root"), "{text}");
 }
@@ -77,12 +77,12 @@ async fn user_service(lab: Lab) {
 
     let script = "trap 'exit 3' USR1; echo I am $(id -un); while :; do sleep 0.1; done";
     register(&host, &job("mine", "service", &[("t", script)])).await;
-    let allocation = becomes(&host, "mine", "running").await;
+    let allocation = until_status(&host, "mine", "running").await;
     let id = allocation["ID"].as_str().unwrap();
     let list = "systemctl --user list-units --plain --no-legend '*.*.*.*.*.service'";
     let units = as_user(&host, list).await;
     assert!(units.starts_with("mine.g.t.") && units.lines().count() == 1, "{units}");
-    until("it says who it is", || async {
+    until("the task prints its user", || async {
         let output = host.run(&["nomadctl", "alloc", "logs", id]).await;
         if output.out == "I am alice\n" { Ok(()) } else { Err(output) }
     })
@@ -92,11 +92,11 @@ async fn user_service(lab: Lab) {
     as_user(&host, "systemctl --user restart nomadd").await;
     ready(&host).await;
     as_user(&host, "systemctl --user kill -s KILL --kill-whom=main nomadd").await;
-    becomes(&host, "mine", "running").await;
+    until_status(&host, "mine", "running").await;
     let signal =
         Request::put(format!("/v1/client/allocation/{id}/signal")).json(&json!({ "Signal": "SIGUSR1" })).unwrap();
     until("the task takes a signal", || async { host.ask::<Value>(signal.clone()).await }).await;
-    let ended = becomes(&host, "mine", "failed").await;
+    let ended = until_status(&host, "mine", "failed").await;
     assert_eq!(event(&ended, "t", "Terminated")["Details"]["exit_code"], "3");
     until("its unit is gone", || async {
         let units = as_user(&host, list).await;
@@ -111,10 +111,10 @@ async fn user_service(lab: Lab) {
 
 #[test]
 fn without_a_service_manager_the_delegated_cgroup_is_used() {
-    on_hosts(left_alone);
+    on_hosts(delegated_cgroup);
 }
 
-async fn left_alone(lab: Lab) {
+async fn delegated_cgroup(lab: Lab) {
     let host = Booted::boot(&lab, "host").await;
     host.sh("useradd -m alice").await;
     std::fs::write(host.path("agent.hcl"), AGENT).unwrap();
@@ -124,16 +124,16 @@ async fn left_alone(lab: Lab) {
     let node = ready(&host).await;
     assert_eq!(node["Attributes"]["nomadd.user"], "alice", "{node}");
     register(&host, &job("mine", "service", &[("t", "sleep 1000 & exec sleep 1000")])).await;
-    becomes(&host, "mine", "running").await;
-    let own = "find /sys/fs/cgroup -path '*/alices.service/nomad.slice/*.t' -type d";
+    until_status(&host, "mine", "running").await;
+    let find_cgroup = "find /sys/fs/cgroup -path '*/alices.service/nomad.slice/*.t' -type d";
     until("the task's processes are in a cgroup of its own", || async {
-        let found = host.sh(&format!("cat $({own})/cgroup.procs")).await;
+        let found = host.sh(&format!("cat $({find_cgroup})/cgroup.procs")).await;
         if found.lines().count() == 2 { Ok(()) } else { Err(found) }
     })
     .await;
     let _: Value = host.ask(Request::delete("/v1/job/mine")).await.unwrap();
     until("both are gone, and the cgroup with them", || async {
-        let left = host.sh(&format!("{own}; pgrep -u alice sleep; true")).await;
+        let left = host.sh(&format!("{find_cgroup}; pgrep -u alice sleep; true")).await;
         if left.is_empty() { Ok(()) } else { Err(left) }
     })
     .await;
@@ -152,7 +152,7 @@ async fn leave_a_process_of_root(host: &Booted) -> Value {
     let script =
         "become --reuid 0 --clear-groups sleep 1000 & until pgrep -u root -x sleep; do sleep 0.1; done; exit 3";
     register(host, &job("left", "batch", &[("t", script)])).await;
-    let ended = event(&becomes(host, "left", "failed").await, "t", "Terminated").clone();
+    let ended = event(&until_status(host, "left", "failed").await, "t", "Terminated").clone();
     assert_eq!(ended["Details"]["exit_code"], "3");
     ended
 }

@@ -42,16 +42,16 @@ fn job() -> Value {
     } })
 }
 
-fn said(host: &Booted) -> Vec<String> {
+fn recorded_lines(host: &Booted) -> Vec<String> {
     let text = std::fs::read_to_string(host.path("said")).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
 
 /// Waits until tasks have recorded `count` lines, and returns all lines.
-async fn records(host: &Booted, count: usize) -> Vec<String> {
-    until("the tasks have noted it", || async {
-        let said = said(host);
-        if said.len() >= count { Ok(said) } else { Err(said) }
+async fn until_recorded(host: &Booted, count: usize) -> Vec<String> {
+    until("the tasks have recorded their lines", || async {
+        let recorded_lines = recorded_lines(host);
+        if recorded_lines.len() >= count { Ok(recorded_lines) } else { Err(recorded_lines) }
     })
     .await
 }
@@ -73,7 +73,7 @@ async fn runs(host: &Booted) -> String {
     .await
 }
 
-async fn shuts_down(lab: Lab, supervisor: &str, order: &str) {
+async fn shuts_down(lab: Lab, supervisor: &str, verb: &str) {
     let agent = format!(
         "server {{\n  enabled = true\n}}\n\
          client {{\n  enabled = true\n  supervisor = \"{supervisor}\"\n  max_kill_timeout = \"5m\"\n}}\n\
@@ -81,41 +81,44 @@ async fn shuts_down(lab: Lab, supervisor: &str, order: &str) {
     );
     let host = Booted::boot(&lab, "host").await;
     let directory = "/run/systemd/system/nomadd.service.d";
-    let hurry = format!(
+    let short_timeout = format!(
         "mkdir -p {directory} && printf '[Service]\\nTimeoutStopSec=10\\nStandardOutput=append:/lab/own/agent.log\\nStandardError=append:/lab/own/agent.log\\n' >{directory}/hurry.conf"
     );
-    host.sh(&hurry).await;
+    host.sh(&short_timeout).await;
     host.start_agent(&agent).await;
-    until("the job is taken", || async {
+    until("the job is registered", || async {
         host.ask::<Value>(Request::put("/v1/jobs").json(&job()).unwrap()).await.map(drop)
     })
     .await;
     let id = runs(&host).await;
-    records(&host, 2).await;
+    until_recorded(&host, 2).await;
     host.sh(&format!("touch /lab/own/data/alloc/{id}/alloc/data/kept || find /lab/own/data >&2")).await;
 
     host.sh("systemctl restart nomadd").await;
     assert_eq!(runs(&host).await, id);
-    let mut up = said(&host);
+    let mut up = recorded_lines(&host);
     up.sort();
-    assert_eq!(up, ["helper up", "server up"], "a restart of the agent is nothing to its tasks");
+    assert_eq!(up, ["helper up", "server up"], "an agent restart does not affect its tasks");
 
-    host.sh(&format!("systemctl {order}")).await;
-    until("the node takes nothing new while its tasks end", || async {
+    host.sh(&format!("systemctl {verb}")).await;
+    until("the node accepts no placements while its tasks stop", || async {
         let nodes = host.get("/v1/nodes").await?;
         if nodes[0]["Status"] == "initializing" { Ok(()) } else { Err(nodes.to_string()) }
     })
     .await;
     std::fs::write(host.path("seen"), "").unwrap();
-    let host = host.boot_again().await;
+    let host = host.reboot().await;
     let expected = ["server ended", "helper ended", "cleanup ran", "cleanup found the data"];
-    assert_eq!(said(&host)[2..], expected, "{}", host.sh("tail -n50 /lab/own/agent.log").await);
+    assert_eq!(recorded_lines(&host)[2..], expected, "{}", host.sh("tail -n50 /lab/own/agent.log").await);
 
     host.start_agent(&agent).await;
     assert_eq!(runs(&host).await, id, "the same allocation runs again");
     host.sh(&format!("test -e /lab/own/data/alloc/{id}/alloc/data/kept")).await;
-    let said = records(&host, 8).await;
-    assert!(said.len() == 8 && said[6..].iter().all(|line| line.ends_with(" up")), "both have begun again: {said:?}");
+    let recorded_lines = until_recorded(&host, 8).await;
+    assert!(
+        recorded_lines.len() == 8 && recorded_lines[6..].iter().all(|line| line.ends_with(" up")),
+        "both have restarted: {recorded_lines:?}"
+    );
 }
 
 #[test]
@@ -140,8 +143,8 @@ async fn drains(lab: Lab) {
         "client {{\n  servers = [\"{}:4647\"]\n  drain_on_shutdown {{\n    deadline = \"5m\"\n  }}\n",
         first.address()
     );
-    let alone = units::AGENT.replace("server {\n  enabled = true\n}\n", "leave_on_interrupt = true\n");
-    second.start_agent(&alone.replace("client {\n", &client)).await;
+    let client_only = units::AGENT.replace("server {\n  enabled = true\n}\n", "leave_on_interrupt = true\n");
+    second.start_agent(&client_only.replace("client {\n", &client)).await;
     let node = until("the second node is ready", || async {
         let nodes = first.get("/v1/nodes").await?;
         let ready = nodes
@@ -158,27 +161,27 @@ async fn drains(lab: Lab) {
     // Prefer that node while it is available.
     body["Job"]["Affinities"] =
         json!([{ "LTarget": "${node.unique.id}", "RTarget": node, "Operand": "=", "Weight": 100 }]);
-    let at_once = json!({ "HealthCheck": "task_states", "MinHealthyTime": 0, "HealthyDeadline": 60_000_000_000_u64 });
-    (body["Job"]["TaskGroups"][0]["Update"], body["Job"]["TaskGroups"][0]["Migrate"]) = (at_once.clone(), at_once);
+    let no_delay = json!({ "HealthCheck": "task_states", "MinHealthyTime": 0, "HealthyDeadline": 60_000_000_000_u64 });
+    (body["Job"]["TaskGroups"][0]["Update"], body["Job"]["TaskGroups"][0]["Migrate"]) = (no_delay.clone(), no_delay);
     units::register(&first, &body).await;
-    let runs = |there: bool| {
+    let runs = |on_second: bool| {
         let (first, node) = (&first, &node);
         until("the job runs where it should", move || async move {
             let all = first.get("/v1/job/web/allocations").await?;
-            let is_so = |one: &Value| {
+            let is_placed = |one: &Value| {
                 one["ClientStatus"] == "running"
                     && one["DeploymentStatus"]["Healthy"] == true
-                    && (one["NodeID"] == *node) == there
+                    && (one["NodeID"] == *node) == on_second
             };
-            if all.as_array().into_iter().flatten().any(is_so) { Ok(()) } else { Err(all.to_string()) }
+            if all.as_array().into_iter().flatten().any(is_placed) { Ok(()) } else { Err(all.to_string()) }
         })
     };
     runs(true).await;
-    records(&second, 1).await;
+    until_recorded(&second, 1).await;
     second.sh("systemctl restart nomadd").await;
     runs(true).await;
-    assert_eq!(said(&second), ["up"], "{}", second.agent_log().await);
+    assert_eq!(recorded_lines(&second), ["up"], "{}", second.agent_log().await);
     second.sh("systemctl stop nomadd").await;
-    assert_eq!(said(&second), ["up", "ended"], "{}", second.agent_log().await);
+    assert_eq!(recorded_lines(&second), ["up", "ended"], "{}", second.agent_log().await);
     runs(false).await;
 }

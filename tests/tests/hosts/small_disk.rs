@@ -31,15 +31,15 @@ fn job(name: &str, image: &str, script: &str) -> String {
 }
 
 /// Runs a job to completion and returns its `alloc status`.
-async fn ends(host: &Host, name: &str, text: &str) -> String {
+async fn run_to_completion(host: &Host, name: &str, text: &str) -> String {
     let file = format!("{name}.nomad.hcl");
     host.file(&file, text);
-    until("the job is taken", || async {
-        let ran = host.ctl(&["job", "run", "-detach", &file]).await;
-        if ran.code == 0 { Ok(()) } else { Err(ran) }
+    until("the job is registered", || async {
+        let output = host.ctl(&["job", "run", "-detach", &file]).await;
+        if output.code == 0 { Ok(()) } else { Err(output) }
     })
     .await;
-    until(&format!("{name} is over"), || async {
+    until(&format!("{name} is terminal"), || async {
         let all = host.get(&format!("/v1/job/{name}/allocations")).await?;
         let status = all[0]["ClientStatus"].as_str().unwrap_or_default();
         if !matches!(status, "complete" | "failed") {
@@ -60,21 +60,22 @@ async fn full(lab: Lab) {
     host.file("agent.hcl", AGENT);
     host.start("agent", "-config=/tmp/agent.hcl");
 
-    let reported = ends(&host, "large", &job("large", &large, "true")).await;
-    assert!(reported.contains("the disk of the image store is full"), "{reported}");
+    let alloc_status = run_to_completion(&host, "large", &job("large", &large, "true")).await;
+    assert!(alloc_status.contains("the disk of the image store is full"), "{alloc_status}");
     let script =
         "cat /dev/zero > /alloc/filler; echo the disk is full for me, too; rm /alloc/filler; echo there is room";
-    let reported = ends(&host, "fills", &job("fills", &small, script)).await;
-    assert!(reported.contains("Exit Code: 0"), "{reported}");
+    let alloc_status = run_to_completion(&host, "fills", &job("fills", &small, script)).await;
+    assert!(alloc_status.contains("Exit Code: 0"), "{alloc_status}");
     let id = host.get("/v1/job/fills/allocations").await.unwrap()[0]["ID"].as_str().unwrap().to_owned();
     let errors = host.ctl(&["alloc", "logs", "-stderr", &id]).await;
     let logs = host.ctl(&["alloc", "logs", &id]).await.ok();
     assert!(logs.contains("there is room"), "{logs} {errors:?}");
     // A task that leaves the disk full blocks others only until it is collected.
-    let reported = ends(&host, "leaves", &job("leaves", &small, "cat /dev/zero > /alloc/filler; exit 3")).await;
+    let alloc_status =
+        run_to_completion(&host, "leaves", &job("leaves", &small, "cat /dev/zero > /alloc/filler; exit 3")).await;
     assert!(
-        reported.contains("Exit Code: 3") && reported.contains("the disk of the allocation directory is full"),
-        "{reported}"
+        alloc_status.contains("Exit Code: 3") && alloc_status.contains("the disk of the allocation directory is full"),
+        "{alloc_status}"
     );
     host.ctl(&["job", "stop", "-purge", "leaves"]).await.ok();
     host.ctl(&["system", "gc"]).await.ok();
@@ -83,6 +84,6 @@ async fn full(lab: Lab) {
         if used.trim().trim_end_matches('%').parse::<u32>().unwrap() < 50 { Ok(()) } else { Err(used) }
     })
     .await;
-    let reported = ends(&host, "again", &job("again", &small, "true")).await;
-    assert!(reported.contains("Exit Code: 0"), "{reported}");
+    let alloc_status = run_to_completion(&host, "again", &job("again", &small, "true")).await;
+    assert!(alloc_status.contains("Exit Code: 0"), "{alloc_status}");
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
-use super::units::{becomes, boot, job, register};
+use super::units::{boot, job, register, until_status};
 
 const LIMIT: Duration = Duration::from_secs(120);
 const TASKS: usize = 200;
@@ -104,14 +104,14 @@ fn shells(id: &str, count: usize, image: Option<&str>, network: &str) -> Value {
 }
 
 /// Seconds from PUT until `count` tasks have reported their start.
-async fn started(host: &Booted, body: &Value, count: usize) -> f64 {
+async fn seconds_to_start(host: &Booted, body: &Value, count: usize) -> f64 {
     let path = host.path("pipe/started");
     let mut pipe = pipe::OpenOptions::new().read_write(true).open_receiver(path).unwrap();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     register(host, body).await;
     let mut bytes = vec![0; count];
     tokio::time::timeout(LIMIT, pipe.read_exact(&mut bytes)).await.unwrap().unwrap();
-    begun.elapsed().as_secs_f64()
+    started_at.elapsed().as_secs_f64()
 }
 
 /// Removes a job, and waits until nothing of it runs.
@@ -126,28 +126,29 @@ async fn purge(host: &Booted, id: &str) {
 
 async fn one_by_one(host: &Booted, what: &str, image: Option<&str>, network: &str) {
     // The first ones wait for the node to know its drivers, and for the image.
-    const WARM: usize = 5;
+    const WARM_UP_JOBS: usize = 5;
     const JOBS: usize = 30;
-    let mut took = Vec::new();
-    for number in 0..WARM + JOBS {
+    let mut durations = Vec::new();
+    for number in 0..WARM_UP_JOBS + JOBS {
         let id = format!("one-{number}");
-        took.push(started(host, &shells(&id, 1, image, network), 1).await * 1e3);
+        durations.push(seconds_to_start(host, &shells(&id, 1, image, network), 1).await * 1e3);
         purge(host, &id).await;
     }
     let goal = match (image, network) {
         (None, _) => 40.0,
         (Some(_), "bridge") => {
-            let mean = format!("awk '{{ all += $1 }} END {{ print all / 1e6 / {} }}' /lab/own/took", WARM + JOBS);
+            let mean =
+                format!("awk '{{ all += $1 }} END {{ print all / 1e6 / {} }}' /lab/own/took", WARM_UP_JOBS + JOBS);
             150.0 + host.sh(&mean).await.trim().parse::<f64>().unwrap()
         }
         (Some(_), _) => 150.0,
     };
     let name = format!("PUT /v1/jobs to the task's process running, p50: {what}");
-    row(&name, "ms", "lower", took.split_off(WARM), goal);
+    row(&name, "ms", "lower", durations.split_off(WARM_UP_JOBS), goal);
 }
 
 /// How long the agent idles before its memory is sampled.
-const QUIET: Duration = Duration::from_secs(15);
+const IDLE_PERIOD: Duration = Duration::from_secs(15);
 
 /// Proportional memory of processes in MB: total (`Pss`) or anonymous (`Pss_Anon`).
 async fn memory(host: &Booted, pids: &str, kind: &str) -> f64 {
@@ -159,8 +160,8 @@ async fn memory(host: &Booted, pids: &str, kind: &str) -> f64 {
 async fn at_once(host: &Booted, what: &str, image: Option<&str>) {
     let [mut starts, mut adoptions, mut agents, mut heaps, mut helpers] = [const { Vec::new() }; 5];
     for _ in 0..3 {
-        let took = started(host, &shells("many", TASKS, image, "host"), TASKS).await;
-        starts.push(TASKS as f64 / took);
+        let seconds = seconds_to_start(host, &shells("many", TASKS, image, "host"), TASKS).await;
+        starts.push(TASKS as f64 / seconds);
         let ids = until_within(LIMIT, "all are running", || async {
             let stubs = host.get("/v1/job/many/allocations").await?;
             let running = stubs.as_array().into_iter().flatten().filter(|stub| stub["ClientStatus"] == "running");
@@ -169,7 +170,7 @@ async fn at_once(host: &Booted, what: &str, image: Option<&str>) {
         })
         .await;
         // Memory that only the starts needed is released by then.
-        tokio::time::sleep(QUIET).await;
+        tokio::time::sleep(IDLE_PERIOD).await;
         let agent = host.property("nomadd", "MainPID").await;
         agents.push(memory(host, &agent, "Pss").await);
         heaps.push(memory(host, &agent, "Pss_Anon").await);
@@ -177,10 +178,10 @@ async fn at_once(host: &Booted, what: &str, image: Option<&str>) {
         helpers.push(memory(host, &executors, "Pss").await / TASKS as f64);
 
         let before = host.sh("pgrep -x sleep").await;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         host.sh("systemctl restart nomadd").await;
         for id in &ids {
-            until_within(LIMIT, "the task is taken back", || async {
+            until_within(LIMIT, "the task is adopted", || async {
                 // Only an adopted task has statistics.
                 let stats = host.get(&format!("/v1/client/allocation/{id}/stats")).await?;
                 let adopted = stats["Tasks"].as_object().is_some_and(|tasks| tasks.len() == 1);
@@ -188,7 +189,7 @@ async fn at_once(host: &Booted, what: &str, image: Option<&str>) {
             })
             .await;
         }
-        adoptions.push(begun.elapsed().as_secs_f64());
+        adoptions.push(started_at.elapsed().as_secs_f64());
         assert_eq!(host.sh("pgrep -x sleep").await, before, "a task was disturbed");
         purge(host, "many").await;
     }
@@ -214,8 +215,8 @@ async fn logs(lab: Lab) {
         task["LogConfig"] = json!({ "MaxFiles": 10, "MaxFileSizeMB": 10 });
         // Log files on a tmpfs count as the task's memory.
         task["Resources"]["MemoryMB"] = json!(1000);
-        let speed = amount / started(&host, &body, 1).await;
-        let events = becomes(&host, id, "complete").await["TaskStates"]["t"]["Events"].to_string();
+        let speed = amount / seconds_to_start(&host, &body, 1).await;
+        let events = until_status(&host, id, "complete").await["TaskStates"]["t"]["Events"].to_string();
         assert!(!events.contains("could not be written"), "{events}");
         row(&format!("log of a task to its files, the journal along: {id}"), unit, "higher", vec![speed], goal);
     }
@@ -226,13 +227,13 @@ async fn logs(lab: Lab) {
         let unit = format!("-p LogRateLimitIntervalSec=0 -p SyslogIdentifier={name} {fields}");
         host.sh(&format!("systemd-run --quiet --wait {unit} sh -c 'seq 300000; sleep 1'")).await;
     }
-    for (what, whose, goal) in [
+    for (what, journal_match, goal) in [
         ("lines of a task arriving in the journal", "NOMAD_JOB_ID=lines SYSLOG_IDENTIFIER=t", 50_000.0),
         ("the same of a service of systemd with the same fields", "SYSLOG_IDENTIFIER=named", f64::NAN),
         ("the same of a service of systemd without them", "SYSLOG_IDENTIFIER=plain", f64::NAN),
     ] {
         let rate = "awk 'NR == 1 { first = $1 } { last = $1 } END { print (NR - 1) / (last - first) }'";
-        let journal = format!("journalctl --sync && journalctl -q -o short-unix {whose}");
+        let journal = format!("journalctl --sync && journalctl -q -o short-unix {journal_match}");
         let arrived = host.sh(&format!("{journal} | {rate}")).await.trim().parse().unwrap();
         row(what, "lines/s", "higher", vec![arrived], goal);
     }

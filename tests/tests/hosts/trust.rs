@@ -39,8 +39,8 @@ fn start(lab: &Lab, name: &str, configuration: &str) -> Host {
 async fn until_logged(host: &Host, words: &[&str]) {
     until(&format!("{} says {words:?}", host.name()), || async {
         let log = host.log("agent");
-        let output = log.lines().any(|line| words.iter().all(|word| line.contains(word)));
-        if output { Ok(()) } else { Err(log) }
+        let is_logged = log.lines().any(|line| words.iter().all(|word| line.contains(word)));
+        if is_logged { Ok(()) } else { Err(log) }
     })
     .await;
 }
@@ -78,16 +78,16 @@ async fn untrusted_peers(lab: Lab) {
 
     let expired = start(&lab, "c2", &client("c2", &tls("ca", "expired", "client")));
     let foreign = start(&lab, "c3", &client("c3", &tls("ca", "foreign", "client")));
-    let bare = start(&lab, "c4", &client("c4", ""));
+    let no_tls = start(&lab, "c4", &client("c4", ""));
     until_logged(&expired, &["expired", "tls.cert_file"]).await;
     until_logged(&foreign, &["another CA", "tls.ca_file"]).await;
-    until_logged(&bare, &["tls { rpc = true }"]).await;
-    assert_eq!(nodes().await, Ok(1), "a stranger became a node");
+    until_logged(&no_tls, &["tls { rpc = true }"]).await;
+    assert_eq!(nodes().await, Ok(1), "an untrusted client registered");
 
     // A server with the gossip key and a client certificate joins gossip but not Raft.
-    let climber = start(&lab, "s7", &server_text("s7", 0, &encrypt(&key), &tls("ca", "ca", "client")));
-    until("it answers", || climber.get("/v1/agent/self")).await;
-    climber.joins("10.77.0.1").await;
+    let impostor = start(&lab, "s7", &server_text("s7", 0, &encrypt(&key), &tls("ca", "ca", "client")));
+    until("it answers", || impostor.get("/v1/agent/self")).await;
+    impostor.join_with_retry("10.77.0.1").await;
     until_logged(&first, &["client.global.nomad", "tls.cert_file"]).await;
     let peers = first.get("/v1/operator/raft/configuration").await.unwrap();
     assert_eq!(peers["Servers"].as_array().unwrap().len(), 1, "{peers}");
@@ -99,13 +99,13 @@ async fn untrusted_peers(lab: Lab) {
     };
     let before = dropped().await;
     let other = make("ca", "operator gossip keyring generate");
-    let deaf = start(&lab, "s8", &server_text("s8", 0, &encrypt(&other), &secure));
-    let open = start(&lab, "s9", &server_text("s9", 0, "", &secure));
-    for (outsider, message) in [(&deaf, "`encrypt`"), (&open, "set `encrypt`")] {
+    let wrong_key = start(&lab, "s8", &server_text("s8", 0, &encrypt(&other), &secure));
+    let no_key = start(&lab, "s9", &server_text("s9", 0, "", &secure));
+    for (outsider, message) in [(&wrong_key, "`encrypt`"), (&no_key, "set `encrypt`")] {
         until("it answers", || outsider.get("/v1/agent/self")).await;
-        outsider.cannot_join("10.77.0.1", message).await;
+        outsider.until_join_fails("10.77.0.1", message).await;
     }
-    until("what does not open is counted", || async {
+    until("undecryptable packets are counted", || async {
         let now = dropped().await;
         if now > before { Ok(()) } else { Err(now) }
     })
@@ -114,15 +114,15 @@ async fn untrusted_peers(lab: Lab) {
     // A server with the right key and certificate is admitted, and the key is rotated while both run.
     let second = start(&lab, "s2", &server_text("s2", 0, &encrypt(&key), &secure));
     until("it answers", || second.get("/v1/agent/self")).await;
-    second.joins("10.77.0.1").await;
-    until("it is taken in", || async {
+    second.join_with_retry("10.77.0.1").await;
+    until("it becomes a Raft peer", || async {
         let peers = first.get("/v1/operator/raft/configuration").await?;
-        let there = peers["Servers"].as_array().into_iter().flatten().any(|one| one["Node"] == "s2.global");
-        if there { Ok(()) } else { Err(peers.to_string()) }
+        let is_peer = peers["Servers"].as_array().into_iter().flatten().any(|one| one["Node"] == "s2.global");
+        if is_peer { Ok(()) } else { Err(peers.to_string()) }
     })
     .await;
-    drop(climber);
-    until("the climber is known to be gone", || async {
+    drop(impostor);
+    until("the impostor is marked as failed", || async {
         let members = first.get("/v1/agent/members").await?;
         let members = members["Members"].as_array().unwrap();
         let gone = members.iter().any(|one| one["Name"] == "s7.global" && one["Status"] == "failed");
@@ -132,13 +132,13 @@ async fn untrusted_peers(lab: Lab) {
     for (operation, key) in [("install", &other), ("use", &other), ("remove", &key)] {
         // Retry if a member was slow to respond.
         until("the keyring is changed", || async {
-            let done = first.ctl(&["operator", "gossip", "keyring", operation, key.trim()]).await;
-            if done.code == 0 { Ok(()) } else { Err(done) }
+            let output = first.ctl(&["operator", "gossip", "keyring", operation, key.trim()]).await;
+            if output.code == 0 { Ok(()) } else { Err(output) }
         })
         .await;
     }
     let keys = second.ctl(&["operator", "gossip", "keyring", "list"]).await.ok();
     assert!(keys.contains(other.trim()) && !keys.contains(key.trim()), "{keys}");
     // The previously rejected server now has the key.
-    deaf.joins("10.77.0.1").await;
+    wrong_key.join_with_retry("10.77.0.1").await;
 }

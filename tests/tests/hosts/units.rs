@@ -50,12 +50,12 @@ pub async fn boot(lab: &Lab, agent: &str) -> Booted {
 }
 
 pub async fn register(host: &Booted, job: &Value) {
-    let answer: Value = host.ask(Request::put("/v1/jobs").json(job).unwrap()).await.unwrap();
-    assert!(answer["EvalID"].as_str().is_some_and(|id| !id.is_empty()), "{answer}");
+    let response: Value = host.ask(Request::put("/v1/jobs").json(job).unwrap()).await.unwrap();
+    assert!(response["EvalID"].as_str().is_some_and(|id| !id.is_empty()), "{response}");
 }
 
 /// Waits until the only allocation of a job has this status, and returns it.
-pub async fn becomes(host: &Booted, id: &str, status: &str) -> Value {
+pub async fn until_status(host: &Booted, id: &str, status: &str) -> Value {
     until(&format!("{id} is {status}"), || async {
         let stubs = host.get(&format!("/v1/job/{}/allocations", escaped(id))).await?;
         match stubs.as_array().and_then(|stubs| stubs.iter().find(|stub| stub["ClientStatus"] == status)) {
@@ -104,7 +104,7 @@ fn a_task_is_a_unit_with_its_limits_and_its_exit_is_reported() {
 async fn limits_and_ends(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     register(&host, &job("web", "service", &[("server", "exec sleep 100000")])).await;
-    let allocation = becomes(&host, "web", "running").await;
+    let allocation = until_status(&host, "web", "running").await;
     let unit = unit_of(&host, &allocation, "server").await;
     assert_eq!(unit, format!("web.g.server.{}.0.service", short(&allocation)));
     let slice = format!("nomad-{}.slice", short(&allocation));
@@ -142,7 +142,7 @@ async fn limits_and_ends(lab: Lab) {
         register(&host, &job(id, "batch", &[("t", script)])).await;
     }
     for (id, _, code, signal, out_of_memory) in ends {
-        let allocation = becomes(&host, id, "failed").await;
+        let allocation = until_status(&host, id, "failed").await;
         let details = &event(&allocation, "t", "Terminated")["Details"];
         let reported = (details["exit_code"].as_str(), details["oom_killed"].as_str());
         let oom = out_of_memory.to_string();
@@ -170,7 +170,7 @@ async fn limits_and_ends(lab: Lab) {
     // The task ignores its signal, so it is killed after its timeout, and its unit and slice are removed.
     let script = "trap '' INT TERM; touch /lab/own/ignores; while :; do sleep 1; done";
     register(&host, &job("stubborn", "service", &[("t", script)])).await;
-    let stubborn = becomes(&host, "stubborn", "running").await;
+    let stubborn = until_status(&host, "stubborn", "running").await;
     until("it ignores signals", || async { if host.path("ignores").exists() { Ok(()) } else { Err("not yet") } }).await;
     let id = stubborn["ID"].as_str().unwrap();
     let _: Value = host.ask(Request::delete("/v1/job/stubborn")).await.unwrap();
@@ -207,10 +207,10 @@ async fn isolated(lab: Lab) {
     let mut inside = job("inside", "service", &[("t", script)]);
     inside["Job"]["TaskGroups"][0]["Tasks"][0]["Driver"] = json!("exec");
     register(&host, &inside).await;
-    let allocation = becomes(&host, "inside", "running").await;
+    let allocation = until_status(&host, "inside", "running").await;
     let unit = unit_of(&host, &allocation, "t").await;
     let path = host.property(&unit, "ControlGroup").await;
-    until("it says where it is", || async {
+    until("the task prints its PID, user and memory limit", || async {
         let output = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
         if output.trim() == format!("up 1 nobody {}", 32 << 20) { Ok(()) } else { Err(output) }
     })
@@ -221,10 +221,10 @@ async fn isolated(lab: Lab) {
     let file = "cat /sys/fs/cgroup/memory{}/memory.limit_in_bytes 2>/dev/null || cat /sys/fs/cgroup{}/memory.max";
     assert_eq!(host.sh(&file.replace("{}", &path)).await.trim(), (32 << 20).to_string());
     host.kill_agent().await;
-    becomes(&host, "inside", "running").await;
+    until_status(&host, "inside", "running").await;
     assert!(host.sh(&main).await.split_whitespace().any(|one| one == pid), "it is the same process");
     host.sh(&format!("kill -USR1 {pid}")).await;
-    until("its end is told", || async {
+    until("its exit is reported", || async {
         let id = allocation["ID"].as_str().unwrap();
         let allocation = host.get(&format!("/v1/allocation/{id}")).await?;
         let state = &allocation["TaskStates"]["t"];
@@ -251,7 +251,7 @@ async fn names(lab: Lab) {
     }
     let mut units = BTreeMap::new();
     for id in ids {
-        let allocation = becomes(&host, id, "running").await;
+        let allocation = until_status(&host, id, "running").await;
         for task in ["a-b", "a_b"] {
             let unit = unit_of(&host, &allocation, task).await;
             let description = host.property(&unit, "Description").await;
@@ -279,7 +279,7 @@ async fn restarts(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     let script = "trap 'exit 3' USR1; echo $$ >>/lab/own/pids; while :; do sleep 0.1; done";
     register(&host, &job("stays", "service", &[("t", script)])).await;
-    let allocation = becomes(&host, "stays", "running").await;
+    let allocation = until_status(&host, "stays", "running").await;
     let unit = unit_of(&host, &allocation, "t").await;
     let node = allocation["NodeID"].as_str().unwrap();
     let fields = |node: &str, allocation: &str| {
@@ -287,17 +287,17 @@ async fn restarts(lab: Lab) {
         fields.map(|field| format!("-p LogExtraFields=NOMAD_{field}")).join(" ")
     };
     // One orphan of this node, and two units that belong to others.
-    let gone = fields(node, "00000000-1111-2222-3333-444444444444");
+    let orphan_fields = fields(node, "00000000-1111-2222-3333-444444444444");
     let others = fields("11111111-1111-2222-3333-444444444444", "00000000-1111-2222-3333-444444444444");
-    let (mine, foreign, strange) = ("j.g.t.aaaaaaaaaaaa.0", "j.g.t.bbbbbbbbbbbb.0", "j.g.t.cccccccccccc.0");
-    for (name, fields) in [(mine, &*gone), (foreign, &*others), (strange, "")] {
+    let (mine, foreign, unlabelled) = ("j.g.t.aaaaaaaaaaaa.0", "j.g.t.bbbbbbbbbbbb.0", "j.g.t.cccccccccccc.0");
+    for (name, fields) in [(mine, &*orphan_fields), (foreign, &*others), (unlabelled, "")] {
         host.sh(&format!("systemd-run --slice nomad.slice --unit {name}.service {fields} sleep 10000")).await;
     }
     host.kill_agent().await;
-    becomes(&host, "stays", "running").await;
+    until_status(&host, "stays", "running").await;
     until("the leftover is removed", || async {
         let units = host.units().await;
-        let mut expected = vec![format!("{foreign}.service"), format!("{strange}.service"), unit.clone()];
+        let mut expected = vec![format!("{foreign}.service"), format!("{unlabelled}.service"), unit.clone()];
         expected.sort();
         if units == expected { Ok(()) } else { Err(units) }
     })
@@ -308,15 +308,15 @@ async fn restarts(lab: Lab) {
     host.sh(&format!("{target} && systemctl daemon-reload && systemctl isolate quiet.target")).await;
     assert!(host.units().await.contains(&unit), "it was stopped");
     host.sh("systemctl start nomadd").await;
-    becomes(&host, "stays", "running").await;
+    until_status(&host, "stays", "running").await;
 
     host.sh("systemctl daemon-reexec").await;
     host.sh("systemctl restart dbus.service").await;
     register(&host, &job("after", "batch", &[("t", "true")])).await;
-    becomes(&host, "after", "complete").await;
+    until_status(&host, "after", "complete").await;
     host.sh("systemctl restart dbus.service && systemctl daemon-reexec").await;
     register(&host, &job("again", "batch", &[("t", "true")])).await;
-    becomes(&host, "again", "complete").await;
+    until_status(&host, "again", "complete").await;
 
     // The process never changed, and the agent still supervises it.
     let pids = std::fs::read_to_string(host.path("pids")).unwrap();
@@ -324,7 +324,7 @@ async fn restarts(lab: Lab) {
     let id = allocation["ID"].as_str().unwrap();
     let signal = Request::put(format!("/v1/client/allocation/{id}/signal")).json(&json!({ "Signal": "SIGUSR1" }));
     let _: Value = host.ask(signal.unwrap()).await.unwrap();
-    let ended = becomes(&host, "stays", "failed").await;
+    let ended = until_status(&host, "stays", "failed").await;
     assert_eq!(event(&ended, "t", "Terminated")["Details"]["exit_code"], "3");
 }
 
@@ -336,7 +336,7 @@ fn an_agent_with_a_new_state_dir_names_the_tasks_that_it_has_forgotten() {
 async fn forgotten(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     register(&host, &job("web", "service", &[("t", "exec sleep 10000")])).await;
-    let allocation = becomes(&host, "web", "running").await;
+    let allocation = until_status(&host, "web", "running").await;
     let unit = unit_of(&host, &allocation, "t").await;
     host.sh("systemctl stop nomadd").await;
     host.start_agent(&AGENT.replace("client {\n", "client {\n  state_dir = \"/lab/own/new\"\n")).await;
@@ -356,10 +356,10 @@ fn an_executor_that_dies_takes_its_task_along_and_the_event_says_so() {
 async fn orphaned(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     register(&host, &job("web", "service", &[("t", "setsid sleep 10000 & exec sleep 10000")])).await;
-    let allocation = becomes(&host, "web", "running").await;
+    let allocation = until_status(&host, "web", "running").await;
     let unit = unit_of(&host, &allocation, "t").await;
     host.sh(&format!("systemctl kill -s KILL --kill-whom=main {unit}")).await;
-    let failed = becomes(&host, "web", "failed").await;
+    let failed = until_status(&host, "web", "failed").await;
     let details = &event(&failed, "t", "Terminated")["Details"];
     assert_eq!(details["exit_message"], "the task's executor died, so the task was killed", "{details}");
     until("nothing of it is left", || async {
@@ -378,10 +378,11 @@ async fn hangs(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     let script = "echo $$ >>/lab/own/pids; exec sleep 10000";
     register(&host, &job("stays", "service", &[("t", script)])).await;
-    becomes(&host, "stays", "running").await;
+    until_status(&host, "stays", "running").await;
     let directory = "/run/systemd/system/nomadd.service.d";
-    let sooner = format!("mkdir {directory} && printf '[Service]\\nWatchdogSec=10\\n' >{directory}/sooner.conf");
-    host.sh(&format!("{sooner} && systemctl daemon-reload && systemctl restart nomadd")).await;
+    let short_watchdog =
+        format!("mkdir {directory} && printf '[Service]\\nWatchdogSec=10\\n' >{directory}/sooner.conf");
+    host.sh(&format!("{short_watchdog} && systemctl daemon-reload && systemctl restart nomadd")).await;
     let before = host.property("nomadd", "MainPID").await;
     host.sh("systemctl kill -s STOP --kill-whom=main nomadd").await;
     until("systemd has started another one", || async {
@@ -389,7 +390,7 @@ async fn hangs(lab: Lab) {
         if state == "active" && pid != before && pid != "0" { Ok(()) } else { Err((state, pid)) }
     })
     .await;
-    becomes(&host, "stays", "running").await;
+    until_status(&host, "stays", "running").await;
     let pids = std::fs::read_to_string(host.path("pids")).unwrap();
     assert_eq!(pids.lines().count(), 1, "the task was started once: {pids}");
 }
@@ -422,17 +423,17 @@ fn a_lost_bus_is_reported_and_tasks_keep_running() {
 async fn no_bus(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     register(&host, &job("stays", "service", &[("t", "exec sleep 10000")])).await;
-    becomes(&host, "stays", "running").await;
+    until_status(&host, "stays", "running").await;
     host.sh("systemctl stop dbus.socket dbus.service").await;
     register(&host, &job("cannot", "batch", &[("t", "true")])).await;
-    let allocation = becomes(&host, "cannot", "failed").await;
+    let allocation = until_status(&host, "cannot", "failed").await;
     let text = event(&allocation, "t", "Driver Failure")["DisplayMessage"].to_string();
     assert!(text.contains("cannot start the task as systemd unit cannot.g.t."), "{text}");
     assert!(text.contains("D-Bus or systemd does not respond"), "{text}");
-    becomes(&host, "stays", "running").await;
+    until_status(&host, "stays", "running").await;
     host.sh("systemctl start dbus.socket").await;
     register(&host, &job("can", "batch", &[("t", "true")])).await;
-    becomes(&host, "can", "complete").await;
+    until_status(&host, "can", "complete").await;
     let nothing = host.sh("ls /lab/own/data/client/allocations/*/tasks 2>/dev/null; true").await;
     assert!(!nothing.contains("executor.sock"), "{nothing}");
 }
@@ -445,16 +446,16 @@ fn where_the_bus_passes_no_sockets_on_tasks_run_without_units() {
 async fn no_sockets(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     register(&host, &job("before", "service", &[("t", "exec sleep 10000")])).await;
-    let before = becomes(&host, "before", "running").await;
+    let before = until_status(&host, "before", "running").await;
     let unit = unit_of(&host, &before, "t").await;
     host.sh("systemctl stop nomadd").await;
     // This blocks passing file descriptors over the bus, as SELinux may.
     let limit = "<busconfig><limit name=\"max_message_unix_fds\">0</limit></busconfig>";
     host.sh(&format!("echo '{limit}' >/etc/dbus-1/system-local.conf && systemctl reload dbus.service")).await;
     host.start_agent(&AGENT.replace("  supervisor = \"systemd\"\n", "")).await;
-    becomes(&host, "before", "running").await;
+    until_status(&host, "before", "running").await;
     register(&host, &job("after", "service", &[("t", "exec sleep 10000")])).await;
-    becomes(&host, "after", "running").await;
+    until_status(&host, "after", "running").await;
     assert_eq!(host.units().await, [unit]);
     until("the log says why", || async {
         let log = host.agent_log().await;
@@ -465,16 +466,16 @@ async fn no_sockets(lab: Lab) {
 
 #[test]
 fn an_agent_whose_service_has_mounts_of_its_own_says_so_and_does_not_start() {
-    on_hosts(apart);
+    on_hosts(private_mounts);
 }
 
-async fn apart(lab: Lab) {
+async fn private_mounts(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     let directory = "/run/systemd/system/nomadd.service.d";
     let harden = format!("mkdir {directory} && printf '[Service]\\nProtectSystem=yes\\n' >{directory}/harden.conf");
     // systemd keeps retrying the start.
     host.sh(&format!("{harden} && systemctl daemon-reload && systemctl restart --no-block nomadd")).await;
-    until("the log says what is in the way", || async {
+    until("the log names the private mount namespace", || async {
         let log = host.agent_log().await;
         if log.contains("nomadd.service has a private mount namespace") { Ok(()) } else { Err(log) }
     })
@@ -491,12 +492,12 @@ async fn journal(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     let script = "echo fine; echo broken >&2; printf 'the end'";
     register(&host, &job("web", "batch", &[("t", script)])).await;
-    let allocation = becomes(&host, "web", "complete").await;
+    let allocation = until_status(&host, "web", "complete").await;
     let lines = until("the lines arrive", || async {
         let printed = host.run(&["journalctl", "-o", "json", "--no-pager", "NOMAD_JOB_ID=web"]).await.out;
         let lines: Vec<Value> = printed.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-        let of = |text: &str| lines.iter().find(|line| line["MESSAGE"] == text).cloned();
-        let wanted = ["fine", "broken", "the end"].map(of);
+        let entry_with = |text: &str| lines.iter().find(|line| line["MESSAGE"] == text).cloned();
+        let wanted = ["fine", "broken", "the end"].map(entry_with);
         if wanted.iter().all(Option::is_some) { Ok(wanted.map(Option::unwrap)) } else { Err(printed) }
     })
     .await;
@@ -522,41 +523,41 @@ async fn journal(lab: Lab) {
     silent["Job"]["TaskGroups"][0]["Tasks"][0]["LogConfig"]["Disabled"] = json!(true);
     register(&host, &silent).await;
     register(&host, &job("flood", "batch", &[("t", "seq 1 50000")])).await;
-    becomes(&host, "silent", "complete").await;
-    becomes(&host, "flood", "complete").await;
+    until_status(&host, "silent", "complete").await;
+    until_status(&host, "flood", "complete").await;
     let logged = host.run(&["journalctl", "-o", "cat", "--no-pager", "NOMAD_JOB_ID=silent"]).await.out;
     assert!(!logged.contains("secret"), "{logged}");
-    until("every line is in the journal or told to be only in the file", || async {
+    until("every line is in the journal or reported as only in the file", || async {
         let printed = host.run(&["journalctl", "-o", "cat", "--no-pager", "NOMAD_JOB_ID=flood", "SYSLOG_IDENTIFIER=t"]);
         let printed = printed.await.out;
         let missing =
             |line: &str| line.strip_prefix("nomadd: ")?.strip_suffix(" lines only in the file")?.parse::<usize>().ok();
         let reported: usize = printed.lines().filter_map(missing).sum();
-        let there = printed.lines().filter(|line| line.parse::<u32>().is_ok()).count();
-        if there + reported == 50_000 { Ok(()) } else { Err((there, reported)) }
+        let in_journal = printed.lines().filter(|line| line.parse::<u32>().is_ok()).count();
+        if in_journal + reported == 50_000 { Ok(()) } else { Err((in_journal, reported)) }
     })
     .await;
 }
 
 #[test]
 fn a_foreign_unit_with_the_same_name_is_left_alone_and_reported() {
-    on_hosts(taken);
+    on_hosts(unit_name_conflict);
 }
 
-async fn taken(lab: Lab) {
+async fn unit_name_conflict(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     let mut body = job("web", "service", &[("t", "exec sleep 10000")]);
     body["Job"]["TaskGroups"][0]["RestartPolicy"] =
         json!({ "Attempts": 9, "Mode": "fail", "Interval": 600_000_000_000_u64, "Delay": 1_000_000 });
     register(&host, &body).await;
-    let allocation = becomes(&host, "web", "running").await;
+    let allocation = until_status(&host, "web", "running").await;
     let (id, short) = (allocation["ID"].as_str().unwrap().to_owned(), short(&allocation));
     let restart = format!("/v1/client/allocation/{id}/restart");
     let restart = || Request::put(restart.clone()).json(&json!({})).unwrap();
 
     // Another unit has the next name, so the task uses its fallback name.
-    let usual = |restart: u32| format!("web.g.t.{short}.{restart}.service");
-    host.sh(&format!("systemd-run --unit {} sleep 10000", usual(1))).await;
+    let unit_name = |restart: u32| format!("web.g.t.{short}.{restart}.service");
+    host.sh(&format!("systemd-run --unit {} sleep 10000", unit_name(1))).await;
     let _: Value = host.ask(restart()).await.unwrap();
     let second = until("the task runs under its second name", || async {
         let units = host.units().await;
@@ -572,23 +573,23 @@ async fn taken(lab: Lab) {
     .await;
 
     // With both names taken the event names the conflict, and the next attempt has a new name.
-    let both = [usual(2), second.replace(".1.service", ".2.service")];
+    let both = [unit_name(2), second.replace(".1.service", ".2.service")];
     for unit in &both {
         host.sh(&format!("systemd-run --unit {unit} sleep 10000")).await;
     }
     let _: Value = host.ask(restart()).await.unwrap();
     until("the third try runs", || async {
         let units = host.units().await;
-        if units.contains(&usual(3)) { Ok(()) } else { Err(units) }
+        if units.contains(&unit_name(3)) { Ok(()) } else { Err(units) }
     })
     .await;
-    until("the event tells of the name that is taken", || async {
+    until("an event names the conflicting unit", || async {
         let found = host.get(&format!("/v1/allocation/{id}")).await?.to_string();
-        let reported = format!("systemd unit {} exists and belongs to another task", usual(2));
+        let reported = format!("systemd unit {} exists and belongs to another task", unit_name(2));
         if found.contains(&reported) { Ok(()) } else { Err(found) }
     })
     .await;
-    for unit in both.iter().chain([&usual(1)]) {
-        assert_eq!(host.property(unit, "ActiveState").await, "active", "{unit} is not ours to end");
+    for unit in both.iter().chain([&unit_name(1)]) {
+        assert_eq!(host.property(unit, "ActiveState").await, "active", "the foreign unit {unit} keeps running");
     }
 }

@@ -6,7 +6,7 @@ use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, on_hosts, server_text};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-use super::deaths::undisturbed;
+use super::deaths::assert_undisturbed;
 
 const REHEARSAL: &str = "/v1/operator/rehearsal";
 /// Makes an agent act as the next release.
@@ -21,7 +21,7 @@ async fn upgrade(lab: Lab) {
     let fleet = LabCluster::form(lab, 3, 3, |_| ()).await;
     fleet.service("web", 10).await;
     let writer = Writer::start(&fleet);
-    undisturbed(&fleet, &writer, "the beginning").await;
+    assert_undisturbed(&fleet, &writer, "the beginning").await;
     until("this release does not know the path", || async {
         match fleet.servers[0].get(REHEARSAL).await {
             Err(unknown) if unknown.contains("404") => Ok(()),
@@ -30,15 +30,15 @@ async fn upgrade(lab: Lab) {
     })
     .await;
 
-    for (done, server) in fleet.servers.iter().enumerate() {
-        to_next(server).await;
+    for (index, server) in fleet.servers.iter().enumerate() {
+        restart_as_next_release(server).await;
         fleet.voters(3).await;
-        let old: Vec<String> = fleet.servers[done + 1..].iter().map(|old| format!("{}.global", old.name())).collect();
+        let old: Vec<String> = fleet.servers[index + 1..].iter().map(|old| format!("{}.global", old.name())).collect();
         if !old.is_empty() {
-            let refused = until("the new command is refused, and it is said whom to upgrade", || async {
+            let refused = until("the new command is rejected, naming the servers to upgrade", || async {
                 // This must hold after each leader change, also to a server of the old release.
-                lead(&fleet, &fleet.servers[0]).await;
-                match note(&fleet.servers[0], "too early").await {
+                make_leader(&fleet, &fleet.servers[0]).await;
+                match submit_note(&fleet.servers[0], "too early").await {
                     Err(refused)
                         if old.iter().all(|old| refused.contains(&format!("{old} supports command sets up to 2"))) =>
                     {
@@ -49,21 +49,21 @@ async fn upgrade(lab: Lab) {
             })
             .await;
             assert!(refused.contains("needs command set 3"), "{refused}");
-            assert!(!refused.contains("s1.global") || done > 0, "{refused}");
+            assert!(!refused.contains("s1.global") || index > 0, "{refused}");
         }
-        undisturbed(&fleet, &writer, &format!("the upgrade of {}", server.name())).await;
+        assert_undisturbed(&fleet, &writer, &format!("the upgrade of {}", server.name())).await;
     }
-    until("the new command is taken", || note(&fleet.servers[0], "upgraded")).await;
+    until("the new command is accepted", || submit_note(&fleet.servers[0], "upgraded")).await;
     for server in &fleet.servers {
         until("every server has applied it", || async {
-            let kept = server.get(REHEARSAL).await?;
-            if kept == json!({ "Note": "upgraded", "CommandSet": 3 }) { Ok(()) } else { Err(kept.to_string()) }
+            let stored = server.get(REHEARSAL).await?;
+            if stored == json!({ "Note": "upgraded", "CommandSet": 3 }) { Ok(()) } else { Err(stored.to_string()) }
         })
         .await;
     }
     for client in &fleet.clients {
-        to_next(client).await;
-        undisturbed(&fleet, &writer, &format!("the upgrade of {}", client.name())).await;
+        restart_as_next_release(client).await;
+        assert_undisturbed(&fleet, &writer, &format!("the upgrade of {}", client.name())).await;
     }
 
     // Downgrades are refused: a server of the previous release exits with the reason and leaves its data unchanged.
@@ -73,27 +73,27 @@ async fn upgrade(lab: Lab) {
     assert_eq!(refused.code, 1, "{refused:?}");
     assert!(refused.err.contains("needs command set 3 of a newer release"), "{refused:?}");
     LabCluster::start(down);
-    undisturbed(&fleet, &writer, "an attempt to go back").await;
+    assert_undisturbed(&fleet, &writer, "an attempt to go back").await;
 
     // A new server of the previous release is not admitted either.
-    let late = fleet.lab.host("late");
+    let old_server = fleet.lab.host("late");
     let join = format!("  server_join {{\n    retry_join = [\"{}\"]\n  }}\n", fleet.servers[0].address());
-    late.file("agent.hcl", &server_text("late", 3, &join, ""));
-    LabCluster::start(&late);
-    until("the leader says why a newcomer is not taken in", || async {
+    old_server.file("agent.hcl", &server_text("late", 3, &join, ""));
+    LabCluster::start(&old_server);
+    until("the leader logs why the old server is not admitted", || async {
         let logs: Vec<String> = fleet.servers.iter().map(|server| server.log("agent")).collect();
         let reported = logs.iter().any(|log| log.contains("late.global runs an older release"));
         if reported { Ok(()) } else { Err(logs) }
     })
     .await;
-    drop(late);
+    drop(old_server);
     fleet.voters(3).await;
     let (count, failures) = writer.finish(&fleet).await;
     println!("{count} writes were acknowledged; these were not: {failures:#?}");
 }
 
 /// Stops an agent, and starts it as the next release.
-async fn to_next(host: &Host) {
+async fn restart_as_next_release(host: &Host) {
     LabCluster::stop(host).await;
     host.sh(&format!("export {NEXT}=1"));
     LabCluster::start(host);
@@ -101,21 +101,21 @@ async fn to_next(host: &Host) {
 }
 
 /// Makes a server the leader.
-async fn lead(fleet: &LabCluster, server: &Host) {
-    let place = fleet.servers.iter().position(|other| other.name() == server.name());
+async fn make_leader(fleet: &LabCluster, server: &Host) {
+    let index = fleet.servers.iter().position(|other| other.name() == server.name());
     until("the upgraded server leads", || async {
-        if Some(fleet.leader().await) == place {
+        if Some(fleet.leader().await) == index {
             return Ok(());
         }
         let path = format!("/v1/operator/raft/transfer-leadership?address={}:4647", server.address());
         // The response is empty, not JSON, so check the resulting leader instead.
-        let asked = server.ask::<Value>(Request::put(&path)).await;
-        Err(format!("{asked:?}"))
+        let response = server.ask::<Value>(Request::put(&path)).await;
+        Err(format!("{response:?}"))
     })
     .await;
 }
 
 /// Submits the command that only the next release knows.
-async fn note(server: &Host, text: &str) -> Result<Value, String> {
+async fn submit_note(server: &Host, text: &str) -> Result<Value, String> {
     server.ask(Request::put(REHEARSAL).json(&text).unwrap()).await
 }

@@ -47,7 +47,7 @@ pub fn next_version(package: &Path, directory: &Path) -> String {
 /// Starts the installed agent with its configuration, queries it with the installed nomadctl, and stops it.
 fn agent_serves(root: &Path) {
     let port = free_port();
-    let more = root.join("etc/nomad.d/test.hcl");
+    let test_config = root.join("etc/nomad.d/test.hcl");
     let data = root.join("var/lib/nomadd");
     let text = format!(
         "data_dir = \"{}\"\nports {{\n  http = {port}\n  rpc = {}\n  serf = {}\n}}\nclient {{\n  network_interface = \"lo\"\n}}\n",
@@ -55,7 +55,7 @@ fn agent_serves(root: &Path) {
         free_port(),
         free_port()
     );
-    fs::write(&more, text).unwrap();
+    fs::write(&test_config, text).unwrap();
     let log = fs::File::create(root.join("agent.log")).unwrap();
     let mut agent = Command::new(root.join("usr/bin/nomadd"))
         .args(["agent", "-config"])
@@ -66,12 +66,12 @@ fn agent_serves(root: &Path) {
         .unwrap();
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(300);
     let served = loop {
-        let asked = Command::new(root.join("usr/bin/nomadctl"))
+        let output = Command::new(root.join("usr/bin/nomadctl"))
             .args(["node", "status"])
             .env("NOMAD_ADDR", format!("http://127.0.0.1:{port}"))
             .output()
             .unwrap();
-        let ready = asked.status.success() && String::from_utf8_lossy(&asked.stdout).contains("ready");
+        let ready = output.status.success() && String::from_utf8_lossy(&output.stdout).contains("ready");
         if ready || std::time::Instant::now() > deadline || agent.try_wait().unwrap().is_some() {
             break ready;
         }
@@ -79,7 +79,7 @@ fn agent_serves(root: &Path) {
     };
     drop(agent.kill());
     agent.wait().unwrap();
-    fs::remove_file(more).unwrap();
+    fs::remove_file(test_config).unwrap();
     assert!(served, "the agent does not serve: {}", fs::read_to_string(root.join("agent.log")).unwrap());
 }
 
@@ -114,8 +114,8 @@ fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
     ] {
         assert!(root.join(file).is_file(), "{file} is missing");
     }
-    let about = dpkg(&root, &["-s", "nomadd"]);
-    let needed = about.lines().find_map(|line| line.strip_prefix("Depends: ")).unwrap();
+    let status = dpkg(&root, &["-s", "nomadd"]);
+    let needed = status.lines().find_map(|line| line.strip_prefix("Depends: ")).unwrap();
     for name in needed.split([',', '|']).filter_map(|each| each.split_whitespace().next()) {
         assert!(
             ["libc6", "libgcc-s1", "ca-certificates"].contains(&name) || name.starts_with("systemd"),
@@ -126,7 +126,7 @@ fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
     assert_eq!(fs::metadata(root.join("etc/nomad.d")).unwrap().mode() & 0o777, 0o750);
     assert!(fs::read_to_string(root.join("etc/group")).unwrap().contains("nomadd:"));
     let wanted = root.join("etc/systemd/system/multi-user.target.wants/nomadd.service");
-    assert!(!wanted.exists(), "nobody has asked to start it");
+    assert!(!wanted.exists(), "the service is not enabled on install");
     if has("systemd-analyze") {
         let unit = root.join("lib/systemd/system/nomadd.service");
         let verify = Command::new("systemd-analyze")
@@ -153,29 +153,29 @@ fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
 
     // An aborted removal restores what it removed.
     let before_removal = root.join("var/lib/dpkg/info/nomadd.prerm");
-    let sound = fs::read_to_string(&before_removal).unwrap();
-    fs::write(&before_removal, format!("{sound}\nexit 1\n")).unwrap();
+    let original = fs::read_to_string(&before_removal).unwrap();
+    fs::write(&before_removal, format!("{original}\nexit 1\n")).unwrap();
     assert!(!dpkg_command(&root, &["-r", "nomadd"]).output().unwrap().status.success());
     assert!(root.join("etc/alternatives/nomad").symlink_metadata().is_ok(), "the alternative is there again");
-    fs::write(&before_removal, sound).unwrap();
+    fs::write(&before_removal, original).unwrap();
 
     dpkg(&root, &["-r", "nomadd"]);
     assert!(configuration.is_file() && !root.join("usr/bin/nomadd").exists());
-    assert!(root.join("etc/alternatives/nomad").symlink_metadata().is_err(), "the alternative is taken back");
+    assert!(root.join("etc/alternatives/nomad").symlink_metadata().is_err(), "the alternative is removed");
     let text = dpkg(&root, &["-P", "nomadd"]);
     assert!(!configuration.exists() && root.join("var/lib/nomadd/server").is_dir(), "data stays unless asked");
     assert!(text.contains("/var/lib/nomadd stays"), "{text}");
 
     dpkg(&root, &["-i", &package.display().to_string()]);
     fs::write(root.join("var/lib/nomadd/PURGE"), "").unwrap();
-    let (share, place) = (directory.path().join("share"), root.join("var/lib/nomadd/alloc/the share"));
+    let (share, mount_point) = (directory.path().join("share"), root.join("var/lib/nomadd/alloc/the share"));
     fs::create_dir(&share).unwrap();
-    fs::create_dir_all(&place).unwrap();
+    fs::create_dir_all(&mount_point).unwrap();
     fs::write(share.join("kept"), "").unwrap();
-    if !Command::new("mount").arg("--bind").args([&share, &place]).status().unwrap().success() {
+    if !Command::new("mount").arg("--bind").args([&share, &mount_point]).status().unwrap().success() {
         eprintln!("SKIPPED: nothing can be mounted here");
     }
     dpkg(&root, &["-P", "nomadd"]);
     assert!(!root.join("var/lib/nomadd").exists(), "and goes when asked");
-    assert!(share.join("kept").exists(), "what is mounted there is somebody else's");
+    assert!(share.join("kept").exists(), "mounted data is not purged");
 }

@@ -40,27 +40,27 @@ async fn the_debian_package_passes_its_life_cycle_on_cgroup_v2() {
     fill(&steps, work.path()).await;
     let expected: usize = ["1", "2"].iter().map(|boot| fs::read_dir(steps.join(boot)).unwrap().count()).sum();
     let mut machine = Machine::boot(&machine::debian(&steps, work.path()), &console);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut reported = BTreeSet::new();
     loop {
         let text = machine.console();
         // The last line may be half written.
         for line in text.split_inclusive('\n').filter(|line| line.starts_with("STEP ") && line.ends_with('\n')) {
             if reported.insert(line.trim().to_owned()) {
-                println!("{:4} s {}", begun.elapsed().as_secs(), line.trim());
+                println!("{:4} s {}", started_at.elapsed().as_secs(), line.trim());
             }
         }
         let failed = text.find("STEP failed");
-        if let Some(place) = failed.filter(|_| text.contains("STEPS failed") || !machine.runs()) {
-            panic!("{}", &text[place..]);
+        if let Some(offset) = failed.filter(|_| text.contains("STEPS failed") || !machine.runs()) {
+            panic!("{}", &text[offset..]);
         }
         if text.contains("STEPS done") {
             break;
         }
-        assert!(machine.runs(), "the machine went off before it had done all: {}", machine.console_tail());
-        assert!(begun.elapsed() < TIMEOUT, "the machine does not come to an end: {}", machine.console_tail());
+        assert!(machine.runs(), "the machine powered off before the last step: {}", machine.console_tail());
+        assert!(started_at.elapsed() < TIMEOUT, "the machine did not finish: {}", machine.console_tail());
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let well = reported.iter().filter(|line| line.starts_with("STEP ok")).count();
-    assert_eq!(well, expected, "{reported:#?}");
+    let passed = reported.iter().filter(|line| line.starts_with("STEP ok")).count();
+    assert_eq!(passed, expected, "{reported:#?}");
 }

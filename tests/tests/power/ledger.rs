@@ -30,7 +30,7 @@ struct Records {
     /// The last acknowledged value; `None` for a deletion.
     known: BTreeMap<Key, Option<String>>,
     /// Unacknowledged values. The server may have either this or the acknowledged value.
-    open: BTreeMap<Key, Option<String>>,
+    in_flight_writes: BTreeMap<Key, Option<String>>,
     acknowledged: u64,
     number: u64,
     failure: Option<String>,
@@ -55,24 +55,24 @@ impl Ledger {
     async fn lane(self, api: Client, lane: u64) {
         let mut job = None;
         loop {
-            let (thing, value, request) = {
-                let mut notes = self.records();
-                notes.number += 1;
-                let (thing, value, request) = write(lane, notes.number, &mut job);
-                notes.open.insert(thing.clone(), value.clone());
-                (thing, value, request)
+            let (key, value, request) = {
+                let mut records = self.records();
+                records.number += 1;
+                let (key, value, request) = write(lane, records.number, &mut job);
+                records.in_flight_writes.insert(key.clone(), value.clone());
+                (key, value, request)
             };
-            let answered = tokio::time::timeout(TIMEOUT, api.call::<Value>(request)).await;
-            let mut notes = self.records();
-            match answered {
+            let result = tokio::time::timeout(TIMEOUT, api.call::<Value>(request)).await;
+            let mut records = self.records();
+            match result {
                 Ok(Ok(_)) => {
-                    notes.open.remove(&thing);
-                    notes.known.insert(thing, value);
-                    notes.acknowledged += 1;
+                    records.in_flight_writes.remove(&key);
+                    records.known.insert(key, value);
+                    records.acknowledged += 1;
                 }
-                Ok(Err(_)) if notes.failures_expected => return,
-                Ok(Err(error)) => return notes.failure = Some(format!("{thing:?}: {error:?}")),
-                Err(_) => return notes.failure = Some(format!("{thing:?}: no answer within {TIMEOUT:?}")),
+                Ok(Err(_)) if records.failures_expected => return,
+                Ok(Err(error)) => return records.failure = Some(format!("{key:?}: {error:?}")),
+                Err(_) => return records.failure = Some(format!("{key:?}: no answer within {TIMEOUT:?}")),
             }
         }
     }
@@ -81,14 +81,14 @@ impl Ledger {
     pub async fn acknowledged_more(&self, count: u64, console: impl Fn() -> String) {
         let wanted = self.acknowledged() + count;
         until_within(TIMEOUT, "the writes are acknowledged", || async {
-            let notes = self.records();
-            if let Some(failure) = &notes.failure {
+            let records = self.records();
+            if let Some(failure) = &records.failure {
                 panic!("a write failed: {failure}\n{}", console());
             }
-            if notes.acknowledged >= wanted {
+            if records.acknowledged >= wanted {
                 Ok(())
             } else {
-                Err(format!("{} of {wanted}\n{}", notes.acknowledged, console()))
+                Err(format!("{} of {wanted}\n{}", records.acknowledged, console()))
             }
         })
         .await;
@@ -104,28 +104,30 @@ impl Ledger {
     }
     /// The number of writes in flight.
     pub fn in_flight(&self) -> usize {
-        self.records().open.len()
+        self.records().in_flight_writes.len()
     }
 
     /// Lists the violations in a server's content. Unacknowledged writes that it has count as acknowledged from now on.
     pub fn compare(&self, content: &Content) -> Vec<String> {
-        let mut notes = self.records();
-        let mut wrong = Vec::new();
-        let open = std::mem::take(&mut notes.open);
-        let mut things: Vec<Key> = notes.known.keys().chain(open.keys()).chain(content.keys()).cloned().collect();
-        things.sort();
-        things.dedup();
-        for thing in things {
-            let is = content.get(&thing).cloned();
-            let acknowledged = notes.known.get(&thing).cloned().flatten();
-            let unanswered = open.get(&thing);
-            if is != acknowledged && Some(&is) != unanswered {
-                let open = unanswered.map(|value| format!("; {value:?} was not answered")).unwrap_or_default();
-                wrong.push(format!("{thing:?} is {is:?}; {acknowledged:?} was acknowledged{open}"));
+        let mut records = self.records();
+        let mut violations = Vec::new();
+        let in_flight_writes = std::mem::take(&mut records.in_flight_writes);
+        let mut keys: Vec<Key> =
+            records.known.keys().chain(in_flight_writes.keys()).chain(content.keys()).cloned().collect();
+        keys.sort();
+        keys.dedup();
+        for key in keys {
+            let actual = content.get(&key).cloned();
+            let acknowledged = records.known.get(&key).cloned().flatten();
+            let unanswered = in_flight_writes.get(&key);
+            if actual != acknowledged && Some(&actual) != unanswered {
+                let in_flight_writes =
+                    unanswered.map(|value| format!("; {value:?} was not answered")).unwrap_or_default();
+                violations.push(format!("{key:?} is {actual:?}; {acknowledged:?} was acknowledged{in_flight_writes}"));
             }
-            notes.known.insert(thing, is);
+            records.known.insert(key, actual);
         }
-        wrong
+        violations
     }
 }
 
@@ -159,15 +161,15 @@ fn write(lane: u64, number: u64, job: &mut Option<String>) -> (Key, Option<Strin
 #[test]
 fn a_lost_and_a_stale_value_are_wrong_and_an_unanswered_one_is_not() {
     let ledger = Ledger::default();
-    let thing = |name: &str| Key::Namespace(name.to_owned());
+    let key = |name: &str| Key::Namespace(name.to_owned());
     let some = |value: &str| Some(value.to_owned());
-    let fill = |notes: &mut Records| {
-        notes.known = BTreeMap::from([(thing("a"), some("1")), (thing("b"), some("2")), (thing("gone"), None)]);
-        notes.open = BTreeMap::from([(thing("b"), some("3")), (thing("c"), some("4"))]);
+    let fill = |records: &mut Records| {
+        records.known = BTreeMap::from([(key("a"), some("1")), (key("b"), some("2")), (key("gone"), None)]);
+        records.in_flight_writes = BTreeMap::from([(key("b"), some("3")), (key("c"), some("4"))]);
     };
     let compare = |content: &[(&str, &str)]| {
         fill(&mut ledger.records());
-        let content = content.iter().map(|(name, value)| (thing(name), (*value).to_owned())).collect();
+        let content = content.iter().map(|(name, value)| (key(name), (*value).to_owned())).collect();
         ledger.compare(&content).len()
     };
     assert_eq!(compare(&[("a", "1"), ("b", "2")]), 0);
@@ -177,6 +179,6 @@ fn a_lost_and_a_stale_value_are_wrong_and_an_unanswered_one_is_not() {
     assert_eq!(compare(&[("a", "1"), ("b", "2"), ("gone", "5")]), 1, "gone is back");
     // A value that was observed once must persist.
     assert_eq!(compare(&[("a", "1"), ("b", "3"), ("c", "4")]), 0);
-    let content = Content::from([(thing("a"), "1".to_owned()), (thing("b"), "2".to_owned())]);
-    assert_eq!(ledger.compare(&content).len(), 2, "b went back and c went");
+    let content = Content::from([(key("a"), "1".to_owned()), (key("b"), "2".to_owned())]);
+    assert_eq!(ledger.compare(&content).len(), 2, "b was rolled back and c was lost");
 }

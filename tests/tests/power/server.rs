@@ -119,7 +119,7 @@ impl Server {
             initrd: self.initrd.clone(),
             append: String::new(),
             memory: MEMORY,
-            disks: vec![self.disk.plug(self.directory.path())],
+            disks: vec![self.disk.attach(self.directory.path())],
             images: Vec::new(),
             processors: 1,
             reboot: Reboot::Ends,
@@ -129,18 +129,18 @@ impl Server {
         let mut machine = Machine::boot(&hardware, &console);
         let api = api(self.port);
         let served = until_within(TIMEOUT, "the server serves", || {
-            assert!(machine.runs(), "the machine went off: {}", machine.console_tail());
+            assert!(machine.runs(), "the machine powered off: {}", machine.console_tail());
             let ended = machine.console().contains(EXITED).then(|| machine.console_tail());
-            let words = machine.console_tail();
+            let console_tail = machine.console_tail();
             let api = &api;
             async move {
-                if let Some(words) = ended {
-                    return Ok(Err(words));
+                if let Some(console_tail) = ended {
+                    return Ok(Err(console_tail));
                 }
-                let asked = api.call::<Value>(Request::get("/v1/status/leader"));
-                match tokio::time::timeout(REQUEST_TIMEOUT, asked).await {
-                    Ok(Ok(answer)) if answer.value.as_str().is_some_and(|leader| !leader.is_empty()) => Ok(Ok(())),
-                    answer => Err(format!("{answer:?}\n{words}")),
+                let request = api.call::<Value>(Request::get("/v1/status/leader"));
+                match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+                    Ok(Ok(response)) if response.value.as_str().is_some_and(|leader| !leader.is_empty()) => Ok(Ok(())),
+                    response => Err(format!("{response:?}\n{console_tail}")),
                 }
             }
         })
@@ -188,9 +188,9 @@ impl Server {
         let list =
             async |path: &str| until_within(TIMEOUT, path, || api.call::<Vec<Value>>(Request::get(path))).await.value;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        for space in list("/v1/namespaces").await {
-            if space["Name"] != "default" {
-                content.insert(Key::Namespace(text(&space["Name"])), text(&space["Description"]));
+        for namespace in list("/v1/namespaces").await {
+            if namespace["Name"] != "default" {
+                content.insert(Key::Namespace(text(&namespace["Name"])), text(&namespace["Description"]));
             }
         }
         for job in list("/v1/jobs").await {

@@ -53,7 +53,7 @@ async fn a_token_finds_nothing_of_another_namespace() {
     run_in(&agent, &root, "mine").await;
     assert!(!events.until("mine-job").await.contains("hidden"));
 
-    let of_node = format!("node/{}/allocations", hidden["NodeID"].as_str().unwrap());
+    let node_allocations = format!("node/{}/allocations", hidden["NodeID"].as_str().unwrap());
     for list in [
         "jobs",
         "jobs/statuses",
@@ -64,7 +64,7 @@ async fn a_token_finds_nothing_of_another_namespace() {
         "vars",
         "namespaces",
         "scaling/policies",
-        &of_node,
+        &node_allocations,
     ] {
         // The management token asks first, so its answer is in the cache.
         let path = format!("/v1/{list}?namespace=*");
@@ -132,14 +132,14 @@ async fn a_deleted_token_is_refused_on_servers_and_clients_and_its_streams_end()
     assert!(streams.iter().all(|stream| stream.status == 200 && stream.is_chunked));
     let command =
         ["alloc", "exec", "-namespace=mine", "-token", &token.secret, id, "/bin/sh", "-c", "echo in; exec sleep 1000"];
-    let mut session = node.follow("exec", &command);
-    session.prints("in").await;
+    let mut session = node.spawn_ctl("exec", &command);
+    session.wait_for_output("in").await;
 
     root.send(&servers[0], "DELETE", &format!("/v1/acl/token/{}", token.accessor), &Value::Null).await;
     for stream in &mut streams {
         stream.rest().await;
     }
-    assert!(!session.ends().await.success());
+    assert!(!session.wait_for_exit().await.success());
     for agent in [&servers[0], &node] {
         refusal(agent, &token, "GET", &logs, Value::Null).await;
         assert!(![&token.secret, &root.secret].iter().any(|secret| agent.log().contains(*secret)));

@@ -26,7 +26,7 @@ async fn the_acl_commands_go_as_recorded() {
     session.play_on(8, "", &["-"]).await;
     session.token = root.clone();
     session.play(&[9, 11, 12, 13, 14, 18, 19, 20]).await;
-    session.reach(10, "", &[]).await;
+    session.play_until_match(10, "", &[]).await;
     session.play_on(15, "", &["-"]).await;
     let created = session.play_on(21, "", &[]).await;
     let (accessor, reader) = (value(&created, "Accessor ID"), value(&created, "Secret ID"));
@@ -82,8 +82,8 @@ async fn a_jwt_is_exchanged_for_a_token_that_reads_its_keys() {
         claims="{\"aud\":\"nomad\",\"sub\":\"ci\",\"team\":\"ops\",\"iat\":$(date +%s),\"exp\":$(($(date +%s) + 3600))}"
         signed=$(printf '{"alg":"RS256","typ":"JWT"}' | encode).$(printf %s "$claims" | encode)
         echo "$signed.$(printf %s "$signed" | openssl dgst -sha256 -sign key.pem | encode)" > jwt"#;
-    let made = Command::new("sh").args(["-c", script]).current_dir(agent.path()).output().unwrap();
-    assert!(made.status.success(), "{made:?}");
+    let output = Command::new("sh").args(["-c", script]).current_dir(agent.path()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
     let key = std::fs::read_to_string(agent.path().join("public.pem")).unwrap();
     let config = serde_json::json!({ "JWTValidationPubKeys": [key], "BoundAudiences": ["nomad"], "ClaimMappings": { "team": "team" } });
     agent.file("method.json", &config.to_string());

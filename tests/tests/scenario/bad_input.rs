@@ -10,33 +10,33 @@ use super::jobs;
 /// Sends a request on a connection and returns the response head and the start of its body.
 fn exchange(stream: &mut TcpStream, request: &[u8]) -> String {
     stream.write_all(request).unwrap();
-    let mut answer = [0; 4096];
-    let length = stream.read(&mut answer).unwrap();
-    String::from_utf8_lossy(&answer[..length]).into_owned()
+    let mut response = [0; 4096];
+    let length = stream.read(&mut response).unwrap();
+    String::from_utf8_lossy(&response[..length]).into_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_over_the_limit_are_rejected_with_a_message() {
     let agent = Agent::start(&["-dev"], "limits {\n  http_max_conns_per_client = 3\n}\n").await;
-    let held: Vec<TcpStream> = (0..30).map(|_| TcpStream::connect(("127.0.0.1", agent.port)).unwrap()).collect();
+    let connections: Vec<TcpStream> = (0..30).map(|_| TcpStream::connect(("127.0.0.1", agent.port)).unwrap()).collect();
     // Which three are served is unspecified, since simultaneous connections are handled concurrently.
-    let reported = |stream: &&TcpStream| {
+    let is_rejected = |stream: &&TcpStream| {
         let mut head = [0; 512];
         stream.set_nonblocking(true).unwrap();
         let length = stream.peek(&mut head).unwrap_or(0);
-        let answer = String::from_utf8_lossy(&head[..length]);
-        answer.starts_with("HTTP/1.1 429") && answer.contains("http_max_conns_per_client")
+        let response = String::from_utf8_lossy(&head[..length]);
+        response.starts_with("HTTP/1.1 429") && response.contains("http_max_conns_per_client")
     };
-    nomadd_tests::until("all but three are told so", || async {
-        let count = held.iter().filter(reported).count();
+    nomadd_tests::until("all but three are rejected", || async {
+        let count = connections.iter().filter(is_rejected).count();
         if count >= 27 { Ok(()) } else { Err(count) }
     })
     .await;
-    drop(held);
+    drop(connections);
     nomadd_tests::until("others are served again", || async {
         let mut stream = TcpStream::connect(("127.0.0.1", agent.port)).unwrap();
-        let answer = exchange(&mut stream, b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-        if answer.starts_with("HTTP/1.1 200") { Ok(()) } else { Err(answer) }
+        let response = exchange(&mut stream, b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+        if response.starts_with("HTTP/1.1 200") { Ok(()) } else { Err(response) }
     })
     .await;
 }
@@ -68,11 +68,11 @@ async fn broken_requests_are_answered_and_change_nothing() {
             body.len()
         );
         stream.write_all(format!("{head}{body}").as_bytes()).unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
         assert!(
-            answer.starts_with(&format!("HTTP/1.1 {status} ")) && answer.contains(part),
-            "{method} {path}: {answer}"
+            response.starts_with(&format!("HTTP/1.1 {status} ")) && response.contains(part),
+            "{method} {path}: {response}"
         );
     }
     assert_eq!(agent.get("/v1/jobs").await, before);
@@ -87,10 +87,10 @@ async fn what_a_driver_refuses_is_shown_in_the_job_file() {
         let text = job.replace(right, wrong);
         agent.file("wrong.nomad.hcl", &text);
         let line = text.lines().position(|line| line.contains(wrong)).unwrap() + 1;
-        let (place, hint) = (format!("\nwrong.nomad.hcl:{line},"), format!("did you mean {right:?}?\n  {line} | "));
+        let (location, hint) = (format!("\nwrong.nomad.hcl:{line},"), format!("did you mean {right:?}?\n  {line} | "));
         for (command, code) in [("validate", 1), ("plan", 255), ("run", 1)] {
             let refused = agent.ctl(&["job", command, "wrong.nomad.hcl"]).await.code(code);
-            assert!(refused.err.contains(&place) && refused.err.contains(&hint), "{command}: {refused:?}");
+            assert!(refused.err.contains(&location) && refused.err.contains(&hint), "{command}: {refused:?}");
         }
     }
 }
@@ -104,7 +104,7 @@ async fn links_and_pipes_of_a_job_lead_nowhere() {
     let all =
         agent.allocations_until("esc", "it runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
     let id = all[0]["ID"].as_str().unwrap();
-    nomadd_tests::until("it has made them", || async {
+    nomadd_tests::until("the task has created the files", || async {
         let listed = agent.ctl(&["alloc", "fs", id, "alloc/"]).await;
         if listed.out.contains("done") { Ok(()) } else { Err(listed) }
     })
@@ -137,10 +137,10 @@ async fn a_job_whose_id_ends_like_a_path_of_the_api_is_shown_and_stopped() {
 #[test]
 fn a_configuration_without_an_end_is_refused() {
     let mut validate = std::process::Command::new(nomadd_tests::agent::binary("nomadd"));
-    let ended = validate.args(["config", "validate", "/dev/zero"]).output().unwrap();
-    let printed = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
+    let output = validate.args(["config", "validate", "/dev/zero"]).output().unwrap();
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(
-        ended.status.code() == Some(1) && printed.contains("/dev/zero") && printed.contains("larger than"),
+        output.status.code() == Some(1) && printed.contains("/dev/zero") && printed.contains("larger than"),
         "{printed}"
     );
 }

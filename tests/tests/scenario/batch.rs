@@ -19,7 +19,7 @@ async fn two_hundred_short_tasks_all_complete() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_exit_code_of_wait_is_the_outcome_of_the_job() {
     let agent = Agent::dev().await;
-    let fates = [
+    let cases = [
         ("good", jobs::batch("good", 2, "exit 0"), 0),
         ("bad", jobs::batch("bad", 1, "exit 3"), 3),
         ("long", jobs::job("long", "batch", 1, &format!("{BRIEF}{}", jobs::ONCE), "exec sleep 1000"), 124),
@@ -28,11 +28,11 @@ async fn the_exit_code_of_wait_is_the_outcome_of_the_job() {
         ("nowhere", jobs::job("nowhere", "batch", 1, &format!("{NOWHERE}{}", jobs::ONCE), "exit 0"), 2),
         ("down", jobs::service("down", 1, FAILS_AT_ONCE, "exit 1"), 1),
     ];
-    for (name, text, code) in fates {
+    for (name, text, code) in cases {
         let file = format!("{name}.nomad.hcl");
         agent.file(&file, &text);
-        let ended = agent.ctl(&["job", "run", "--wait", &file]).await;
-        assert_eq!(ended.code, code, "{name}\n{}\n{}", ended.out, ended.err);
+        let output = agent.ctl(&["job", "run", "--wait", &file]).await;
+        assert_eq!(output.code, code, "{name}\n{}\n{}", output.out, output.err);
     }
 }
 
@@ -40,11 +40,11 @@ async fn the_exit_code_of_wait_is_the_outcome_of_the_job() {
 async fn a_finished_batch_job_reruns_only_in_the_documented_ways() {
     let agent = Agent::dev().await;
     let run = async |name: &str| agent.ctl(&["job", "run", "--wait", &format!("{name}.nomad.hcl")]).await;
-    for (name, script, code, fate) in [("good", "exit 0", 0, "had succeeded"), ("bad", "exit 3", 3, "had failed")] {
+    for (name, script, code, message) in [("good", "exit 0", 0, "had succeeded"), ("bad", "exit 3", 3, "had failed")] {
         agent.file(&format!("{name}.nomad.hcl"), &jobs::batch(name, 1, script));
         run(name).await.code(code);
         let again = run(name).await.code(125);
-        assert!(again.err.contains(fate), "{again:?}");
+        assert!(again.err.contains(message), "{again:?}");
         assert_eq!(agent.allocations(name).await.len(), 1, "{name}");
     }
     agent.ctl(&["job", "eval", "-force-reschedule", "bad"]).await.ok();

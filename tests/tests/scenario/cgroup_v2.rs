@@ -15,7 +15,7 @@ const AGENT: &str = "data_dir = \"/data/nomadd\"\nbind_addr = \"10.0.2.15\"\nser
     client {\n  enabled = true\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n\
     plugin \"exec\" {\n  config {\n    no_pivot_root = true\n  }\n}\n";
 
-const FIRST: &str = "mkdir /data /run
+const INIT_SCRIPT: &str = "mkdir /data /run
 mount -t ext4 /dev/vda /data
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
 nomadd agent -config=/etc/agent.hcl
@@ -33,7 +33,7 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
         return;
     }
     let (directory, kernel, port) = (tempfile::tempdir().unwrap(), Kernel::find(), free_port());
-    let mut initrd = Initrd::new(&kernel, FIRST);
+    let mut initrd = Initrd::new(&kernel, INIT_SCRIPT);
     initrd.program("bin/nomadd", &binary("nomadd"));
     initrd.program("bin/nomadd-executor", &binary("nomadd-executor"));
     initrd.program("bin/nomadd-launcher", &binary("nomadd-launcher"));
@@ -48,7 +48,7 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
         initrd: archive,
         append: String::new(),
         memory: 768,
-        disks: vec![disk.plug(directory.path())],
+        disks: vec![disk.attach(directory.path())],
         images: Vec::new(),
         processors: 1,
         reboot: Reboot::Ends,
@@ -56,8 +56,8 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
     };
     let machine = Machine::boot(&hardware, &directory.path().join("console"));
     let ask = async |request: Request| {
-        let asked = tokio::time::timeout(Duration::from_secs(20), api(port).call::<Value>(request)).await;
-        asked.map_err(|_| "no answer".to_owned())?.map(|answer| answer.value).map_err(|error| error.to_string())
+        let result = tokio::time::timeout(Duration::from_secs(20), api(port).call::<Value>(request)).await;
+        result.map_err(|_| "no answer".to_owned())?.map(|response| response.value).map_err(|error| error.to_string())
     };
     let node = until_within(TIMEOUT, "the node is ready", || async {
         let nodes = ask(Request::get("/v1/nodes")).await.map_err(|error| (error, machine.console_tail()))?;
@@ -76,7 +76,7 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
     assert_eq!(node["Attributes"]["os.cgroups.version"], "2", "{node}");
     assert_eq!(node["Attributes"]["nomadd.not_enforced"], Value::Null, "{node}");
     let cpu = &node["NodeResources"]["Cpu"];
-    let of_core = cpu["CpuShares"].as_u64().unwrap() / cpu["TotalCpuCores"].as_u64().unwrap();
+    let mhz_per_core = cpu["CpuShares"].as_u64().unwrap() / cpu["TotalCpuCores"].as_u64().unwrap();
 
     let config = json!({
         "command": "/bin/sh", "args": ["-c", TASK], "cpu_hard_limit": true, "pids_limit": 30, "nice": 4,
@@ -92,12 +92,12 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
                     "LogConfig": { "MaxFiles": 1, "MaxFileSizeMB": 1 } }],
             }],
         } });
-        until_within(TIMEOUT, "the job is taken", || async {
+        until_within(TIMEOUT, "the job is registered", || async {
             let taken = ask(Request::put("/v1/jobs").json(&job).unwrap()).await?;
             if taken["EvalID"].is_string() { Ok(()) } else { Err(taken.to_string()) }
         })
         .await;
-        let id = until_within(TIMEOUT, "the task has ended well", || async {
+        let id = until_within(TIMEOUT, "the task is complete", || async {
             let stubs = ask(Request::get(format!("/v1/job/{driver}/allocations"))).await?;
             assert_ne!(stubs[0]["ClientStatus"], "failed", "{}", stubs[0]["TaskStates"]);
             if stubs[0]["ClientStatus"] == "complete" { Ok(stubs[0]["ID"].clone()) } else { Err(stubs.to_string()) }
@@ -113,7 +113,7 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
         output
     };
     let output = output_of("raw_exec", &config).await;
-    let quota = (100 * 1_000_000 / of_core / 10).max(1000);
+    let quota = (100 * 1_000_000 / mhz_per_core / 10).max(1000);
     assert_eq!(output[0], format!("cpu.max {quota} 100000"));
     assert!(output[1].contains("riops=900") && output[1].contains("wbps=5000000"), "{output:?}");
     let rest = ["pids.max 30", "memory.max 33554432", "memory.swap.max 0", "nice 4, files 100 200"];

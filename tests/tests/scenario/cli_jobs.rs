@@ -46,15 +46,15 @@ async fn rolling_updates_go_as_recorded() {
     rewrite(&agent, "roll-v4-broken-revert.nomad.hcl", "\"20s\"", "\"18s\"");
     rewrite(&agent, "roll-v6-broken.nomad.hcl", "\"10s\"", "\"13s\"");
     session.play(&[1, 2, 3]).await;
-    session.reach(4, "", &[]).await;
+    session.play_until_match(4, "", &[]).await;
     session.play(&[5, 6]).await;
     let canary = deployment(&agent, "roll", 2).await;
-    session.reach(8, &canary, &[]).await;
-    session.reach(7, "", &[]).await;
-    let mut monitor = agent.follow("monitor", &["job", "run", "roll-v3-canary.nomad.hcl"]);
-    monitor.prints("To continue, run: nomadctl job promote roll").await;
+    session.play_until_match(8, &canary, &[]).await;
+    session.play_until_match(7, "", &[]).await;
+    let mut monitor = agent.spawn_ctl("monitor", &["job", "run", "roll-v3-canary.nomad.hcl"]);
+    monitor.wait_for_output("To continue, run: nomadctl job promote roll").await;
     session.play(&[11, 13]).await;
-    assert!(monitor.ends().await.success());
+    assert!(monitor.wait_for_exit().await.success());
     session.play_on(12, &canary, &[]).await;
     session.play_on(14, &canary, &[]).await;
     session.play(&[15, 18]).await;
@@ -77,10 +77,10 @@ async fn rolling_updates_go_as_recorded() {
     session.play(&[43, 44]).await;
     deployment(&agent, "race", 0).await;
     session.play(&[45]).await;
-    session.reach(49, "", STATUS).await;
+    session.play_until_match(49, "", STATUS).await;
     session.play_on(47, "", &["* race 0"]).await;
     session.play(&[50]).await;
-    session.reach(51, "", &["Status", "Description", "Future Rescheduling", "g "]).await;
+    session.play_until_match(51, "", &["Status", "Description", "Future Rescheduling", "g "]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,8 +91,8 @@ async fn periodic_and_parameterized_jobs_and_actions_go_as_recorded() {
     session.play(&[1, 14, 15, 16, 18, 19, 20, 25, 26, 27, 28, 33, 34, 75]).await;
     let child = value(&session.play_on(36, "", &[]).await, "Dispatched Job ID");
     session.play(&[37, 38, 39, 40, 41, 42, 43, 44]).await;
-    session.reach(49, "", &[]).await;
-    session.reach(50, &child, &[]).await;
+    session.play_until_match(49, "", &[]).await;
+    session.play_until_match(50, &child, &[]).await;
     session.play_on(51, &allocation(&agent, &nomadd_api::segment(&child), "complete").await, &[]).await;
 
     let once = [
@@ -116,7 +116,7 @@ async fn periodic_and_parameterized_jobs_and_actions_go_as_recorded() {
     session.play_on(78, &id, &[]).await;
     assert_eq!(agent.ctl(&["job", "action", "-job=term", "greet"]).await.ok(), "hello from action\n");
     let fields = &["Status", "Periodic", "Next Periodic Launch", "Children Job Summary", "Previously Launched Jobs"];
-    session.reach(22, "", fields).await;
+    session.play_until_match(22, "", fields).await;
     session.play(&[30, 54]).await;
     session.play_on(31, "", fields).await;
 }
@@ -127,15 +127,15 @@ async fn batch_system_and_lifecycle_jobs_go_as_recorded() {
     let agent = Agent::dev().await;
     let Some(session) = Session::open("04-batch-periodic-system", &agent) else { return };
     session.play(&[1]).await;
-    session.reach(3, "", &[]).await;
+    session.play_until_match(3, "", &[]).await;
     let id = allocation(&agent, "hello", "complete").await;
     session.play_on(4, &id, CLIENT_STATUS).await;
     session.play_on(5, &id, &[]).await;
     session.play(&[6, 7, 8]).await;
-    session.reach(9, "", &["Status", "Future Rescheduling"]).await;
-    session.reach(13, &allocation(&agent, "fails", "failed").await, CLIENT_STATUS).await;
+    session.play_until_match(9, "", &["Status", "Future Rescheduling"]).await;
+    session.play_until_match(13, &allocation(&agent, "fails", "failed").await, CLIENT_STATUS).await;
     session.play(&[56, 57, 58, 59, 60]).await;
-    session.reach(61, "", &[]).await;
+    session.play_until_match(61, "", &[]).await;
     session.play_on(63, "", &["==>"]).await;
     session.play(&[64]).await;
     let id = allocation(&agent, "life", "complete").await;
@@ -145,11 +145,11 @@ async fn batch_system_and_lifecycle_jobs_go_as_recorded() {
     session.play_on(69, &id, &["-"]).await;
     session.play_on(70, &id, &["-"]).await;
     session.play(&[71, 75]).await;
-    session.reach(72, &allocation(&agent, "delaymode", "pending").await, CLIENT_STATUS).await;
+    session.play_until_match(72, &allocation(&agent, "delaymode", "pending").await, CLIENT_STATUS).await;
     let id = allocation(&agent, "term", "running").await;
     session.play_on(77, &id, &[]).await;
     session.play(&[79]).await;
-    session.reach(80, &id, CLIENT_STATUS).await;
+    session.play_until_match(80, &id, CLIENT_STATUS).await;
     session.play_on(81, &id, &[]).await;
 }
 
@@ -199,7 +199,7 @@ async fn tasks_behave_as_recorded() {
     events(&agent, &id, &["no-such-user"]).await;
     let id = allocation(&agent, "logrot", "running").await;
     session.play_on(16, &id, CLIENT_STATUS).await;
-    session.reach(18, &id, &[]).await;
+    session.play_until_match(18, &id, &[]).await;
     let variables =
         &["MINE", "NOMAD_ALLOC_INDEX", "NOMAD_ALLOC_NAME", "NOMAD_CPU_LIMIT", "NOMAD_JOB_ID", "NOMAD_META_"];
     let expected = |line: &&str| variables.iter().any(|name| line.starts_with(name));
@@ -223,7 +223,7 @@ async fn tasks_behave_as_recorded() {
     assert!(agent.ctl(&["node", "status"]).await.ok().contains("disconnected"));
     session.play_on(29, "", &["Status = running", "* * g"]).await;
     client.restart().await;
-    session.reach(32, &id, CLIENT_STATUS).await;
+    session.play_until_match(32, &id, CLIENT_STATUS).await;
     events(&agent, &id, &["Reconnected"]).await;
 }
 
@@ -252,13 +252,13 @@ async fn plan_status_and_wait_show_what_waits_for_what() {
     let waits = "The job waits for job \"first\" to be complete";
     let plan = agent.ctl(&["job", "plan", "later"]).await.code(1).out;
     assert!(plan.contains(waits), "{plan}");
-    let mut later = agent.follow("later", &["job", "run", "-wait", "later"]);
-    later.prints(waits).await;
+    let mut later = agent.spawn_ctl("later", &["job", "run", "-wait", "later"]);
+    later.wait_for_output(waits).await;
     let rows = agent.ctl(&["job", "status", "later"]).await.rows("Task Group  Depends On");
     assert!(rows.len() == 2 && rows.iter().all(|row| row["State"] == "waiting"), "{rows:?}");
     batch("first", step("a", "", "true"));
     agent.ctl(&["job", "run", "-detach", "first"]).await.ok();
-    assert!(later.ends().await.success(), "{}", later.printed());
+    assert!(later.wait_for_exit().await.success(), "{}", later.printed());
     for task in ["a", "b"] {
         assert_eq!(agent.ctl(&["alloc", "logs", "-job", "-task", task, "later"]).await.ok(), format!("from {task}\n"));
     }

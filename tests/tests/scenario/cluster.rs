@@ -70,7 +70,7 @@ pub async fn until_members(agent: &Agent, count: usize) {
 }
 
 /// Runs `server join`, retrying on timeouts, and returns its output.
-pub async fn joined(server: &Agent, to: &Agent) -> String {
+pub async fn join_with_retry(server: &Agent, to: &Agent) -> String {
     until("it joins", || async {
         let output = server.ctl(&["server", "join", &to.serf_address()]).await;
         if output.code == 0 { Ok(output.out) } else { Err(output) }
@@ -127,7 +127,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
 
     // Every server has the root key by now, so the next leader needs no other.
     let keys = try_get(second, "/.well-known/jwks.json").await.unwrap();
-    until("the root key is handed over to those who did not make it", || async {
+    until("the root key is replicated to the other servers", || async {
         let logs: Vec<String> = cluster.servers.iter().map(Agent::log).collect();
         let got = logs.iter().filter(|log| log.contains("replicated root keys from another server")).count();
         if got >= 2 { Ok(()) } else { Err(logs) }
@@ -139,7 +139,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     let follower = &cluster.servers[(leader + 1) % 3];
     let other = SPREAD.replace("\"spread\"", "\"after\"").replace("count = 4", "count = 2");
     follower.file("after.nomad.hcl", &other);
-    until("a follower takes a write", || async {
+    until("a follower accepts a write", || async {
         let ran = follower.ctl(&["job", "run", "-detach", "after.nomad.hcl"]).await;
         if ran.code == 0 { Ok(()) } else { Err(ran.err) }
     })
@@ -149,7 +149,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     let new = cluster.leader().await;
     assert_ne!(new, leader);
     assert_eq!(try_get(second, "/.well-known/jwks.json").await.unwrap(), keys);
-    let follower = (0..3).find(|place| *place != new && *place != leader).unwrap();
+    let follower = (0..3).find(|index| *index != new && *index != leader).unwrap();
     until("the dead server shows as failed", || async {
         let members = table(&cluster.servers[follower].ctl(&["server", "members"]).await.ok(), "Name");
         let name = format!("s{}.global", leader + 1);
@@ -203,7 +203,7 @@ async fn servers_that_all_come_back_at_other_addresses_are_a_cluster_again() {
     cluster.leader().await;
     let mut now: Vec<String> = cluster.servers.iter().map(Agent::rpc_address).collect();
     now.sort();
-    until("the leader has noted where they are", || async {
+    until("the peer list has the new addresses", || async {
         let peers = try_get(&cluster.servers[0], "/v1/status/peers").await?;
         let mut peers: Vec<_> = peers.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
         peers.sort_unstable();
@@ -217,7 +217,7 @@ async fn the_client_of_a_server_without_its_log_follows_the_other_servers() {
     let client = "client {\n  enabled = true\n  network_interface = \"lo\"\n}\n\
         plugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
     let mut cluster =
-        Cluster::form_with(3, 0, &ExtraConfig { of_servers: client.to_owned(), ..ExtraConfig::default() }).await;
+        Cluster::form_with(3, 0, &ExtraConfig { server_preamble: client.to_owned(), ..ExtraConfig::default() }).await;
     let leader = cluster.leader().await;
     cluster.ready(&cluster.servers[leader], 3).await;
     cluster.servers[leader].file("spread.nomad.hcl", &SPREAD.replace("count = 4", "count = 3"));
@@ -230,30 +230,30 @@ async fn the_client_of_a_server_without_its_log_follows_the_other_servers() {
     server.kill();
     std::fs::remove_dir_all(server.path().join("data/server/raft/log")).unwrap();
     server.restart().await;
-    until("it takes no part", || async {
+    until("it refuses to participate", || async {
         if server.log().contains("its disk was lost") { Ok(()) } else { Err(server.log()) }
     })
     .await;
     let leader = &cluster.servers[leader];
     leader.ctl_with_retry(&["job", "stop", "-detach", "spread"]).await;
-    let is_over = |found: &[Value]| found.iter().all(|allocation| allocation["ClientStatus"] == "complete");
-    leader.allocations_until("spread", "all of them have ended in order", is_over).await;
+    let all_complete = |found: &[Value]| found.iter().all(|allocation| allocation["ClientStatus"] == "complete");
+    leader.allocations_until("spread", "all allocations are complete", all_complete).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     let mut cluster =
-        Cluster { servers: (1..=3).map(|at| server(&format!("s{at}"), 3, "")).collect(), clients: Vec::new() };
+        Cluster { servers: (1..=3).map(|number| server(&format!("s{number}"), 3, "")).collect(), clients: Vec::new() };
     for server in &mut cluster.servers {
         let file = server.path().join("agent.hcl");
         let text = std::fs::read_to_string(&file).unwrap();
         std::fs::write(&file, format!("leave_on_interrupt = true\n{text}")).unwrap();
         server.restart().await;
     }
-    let nobody = cluster.servers[1].ctl(&["server", "join", "127.0.0.1:1"]).await.code(1);
-    assert!(nobody.err.contains("Error joining"), "{}", nobody.err);
+    let failed_join = cluster.servers[1].ctl(&["server", "join", "127.0.0.1:1"]).await.code(1);
+    assert!(failed_join.err.contains("Error joining"), "{}", failed_join.err);
     for server in &cluster.servers[1..] {
-        assert_eq!(joined(server, &cluster.servers[0]).await.trim(), "Joined 1 servers successfully");
+        assert_eq!(join_with_retry(server, &cluster.servers[0]).await.trim(), "Joined 1 servers successfully");
     }
     cluster.leader().await;
     until_peers(&cluster.servers[2], 3).await;
@@ -270,31 +270,31 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     .await;
 
     // A server with a duplicate name is rejected with a message.
-    let mut twin = server("s1", 3, "");
-    twin.restart().await;
-    until_refused(&twin, &cluster.servers[1], "the name s1.global is taken").await;
+    let mut duplicate = server("s1", 3, "");
+    duplicate.restart().await;
+    until_refused(&duplicate, &cluster.servers[1], "the name s1.global is taken").await;
 
     // A server that leaves gracefully is removed from the voters, and shows as left.
     let code = cluster.servers[next].interrupt();
     assert_eq!(code, Some(0));
-    let there = (0..3).find(|place| *place != next).unwrap();
+    let remaining = (0..3).find(|index| *index != next).unwrap();
     cluster.leader().await;
-    until_peers(&cluster.servers[there], 2).await;
+    until_peers(&cluster.servers[remaining], 2).await;
     let left = format!("s{}.global", next + 1);
     until("it shows as left", || async {
-        let members = table(&cluster.servers[there].ctl(&["server", "members"]).await.ok(), "Name");
+        let members = table(&cluster.servers[remaining].ctl(&["server", "members"]).await.ok(), "Name");
         let is_left = members.iter().any(|row| row["Name"] == left && row["Status"] == "left");
         if is_left { Ok(()) } else { Err(members) }
     })
     .await;
-    cluster.servers[there].ctl(&["server", "force-leave", "-prune", &left]).await.ok();
-    let members = table(&cluster.servers[there].ctl(&["server", "members"]).await.ok(), "Name");
+    cluster.servers[remaining].ctl(&["server", "force-leave", "-prune", &left]).await.ok();
+    let members = table(&cluster.servers[remaining].ctl(&["server", "members"]).await.ok(), "Name");
     assert_eq!(members.len(), 2, "{members:?}");
     // It is removed from Raft only, so autopilot adds it again. Retry, since an election may make it the leader, which
     // cannot be removed.
     let (leader, other) = until("a peer is removed", || async {
         let leader = cluster.leader().await;
-        let other = (0..3).find(|place| *place != next && *place != leader).unwrap();
+        let other = (0..3).find(|index| *index != next && *index != leader).unwrap();
         let address = cluster.servers[other].rpc_address();
         let removed =
             cluster.servers[leader].ctl(&["operator", "raft", "remove-peer", "-peer-address", &address]).await;
@@ -303,13 +303,13 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     .await;
     until_peers(&cluster.servers[leader], 2).await;
     let config =
-        cluster.servers[there].ctl_with_retry(&["operator", "autopilot", "set-config", "-min-quorum", "3"]).await;
+        cluster.servers[remaining].ctl_with_retry(&["operator", "autopilot", "set-config", "-min-quorum", "3"]).await;
     assert!(config.contains("Configuration updated!"), "{config}");
-    let config = cluster.servers[there].ctl(&["operator", "autopilot", "get-config"]).await.ok();
+    let config = cluster.servers[remaining].ctl(&["operator", "autopilot", "get-config"]).await.ok();
     assert!(config.contains("MinQuorum = 3"), "{config}");
     let put =
         Request::put("/v1/operator/autopilot/configuration").json(&serde_json::json!({ "MinQuorum": 0 })).unwrap();
-    let api = cluster.servers[there].api();
+    let api = cluster.servers[remaining].api();
     assert!(until("the quorum is set", || api.call::<bool>(put.clone())).await.value);
     // Shrinking from two voters to one needs both, so the server exits only after that change.
     assert_eq!(cluster.servers[other].interrupt(), Some(0));
@@ -349,15 +349,15 @@ async fn a_client_drains_before_a_graceful_stop() {
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
     let directory = tempfile::tempdir().unwrap();
-    let made = |arguments: &'static [&'static str]| ctl("http://127.0.0.1:1", arguments, directory.path());
-    made(&["tls", "ca", "create"]).await.ok();
-    made(&["tls", "cert", "create", "-server"]).await.ok();
-    made(&["tls", "cert", "create", "-client"]).await.ok();
-    let key = made(&["operator", "gossip", "keyring", "generate"]).await.ok();
+    let offline_ctl = |arguments: &'static [&'static str]| ctl("http://127.0.0.1:1", arguments, directory.path());
+    offline_ctl(&["tls", "ca", "create"]).await.ok();
+    offline_ctl(&["tls", "cert", "create", "-server"]).await.ok();
+    offline_ctl(&["tls", "cert", "create", "-client"]).await.ok();
+    let key = offline_ctl(&["operator", "gossip", "keyring", "generate"]).await.ok();
     let more = ExtraConfig {
         server: format!("  encrypt = \"{}\"\n", key.trim()),
-        of_servers: tls(directory.path(), "server"),
-        of_clients: tls(directory.path(), "client"),
+        server_preamble: tls(directory.path(), "server"),
+        client_preamble: tls(directory.path(), "client"),
     };
     let cluster = Cluster::form_with(3, 1, &more).await;
     let first = &cluster.servers[0];
@@ -365,7 +365,7 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
     // A client without a certificate is told which setting it lacks, and its node is not registered.
     let mut outsider = client("stranger", &cluster.servers);
     outsider.restart().await;
-    until("the client says what it lacks", || async {
+    until("the client logs the missing TLS setting", || async {
         let log = outsider.log();
         if log.contains("it accepts only TLS connections: set tls { rpc = true }") { Ok(()) } else { Err(log) }
     })
@@ -382,7 +382,7 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
     for server in &cluster.servers {
         until_members(server, 3).await;
     }
-    let next = made(&["operator", "gossip", "keyring", "generate"]).await.ok();
+    let next = offline_ctl(&["operator", "gossip", "keyring", "generate"]).await.ok();
     for (operation, key) in [("install", &next), ("use", &next), ("remove", &key)] {
         // A slow server fails the operation, which can be retried.
         until(operation, || async {
@@ -404,13 +404,13 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
 async fn a_stale_answer_says_how_old_it_may_be() {
     let mut cluster = Cluster::form(3, 1).await;
     let leader = cluster.leader().await;
-    let reported =
-        async |agent: &Agent, path: &str| agent.api().bytes(Request::get(path)).await.map(|answer| answer.meta);
+    let query_meta =
+        async |agent: &Agent, path: &str| agent.api().bytes(Request::get(path)).await.map(|response| response.meta);
     for (number, server) in cluster.servers.iter().enumerate() {
-        until("the answer is as new as it says", || async {
+        until("the query metadata shows a known leader", || async {
             let leads = cluster.leader().await == number;
-            let fresh = reported(server, "/v1/jobs").await.map_err(|error| error.to_string())?;
-            let stale = reported(server, "/v1/jobs?stale").await.map_err(|error| error.to_string())?;
+            let fresh = query_meta(server, "/v1/jobs").await.map_err(|error| error.to_string())?;
+            let stale = query_meta(server, "/v1/jobs?stale").await.map_err(|error| error.to_string())?;
             let is_new = fresh.known_leader && fresh.last_contact == 0;
             let is_known = stale.known_leader && (!leads || stale.last_contact == 0);
             if is_new && is_known { Ok(()) } else { Err(format!("{fresh:?} {stale:?}")) }
@@ -423,13 +423,13 @@ async fn a_stale_answer_says_how_old_it_may_be() {
         cluster.servers[number].kill();
     }
     for agent in [&cluster.servers[last], &cluster.clients[0]] {
-        until("the answer is old and says so", || async {
-            let stale = reported(agent, "/v1/jobs?stale").await.map_err(|error| error.to_string())?;
+        until("the query metadata shows a stale response", || async {
+            let stale = query_meta(agent, "/v1/jobs?stale").await.map_err(|error| error.to_string())?;
             if !stale.known_leader && stale.last_contact >= 3000 { Ok(()) } else { Err(format!("{stale:?}")) }
         })
         .await;
     }
-    assert!(reported(&cluster.servers[last], "/v1/jobs").await.is_err(), "nobody can say what is new");
+    assert!(query_meta(&cluster.servers[last], "/v1/jobs").await.is_err(), "a consistent read fails without a leader");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -450,7 +450,7 @@ async fn servers_that_do_not_belong_together_say_so() {
         agent.restart().await;
         agent
     };
-    let tells = async |agents: [&Agent; 2], message: &str| {
+    let until_logged = async |agents: [&Agent; 2], message: &str| {
         until(message, || async {
             let logs = agents.map(Agent::log);
             if logs.iter().any(|log| log.contains(message)) { Ok(()) } else { Err(logs) }
@@ -458,15 +458,15 @@ async fn servers_that_do_not_belong_together_say_so() {
         .await;
     };
     let (two, three) = (start("two", 2).await, start("three", 3).await);
-    joined(&two, &three).await;
-    tells([&two, &three], "the cluster cannot bootstrap until both match").await;
+    join_with_retry(&two, &three).await;
+    until_logged([&two, &three], "the cluster cannot bootstrap until both match").await;
 
     let (one, other) = (start("one", 1).await, start("other", 1).await);
     for agent in [&one, &other] {
         until_peers(agent, 1).await;
     }
-    joined(&one, &other).await;
-    tells([&one, &other], "belongs to another cluster and is not added").await;
+    join_with_retry(&one, &other).await;
+    until_logged([&one, &other], "belongs to another cluster and is not added").await;
     for agent in [&one, &other] {
         until_peers(agent, 1).await;
     }
@@ -481,6 +481,6 @@ async fn servers_that_do_not_belong_together_say_so() {
         agent.restart().await;
         until_peers(agent, 1).await;
     }
-    joined(&first, &copy).await;
-    tells([&first, &copy], "has the same ID as this server").await;
+    join_with_retry(&first, &copy).await;
+    until_logged([&first, &copy], "has the same ID as this server").await;
 }

@@ -17,17 +17,17 @@ async fn a_console_hears_of_tags_and_of_jobs_that_are_gone() {
     let tag = Request::put("/v1/job/web/versions/first/tag").json(&json!({ "Version": 0 })).unwrap();
     let tagged = api.call::<Value>(tag).await.unwrap().meta.index;
     let versions = api.call::<Value>(Request::get("/v1/job/web/versions")).await.unwrap();
-    assert!(versions.meta.index >= tagged, "{} < {tagged}: who waits does not hear of it", versions.meta.index);
+    assert!(versions.meta.index >= tagged, "{} < {tagged}: a blocking query would miss the tag", versions.meta.index);
 
-    let shown = async |seen: u64| {
-        let asked = Request::get("/v1/jobs/statuses").query("filter", "ID == web").query("index", seen);
-        api.call::<Value>(asked).await.unwrap()
+    let list_statuses = async |seen: u64| {
+        let request = Request::get("/v1/jobs/statuses").query("filter", "ID == web").query("index", seen);
+        api.call::<Value>(request).await.unwrap()
     };
-    let mut answer = shown(0).await;
-    assert_eq!(answer.value[0]["Name"], "web", "{}", answer.value);
+    let mut response = list_statuses(0).await;
+    assert_eq!(response.value[0]["Name"], "web", "{}", response.value);
     let follow = async {
-        while answer.value != json!([]) {
-            answer = shown(answer.meta.index).await;
+        while response.value != json!([]) {
+            response = list_statuses(response.meta.index).await;
         }
     };
     tokio::join!(follow, async { agent.ctl(&["job", "stop", "-purge", "web"]).await.ok() });

@@ -109,9 +109,9 @@ async fn an_image_says_which_signal_ends_it_and_how_it_is_asked_for_its_health()
     let script = "trap 'echo told by the image; exit 0' USR1\ntrap 'echo told by the job; exit 0' USR2\necho up\nwhile :; do sleep 0.02; done";
     let text = jobs::with_long_kill_timeout(&docker(&jobs::service("image", 1, "", script), &image, ""));
     let job = text.replace("job \"image\"", "job \"job\"").replace("driver =", "kill_signal = \"SIGUSR2\"\ndriver =");
-    let silent = "config {\nhealthchecks {\n disable = true\n}\n";
+    let no_healthcheck = "config {\nhealthchecks {\n disable = true\n}\n";
     run(&agent, "image", &text).await;
-    run(&agent, "job", &job.replace("config {\n", silent)).await;
+    run(&agent, "job", &job.replace("config {\n", no_healthcheck)).await;
     let mut ids = Vec::new();
     for name in ["image", "job"] {
         let id = until_status(&agent, name, "running").await["ID"].as_str().unwrap().to_owned();
@@ -122,15 +122,17 @@ async fn an_image_says_which_signal_ends_it_and_how_it_is_asked_for_its_health()
         .await;
         ids.push(id);
     }
-    let reported = |text: &'static str| {
+    let until_event_text = |text: &'static str| {
         let agent = &agent;
         until(text, move || async move {
             let events = events(&agent.allocations("image").await[0]);
             if events.contains(text) { Ok(()) } else { Err(events) }
         })
     };
-    reported("Container is unhealthy: its image's HEALTHCHECK failed 2 times in a row: exit code 1: looked as image")
-        .await;
+    until_event_text(
+        "Container is unhealthy: its image's HEALTHCHECK failed 2 times in a row: exit code 1: looked as image",
+    )
+    .await;
     // The stop signal and health check survive an agent restart.
     agent.kill();
     agent.restart().await;

@@ -10,11 +10,11 @@ use super::jobs;
 pub async fn skip(agent: &Agent) -> bool {
     let nodes = agent.get("/v1/nodes").await;
     let driver = &nodes[0]["Drivers"]["docker"];
-    let cannot = driver["Detected"] != true;
-    if cannot {
+    let unavailable = driver["Detected"] != true;
+    if unavailable {
         eprintln!("SKIPPED: the driver docker is not here: {}", driver["HealthDescription"]);
     }
-    cannot
+    unavailable
 }
 
 /// A job of the docker driver instead of raw_exec; `more` goes into the task's config.
@@ -30,8 +30,8 @@ pub async fn run(agent: &Agent, name: &str, text: &str) {
 }
 
 pub async fn until_status(agent: &Agent, name: &str, status: &str) -> Value {
-    let is = |all: &[Value]| all.iter().any(|one| one["ClientStatus"] == status);
-    agent.allocations_until(name, status, is).await.remove(0)
+    let has_status = |all: &[Value]| all.iter().any(|one| one["ClientStatus"] == status);
+    agent.allocations_until(name, status, has_status).await.remove(0)
 }
 
 /// The output of a job's only allocation, once it has completed.
@@ -153,11 +153,11 @@ async fn container_start_failures_are_reported() {
     let registry = Registry::start().await;
     let image = registry.push("plain:1", "", &[]);
     let absent = format!("{}/absent:1", registry.address);
-    let nobody = format!("127.0.0.1:{}/x:1", nomadd_tests::agent::free_port());
+    let unreachable = format!("127.0.0.1:{}/x:1", nomadd_tests::agent::free_port());
     let job = |name: &str, image: &str, more: &str| docker(&jobs::batch(name, 1, "true"), image, more);
     for (name, text, expected) in [
         ("absent", job("absent", &absent, ""), "has no such image"),
-        ("nobody", job("nobody", &nobody, ""), "cannot be reached"),
+        ("nobody", job("nobody", &unreachable, ""), "cannot be reached"),
         ("user", job("user", &image, "").replace("driver =", "user = \"no-such\"\n driver ="), "the image has no user"),
         ("program", job("program", &image, "").replace("/bin/sh", "/no/such"), "/no/such"),
         (
@@ -198,8 +198,8 @@ async fn a_container_outlives_the_agent_and_goes_without_a_trace() {
     agent.kill();
     agent.restart().await;
     agent.node_ready().await;
-    let answer = agent.ctl(&["alloc", "exec", "-i=false", "-t=false", &id, "/bin/echo", "still here"]).await.ok();
-    assert_eq!(answer.trim(), "still here");
+    let response = agent.ctl(&["alloc", "exec", "-i=false", "-t=false", &id, "/bin/echo", "still here"]).await.ok();
+    assert_eq!(response.trim(), "still here");
     agent.ctl(&["job", "stop", "-detach", "lasting"]).await.ok();
     until_status(&agent, "lasting", "complete").await;
     until("its root is gone", || async {
@@ -231,13 +231,13 @@ async fn stopping_a_job_cancels_its_image_pull() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let image = format!("{}/x:1", silent.local_addr().unwrap());
     run(&agent, "waits", &docker(&jobs::service("waits", 1, "", "true"), &image, "")).await;
-    let reported = |all: &[Value]| {
+    let is_downloading = |all: &[Value]| {
         all.iter().any(|one| one["TaskStates"]["t"].is_object() && events(one).contains("Downloading image"))
     };
-    agent.allocations_until("waits", "it downloads", reported).await;
+    agent.allocations_until("waits", "it downloads", is_downloading).await;
     agent.ctl(&["job", "stop", "-detach", "waits"]).await.ok();
-    let over = |all: &[Value]| all.iter().any(|one| one["TaskStates"]["t"]["State"] == "dead");
-    agent.allocations_until("waits", "it is over", over).await;
+    let is_dead = |all: &[Value]| all.iter().any(|one| one["TaskStates"]["t"]["State"] == "dead");
+    agent.allocations_until("waits", "it is terminal", is_dead).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -258,9 +258,9 @@ async fn an_image_is_loaded_from_an_archive_that_the_job_has() {
     let job = jobs::job("load", "batch", 1, &inner, "cat /etc/motd");
     let split = job.find("task \"t\"").unwrap();
     let (before, after) = job.split_at(split);
-    let own = docker(after, "some/thing:1", "load = \"image.tar\"");
+    let main_task = docker(after, "some/thing:1", "load = \"image.tar\"");
     let fetched = before.replace("data/image.tar", "data/image.tar; mkdir -p $NOMAD_ALLOC_DIR/../t/local; cp $NOMAD_ALLOC_DIR/data/image.tar $NOMAD_ALLOC_DIR/../t/local/");
-    assert_eq!(output(&agent, "load", &format!("{fetched}{own}")).await, "loaded\n");
+    assert_eq!(output(&agent, "load", &format!("{fetched}{main_task}")).await, "loaded\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -271,11 +271,11 @@ async fn jobs_of_other_container_drivers_run_and_a_tag_is_pulled_again_on_reques
     }
     let registry = Registry::start().await;
     let image = registry.push("moving:1", "echo first > etc/motd", &[]);
-    let of = |name: &str, driver: &str, more: &str| {
+    let job_for = |name: &str, driver: &str, more: &str| {
         docker(&jobs::batch(name, 1, "cat /etc/motd"), &image, more).replace("\"docker\"", &format!("\"{driver}\""))
     };
-    assert_eq!(output(&agent, "of-podman", &of("of-podman", "podman", "")).await, "first\n");
+    assert_eq!(output(&agent, "of-podman", &job_for("of-podman", "podman", "")).await, "first\n");
     registry.push("moving:1", "echo second > etc/motd", &[]);
-    assert_eq!(output(&agent, "of-oci", &of("of-oci", "oci", "")).await, "first\n", "it is here already");
-    assert_eq!(output(&agent, "forced", &of("forced", "docker", "force_pull = true")).await, "second\n");
+    assert_eq!(output(&agent, "of-oci", &job_for("of-oci", "oci", "")).await, "first\n", "it is here already");
+    assert_eq!(output(&agent, "forced", &job_for("forced", "docker", "force_pull = true")).await, "second\n");
 }

@@ -305,12 +305,12 @@ async fn create_blocks_make_a_volume_for_each_index_which_outlives_the_job() {
     let Some((mut agent, provider)) = agent_with_volume().await else { return };
     let csi = DATA.replace("\"data\"", "\"c-${NOMAD_ALLOC_INDEX}\"") + "\ncreate {\nplugin_id = \"test\"\n}";
     let host = "type = \"host\"\nsource = \"h-${NOMAD_ALLOC_INDEX}\"\ncreate {\n}";
-    let places = [provider.0.join("volumes"), agent.path().join("data/host_volumes")];
+    let directories = [provider.0.join("volumes"), agent.path().join("data/host_volumes")];
     for round in 1..=2 {
-        for ((job, volume), place) in [("csi", csi.as_str()), ("host", host)].into_iter().zip(&places) {
+        for ((job, volume), directory) in [("csi", csi.as_str()), ("host", host)].into_iter().zip(&directories) {
             run(&agent, job, &writer(job, 2, volume)).await;
             until("each allocation has written to its own volume", || async {
-                let volumes = fs::read_dir(place).into_iter().flatten().flatten();
+                let volumes = fs::read_dir(directory).into_iter().flatten().flatten();
                 let files = volumes.filter_map(|entry| fs::read_to_string(entry.path().join("writers")).ok());
                 let lines: Vec<_> = files.map(|text| text.lines().count()).collect();
                 if lines == [round, round] { Ok(()) } else { Err((lines, agent.allocations(job).await)) }

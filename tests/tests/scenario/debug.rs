@@ -35,8 +35,8 @@ const JOB: &str = r#"job "web" {
 fn unpacked(agent: &Agent, printed: &str) -> (PathBuf, PathBuf) {
     let name = printed.lines().find_map(|line| line.strip_prefix("Created debug archive: "));
     let archive = agent.path().join(name.unwrap_or_else(|| panic!("no archive: {printed}")));
-    let done = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(agent.path()).status();
-    assert!(done.unwrap().success());
+    let status = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(agent.path()).status();
+    assert!(status.unwrap().success());
     (archive.with_extension("").with_extension(""), archive)
 }
 
@@ -123,12 +123,12 @@ async fn missing_data_is_named_and_an_interrupted_capture_is_kept() {
     // In development enable_debug is on.
     let agent = Agent::durable().await;
     // The client learns a moment later than the servers that its node is registered.
-    until("the agent is well", || nomadd_tests::cluster::try_get(&agent, "/v1/agent/health")).await;
+    until("the agent is healthy", || nomadd_tests::cluster::try_get(&agent, "/v1/agent/health")).await;
     // A directory instead of an archive; host data is omitted without enable_debug.
     let words = ["operator", "debug", "-duration=1s", "-interval=1s", "-output=out", "-node-id=none"];
     let printed = agent.ctl(&words).await.ok();
-    let made = printed.lines().find_map(|line| line.strip_prefix("Created debug directory: ")).unwrap().to_owned();
-    let index = json(&agent.path().join(made), "index.json");
+    let debug_dir = printed.lines().find_map(|line| line.strip_prefix("Created debug directory: ")).unwrap().to_owned();
+    let index = json(&agent.path().join(debug_dir), "index.json");
     let missing = index["Missing"].as_array().unwrap();
     assert_eq!(missing.len(), 1, "{index:#}");
     assert_eq!(
@@ -137,34 +137,34 @@ async fn missing_data_is_named_and_an_interrupted_capture_is_kept() {
     );
     assert!(printed.contains("1 of "), "{printed}");
 
-    let mut long = agent.follow("long", &["operator", "debug", "-duration=10m", "-interval=5m"]);
-    long.prints("Capture interval 0000").await;
-    until("the first lists are asked for", || async {
+    let mut long = agent.spawn_ctl("long", &["operator", "debug", "-duration=10m", "-interval=5m"]);
+    long.wait_for_output("Capture interval 0000").await;
+    until("the capture has started", || async {
         // After one more request the capture has started to write.
         agent.api().call::<Value>(nomadd_api::Request::get("/v1/agent/self")).await.map(drop)
     })
     .await;
     long.interrupt();
-    assert_eq!(long.ends().await.code(), Some(0));
+    assert_eq!(long.wait_for_exit().await.code(), Some(0));
     let (directory, _) = unpacked(&agent, &long.printed());
     assert_eq!(json(&directory, "index.json")["Interrupted"], true);
 
     let refused = |code: i32, words: &'static [&'static str], expected: &'static str| {
-        let asked = agent.ctl(words);
+        let output = agent.ctl(words);
         async move {
-            let asked = asked.await.code(code);
-            assert!(asked.err.contains(expected), "{}", asked.err);
+            let output = output.await.code(code);
+            assert!(output.err.contains(expected), "{}", output.err);
         }
     };
     refused(1, &["operator", "debug", "-server-id=nobody"], "unknown server \"nobody\"").await;
     refused(1, &["operator", "debug", "-duration=1s"], "interval: 30s is greater than duration 1s").await;
     refused(2, &["operator", "debug", "-duration=1s", "-interval=1s", "-output=agent.hcl"], "Error collecting data: ")
         .await;
-    let nobody = ctl("http://127.0.0.1:9", &["operator", "debug"], agent.path()).await.code(1);
+    let unreachable = ctl("http://127.0.0.1:9", &["operator", "debug"], agent.path()).await.code(1);
     assert!(
-        nobody.err.starts_with("Error querying agent: Get \"http://127.0.0.1:9/v1/agent/self\": dial tcp"),
+        unreachable.err.starts_with("Error querying agent: Get \"http://127.0.0.1:9/v1/agent/self\": dial tcp"),
         "{}",
-        nobody.err
+        unreachable.err
     );
 }
 
@@ -179,8 +179,8 @@ async fn every_agent_of_a_cluster_is_asked_from_any_of_them() {
     let (directory, _) = unpacked(&cluster.clients[0], &printed);
     let index = json(&directory, "index.json");
     for name in ["s1.global", "s2.global", "s3.global"] {
-        let own = json(&directory, &format!("server/{name}/agent-self.json"));
-        assert_eq!(own["member"]["Name"], *name, "{index:#}");
+        let agent_self = json(&directory, &format!("server/{name}/agent-self.json"));
+        assert_eq!(agent_self["member"]["Name"], *name, "{index:#}");
         let metrics = json(&directory, &format!("interval/0000/server/{name}/metrics.json"));
         assert!(!metrics["Gauges"].as_array().unwrap().is_empty());
         assert_eq!(json(&directory, &format!("interval/0000/server/{name}/tasks.json"))["Name"], *name);
@@ -199,8 +199,8 @@ async fn every_agent_of_a_cluster_is_asked_from_any_of_them() {
     let (directory, _) = unpacked(&cluster.servers[0], &printed);
     let index = json(&directory, "index.json");
     assert_eq!(json(&directory, "server/s1.global/agent-self.json")["member"]["Name"], "s1.global");
-    let about = format!("{}{}", index["Missing"], index["NotAsked"]);
-    assert!(about.contains("s3.global"), "{index:#}");
+    let skipped = format!("{}{}", index["Missing"], index["NotAsked"]);
+    assert!(skipped.contains("s3.global"), "{index:#}");
     let health = json(&directory, "interval/0000/autopilot-health.json");
     assert!(health["Servers"].is_array(), "{health}");
 

@@ -17,16 +17,16 @@ async fn allocation_fields_have_nomads_names() {
     );
     let run = agent.ctl(&["job", "run", "web.nomad.hcl"]).await.ok();
     assert!(run.contains("successful"), "{run}");
-    let one = &agent.allocations("web").await[0];
-    assert!(one["Metrics"]["AllocationTime"].as_i64().unwrap() > 0, "{one}");
-    assert_eq!((&one["SigningKeyID"], &one["TaskStates"]["t"]["Paused"]), (&"".into(), &"".into()));
+    let alloc = &agent.allocations("web").await[0];
+    assert!(alloc["Metrics"]["AllocationTime"].as_i64().unwrap() > 0, "{alloc}");
+    assert_eq!((&alloc["SigningKeyID"], &alloc["TaskStates"]["t"]["Paused"]), (&"".into(), &"".into()));
     let stub = &agent.get("/v1/jobs").await[0];
     assert!(stub.as_object().unwrap().contains_key("Multiregion"), "{stub}");
     let node = &agent.get("/v1/nodes").await[0];
     assert!(node.as_object().unwrap().contains_key("HostVolumes"), "{node}");
 
     // An ID prefix is enough for any kind of object.
-    let id = one["ID"].as_str().unwrap();
+    let id = alloc["ID"].as_str().unwrap();
     let status = agent.ctl(&["status", &id[..8]]).await.ok();
     assert!(status.contains(id) && status.contains("Task \"t\" is \"running\""), "{status}");
     let unknown = agent.ctl(&["status", "zzzz"]).await.code(1);
@@ -41,7 +41,9 @@ async fn allocation_fields_have_nomads_names() {
     // Evaluations name the deployment, and the monitor follows it.
     let stop = agent.ctl(&["job", "stop", "web"]).await.ok();
     assert!(stop.contains("Evaluation within deployment") && stop.contains("Monitoring deployment"), "{stop}");
-    agent.allocations_until("web", "it is over", |all| all.iter().all(|one| one["ClientStatus"] == "complete")).await;
+    agent
+        .allocations_until("web", "it is terminal", |all| all.iter().all(|alloc| alloc["ClientStatus"] == "complete"))
+        .await;
     let signal = agent.ctl(&["alloc", "signal", id]).await.code(1);
     assert!(signal.err.contains("* Failed to signal task: t, err: Task not running"), "{signal:?}");
 }
@@ -93,11 +95,11 @@ async fn configuration_as_nomads_users_write_it_is_understood() {
     let text = "\"region\" = \"global\"\nclient { enabled = true, options { \"driver.raw_exec.enable\" = \"1\" } }\n\
                 plugin \"raw_exec\" { config { enabled = true } }\nlimits { http_max_conns_per_client = 200 }\n";
     let agent = Agent::start(&["-dev"], text).await;
-    let own = agent.get("/v1/agent/self").await;
-    assert_eq!(own["config"]["Limits"]["HTTPMaxConnsPerClient"], 200);
-    assert_eq!(own["config"]["Client"]["Options"]["driver.raw_exec.enable"], "1");
+    let agent_self = agent.get("/v1/agent/self").await;
+    assert_eq!(agent_self["config"]["Limits"]["HTTPMaxConnsPerClient"], 200);
+    assert_eq!(agent_self["config"]["Client"]["Options"]["driver.raw_exec.enable"], "1");
     for key in ["ACL", "Autopilot", "Consuls", "Plugins", "Telemetry", "TLSConfig", "Version"] {
-        assert!(!own["config"][key].is_null(), "{key}");
+        assert!(!agent_self["config"][key].is_null(), "{key}");
     }
 }
 
@@ -135,6 +137,6 @@ async fn an_agent_whose_output_cannot_be_written_serves_and_leaves_no_task_behin
     assert!(!process::with_environment(id).is_empty());
     let pid = started.id().unwrap().to_string();
     assert!(std::process::Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
-    assert_eq!(started.wait().await.unwrap().code(), Some(1), "as a signal ends it, not a panic");
+    assert_eq!(started.wait().await.unwrap().code(), Some(1), "it exits because of the signal, not a panic");
     assert!(process::with_environment(id).is_empty(), "its tasks go with it");
 }

@@ -158,7 +158,8 @@ fn isolated_tasks_resolve_services_and_keep_other_names_while_the_agent_is_down(
         let upstream = tokio::spawn(serve_upstream(tokio::net::UdpSocket::bind((UPSTREAM, 53)).await.unwrap()));
         let on_host = run_resolving(&agent, "host", "").await;
         let on_bridge = run_resolving(&agent, "bridge", "network { mode = \"bridge\" }").await;
-        let own = run_resolving(&agent, "own", &format!("network {{\ndns {{ servers = [{UPSTREAM:?}] }}\n}}")).await;
+        let with_own_dns =
+            run_resolving(&agent, "own", &format!("network {{\ndns {{ servers = [{UPSTREAM:?}] }}\n}}")).await;
         let both_print = async |expected| {
             until_prints(&on_host, expected).await;
             until_prints(&on_bridge, expected).await;
@@ -167,7 +168,7 @@ fn isolated_tasks_resolve_services_and_keep_other_names_while_the_agent_is_down(
         both_print(without).await;
         run_web(&agent).await;
         both_print(with).await;
-        until_prints(&own, without).await;
+        until_prints(&with_own_dns, without).await;
         let resolv_conf = std::fs::read_to_string(agent.path().join("data/client/resolv.conf")).unwrap();
         assert_eq!(ask_all_at_once(&resolv_conf), [0, 0], "{resolv_conf}");
         let inside = format!("nsenter --net=$(ls {}/data/client/networks/*/namespace)", agent.path().display());

@@ -18,7 +18,7 @@ async fn register(agent: &Agent, name: &str, blocks: &str, script: &str) {
 
 async fn dispatch(agent: &Agent, path: &str, body: Value) -> Result<Value, (u16, String)> {
     match agent.api().call(Request::post(path).json(&body).unwrap()).await {
-        Ok(answer) => Ok(answer.value),
+        Ok(response) => Ok(response.value),
         Err(ApiError::Status { status, body }) => Err((status, body)),
         Err(other) => panic!("{other}"),
     }

@@ -341,9 +341,9 @@ fn the_scenario_runs_with_the_real_elasticsearch() {
         consul_template.args(["-once", "-consul-addr=127.0.0.1:8500", "-template=addresses.tpl:addresses"]);
         assert!(consul_template.current_dir(site.server.path()).status().await.unwrap().success());
         let rendered = std::fs::read_to_string(site.server.path().join("addresses")).unwrap();
-        let mut theirs: Vec<&str> = rendered.lines().collect();
-        theirs.sort_unstable();
-        assert_eq!(theirs, site.five_addresses().await);
+        let mut from_consul_template: Vec<&str> = rendered.lines().collect();
+        from_consul_template.sort_unstable();
+        assert_eq!(from_consul_template, site.five_addresses().await);
         assert!(site.kibana(&files.kibana).await.contains("7.12.1"));
 
         site.purge("elasticsearch", "kibana").await;

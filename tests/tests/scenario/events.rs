@@ -20,7 +20,7 @@ async fn next(lines: &mut nomadd_api::Lines) -> Value {
         if value["Events"].is_array() {
             return value;
         }
-        assert_eq!(value, json!({}), "only signs of life are without events");
+        assert_eq!(value, json!({}), "only heartbeats have no events");
     }
 }
 
@@ -47,13 +47,14 @@ async fn the_life_of_a_job_is_seen_in_order_and_can_be_taken_up_again() {
             }
             if event["Type"] == "PlanResult" && event["Topic"] == "Allocation" && middle == 0 {
                 middle = index;
-                assert!(event["Payload"]["Allocation"].get("Job").is_none(), "the job stands beside it");
+                assert!(event["Payload"]["Allocation"].get("Job").is_none(), "the payload omits the job");
             }
         }
     }
-    let place = |name: &str| seen.iter().position(|other| other == name).unwrap_or_else(|| panic!("{name}: {seen:?}"));
-    assert!(place("Job JobRegistered") < place("Allocation PlanResult"), "{seen:?}");
-    assert!(place("Allocation PlanResult") < place("Allocation AllocationUpdated"), "{seen:?}");
+    let position_of =
+        |name: &str| seen.iter().position(|other| other == name).unwrap_or_else(|| panic!("{name}: {seen:?}"));
+    assert!(position_of("Job JobRegistered") < position_of("Allocation PlanResult"), "{seen:?}");
+    assert!(position_of("Allocation PlanResult") < position_of("Allocation AllocationUpdated"), "{seen:?}");
 
     let path = format!("/v1/event/stream?topic=Allocation:web&index={middle}");
     let mut again = agent.api().lines(Request::get(path)).await.unwrap();
@@ -65,14 +66,14 @@ async fn the_life_of_a_job_is_seen_in_order_and_can_be_taken_up_again() {
 async fn a_follower_sees_its_namespace_and_one_of_all_sees_all() {
     let agent = Agent::dev().await;
     put(&agent, "/v1/namespace", &json!({"Name": "team"})).await;
-    let team = agent.follow("team", &["event", "stream", "-namespace=team", "-topic=Job"]);
-    let all = agent.follow("all", &["event", "stream", "-namespace=*", "-topic=Job", "-json"]);
+    let team = agent.spawn_ctl("team", &["event", "stream", "-namespace=team", "-topic=Job"]);
+    let all = agent.spawn_ctl("all", &["event", "stream", "-namespace=*", "-topic=Job", "-json"]);
     for (name, namespace) in [("one", "default"), ("two", "team")] {
         agent.file("x.nomad.hcl", &jobs::service(name, 1, "", "exec sleep 1000"));
         agent.ctl(&["job", "run", "-detach", &format!("-namespace={namespace}"), "x.nomad.hcl"]).await.ok();
     }
-    team.prints("team/two").await;
-    all.prints("\"Key\":\"two\"").await;
+    team.wait_for_output("team/two").await;
+    all.wait_for_output("\"Key\":\"two\"").await;
     assert!(!team.printed().contains("default/one"), "{}", team.printed());
     assert!(all.printed().contains("\"Key\":\"one\""), "{}", all.printed());
     let wrong = agent.api().bytes(Request::get("/v1/event/stream?topic=Job:")).await.unwrap_err().to_string();
@@ -105,13 +106,13 @@ async fn write_pools(port: u16, writer: usize, count: usize) {
     let pool = json!({"Name": format!("pool-{writer}"), "Meta": {"text": "x".repeat(4000)}}).to_string();
     let request = format!("PUT /v1/node/pools HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{pool}", pool.len());
     let mut socket = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     for _ in 0..count {
         socket.write_all(request.as_bytes()).await.unwrap();
-        answer.clear();
-        while !answer.ends_with(b"\r\n\r\n") {
-            assert!(socket.read_buf(&mut answer).await.unwrap() > 0, "the agent hung up");
+        response.clear();
+        while !response.ends_with(b"\r\n\r\n") {
+            assert!(socket.read_buf(&mut response).await.unwrap() > 0, "the agent hung up");
         }
-        assert!(answer.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&answer));
+        assert!(response.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&response));
     }
 }

@@ -13,7 +13,7 @@ async fn commands_on_a_pending_task_explain_its_state_and_logs_wait_for_it() {
         .replace("      driver =", "      lifecycle {\n        hook = \"prestart\"\n      }\n      driver =");
     agent.file("j.nomad.hcl", &jobs::job("j", "batch", 1, &init, "echo hello"));
     agent.ctl(&["job", "run", "-detach", "j.nomad.hcl"]).await.ok();
-    let mut logs = agent.follow("logs", &["alloc", "logs", "-f", "-job", "-task", "t", "j"]);
+    let mut logs = agent.spawn_ctl("logs", &["alloc", "logs", "-f", "-job", "-task", "t", "j"]);
     let is_waiting = |all: &[serde_json::Value]| all.iter().any(|one| one["TaskStates"]["init"]["State"] == "running");
     let allocations = agent.allocations_until("j", "init runs", is_waiting).await;
     let id = allocations[0]["ID"].as_str().unwrap();
@@ -30,8 +30,8 @@ async fn commands_on_a_pending_task_explain_its_state_and_logs_wait_for_it() {
     }
 
     std::fs::write(gate, "").unwrap();
-    logs.prints("hello").await;
-    assert!(logs.ends().await.success());
+    logs.wait_for_output("hello").await;
+    assert!(logs.wait_for_exit().await.success());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,7 @@
 use nomadd_tests::cluster::{server, try_get};
 use nomadd_tests::{Agent, until};
 
-use super::cluster::joined;
+use super::cluster::join_with_retry;
 
 /// Starts a server that expects two servers in `region`.
 fn server_in(region: &str, name: &str) -> Agent {
@@ -22,7 +22,7 @@ async fn wait_for_log(agent: &Agent, text: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_of_different_regions_name_the_regions_as_the_cause() {
     let (north, south) = (server_in("north", "a"), server_in("south", "b"));
-    joined(&north, &south).await;
+    join_with_retry(&north, &south).await;
     wait_for_log(&north, "servers of other regions do not count: b.south").await;
     wait_for_log(&south, "servers of other regions do not count: a.north").await;
     let error = try_get(&north, "/v1/status/leader").await.unwrap_err();

@@ -61,7 +61,7 @@ async fn the_flow_of_a_first_session_works() {
     let ports: Vec<u16> = agent.allocations("example").await.iter().map(port).collect();
     // They count as healthy as soon as they run, which is before they listen.
     until("three redis-servers answer", || async {
-        if ports.iter().filter(|port| answers(**port)).count() == 3 { Ok(()) } else { Err(ports.clone()) }
+        if ports.iter().filter(|port| accepts_connections(**port)).count() == 3 { Ok(()) } else { Err(ports.clone()) }
     })
     .await;
     agent.ctl(&["job", "stop", "example"]).await.ok();
@@ -74,7 +74,7 @@ async fn the_flow_of_a_first_session_works() {
         }
     })
     .await;
-    assert!(!ports.iter().any(|port| answers(*port)), "none runs any more");
+    assert!(!ports.iter().any(|port| accepts_connections(*port)), "none runs any more");
     agent.ctl(&["job", "stop", "-purge", "example"]).await.ok();
     let gone = agent.ctl(&["job", "status", "example"]).await.code(1);
     assert!(gone.err.contains("No job(s) with prefix or ID \"example\" found"), "{}", gone.err);
@@ -89,8 +89,8 @@ async fn inspect(agent: &Agent, id: &str) {
     let address = table(&status, "Label")[0]["Address"].clone();
     assert!(address.contains(':'), "{status}");
 
-    let mut logs = agent.follow("logs", &["alloc", "logs", "-f", id]);
-    logs.prints("Ready to accept connections").await;
+    let mut logs = agent.spawn_ctl("logs", &["alloc", "logs", "-f", id]);
+    logs.wait_for_output("Ready to accept connections").await;
     let port = address.rsplit(':').next().unwrap();
     let pong = agent.ctl(&["alloc", "exec", "-i=false", "-t=false", id, "redis-cli", "-p", port, "ping"]).await.ok();
     assert_eq!(pong.trim(), "PONG");
@@ -119,9 +119,9 @@ async fn inspect(agent: &Agent, id: &str) {
         ])
         .await
         .ok();
-    logs.prints("Client closed connection").await;
+    logs.wait_for_output("Client closed connection").await;
     logs.interrupt();
-    assert_eq!(logs.ends().await.code(), Some(0));
+    assert_eq!(logs.wait_for_exit().await.code(), Some(0));
 }
 
 /// The port that an allocation was given.
@@ -130,6 +130,6 @@ fn port(allocation: &Value) -> u16 {
     value.as_u64().and_then(|port| port.try_into().ok()).unwrap_or_else(|| panic!("no port: {allocation}"))
 }
 
-fn answers(port: u16) -> bool {
+fn accepts_connections(port: u16) -> bool {
     std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
 }

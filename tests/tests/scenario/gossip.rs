@@ -39,7 +39,7 @@ fn lines(list: &Value, fields: &[&str]) -> Vec<String> {
     lines
 }
 
-async fn lists(host: &Host, path: &str, fields: &[&str], expected: &[&str]) {
+async fn until_listed(host: &Host, path: &str, fields: &[&str], expected: &[&str]) {
     until(&format!("{path} of {} has {expected:?}", host.name()), || async {
         let found = lines(&host.get(path).await?, fields);
         if expected.iter().all(|line| found.iter().any(|found| found == line)) {
@@ -51,15 +51,15 @@ async fn lists(host: &Host, path: &str, fields: &[&str], expected: &[&str]) {
     .await;
 }
 
-async fn hosts_are(host: &Host, expected: &[&str]) {
-    lists(host, "/v1/agent/hosts", &["Name", "Role", "Status"], expected).await;
+async fn until_hosts(host: &Host, expected: &[&str]) {
+    until_listed(host, "/v1/agent/hosts", &["Name", "Role", "Status"], expected).await;
 }
 
-async fn nodes_are(server: &Host, expected: &[&str]) {
-    lists(server, "/v1/nodes", &["Name", "Status"], expected).await;
+async fn until_nodes(server: &Host, expected: &[&str]) {
+    until_listed(server, "/v1/nodes", &["Name", "Status"], expected).await;
 }
 
-async fn voters_are(server: &Host, count: usize) {
+async fn until_voters(server: &Host, count: usize) {
     until(&format!("there are {count} servers, which all vote"), || async {
         let found = server.get("/v1/operator/raft/configuration").await?;
         let servers = found["Servers"].as_array().cloned().unwrap_or_default();
@@ -73,17 +73,17 @@ async fn voters_are(server: &Host, count: usize) {
 }
 
 /// Waits until the server has found observers of this kind for the node.
-async fn is_observed(server: &Host, name: &str, by: &str) {
+async fn until_observed(server: &Host, name: &str, by: &str) {
     until(&format!("{name} is observed"), || async {
         let nodes = server.get("/v1/nodes").await?;
         let node = nodes.as_array().into_iter().flatten().find(|node| node["Name"] == name).ok_or("not registered")?;
         let id = node["ID"].as_str().unwrap_or("?");
-        let is_it = |line: &str| {
+        let is_match = |line: &str| {
             line.contains("found observers")
                 && line.contains(by)
                 && line.split(by).next().is_some_and(|head| head.contains(id))
         };
-        if server.log("agent").lines().any(is_it) { Ok(()) } else { Err("not yet".to_owned()) }
+        if server.log("agent").lines().any(is_match) { Ok(()) } else { Err("not yet".to_owned()) }
     })
     .await;
 }
@@ -101,9 +101,9 @@ async fn replace_all_servers(lab: Lab) {
     old.iter().for_each(|server| start_server(server, 3, &old, &settings));
     start_client(&first, &old[0]);
     start_client(&second, &first);
-    nodes_are(&old[0], &["c1 ready", "c2 ready"]).await;
+    until_nodes(&old[0], &["c1 ready", "c2 ready"]).await;
     let all = ["c1 client alive", "c2 client alive", "s1 server alive", "s2 server alive", "s3 server alive"];
-    hosts_are(&second, &all).await;
+    until_hosts(&second, &all).await;
     until("both clients have their credentials", || async {
         let saved = |client: &Host| std::fs::read_to_string(client.path("data/client/hosts.json")).unwrap_or_default();
         let is_complete = |text: String| text.contains("signature") && !text.contains(KEY);
@@ -116,7 +116,7 @@ async fn replace_all_servers(lab: Lab) {
         old.iter().for_each(|server| client.drop_out(&format!("ip daddr {} tcp dport 4647", server.address())));
     }
     new.iter().for_each(|server| start_server(server, 0, &old, &settings));
-    voters_are(&old[0], 6).await;
+    until_voters(&old[0], 6).await;
     for server in &old {
         let id = server.get("/v1/agent/self").await.unwrap()["member"]["Tags"]["id"].as_str().unwrap().to_owned();
         server.kill("agent");
@@ -130,18 +130,18 @@ async fn replace_all_servers(lab: Lab) {
         })
         .await;
     }
-    voters_are(&new[0], 3).await;
-    nodes_are(&second, &["c1 ready", "c2 ready"]).await;
-    hosts_are(&first, &["s1 server failed", "s4 server alive", "s5 server alive", "s6 server alive"]).await;
+    until_voters(&new[0], 3).await;
+    until_nodes(&second, &["c1 ready", "c2 ready"]).await;
+    until_hosts(&first, &["s1 server failed", "s4 server alive", "s5 server alive", "s6 server alive"]).await;
 
     // The address in its configuration is gone, and it still finds its way back after a restart.
     first.kill("agent");
     first.start("agent", "-config=/tmp/agent.hcl");
-    nodes_are(&first, &["c1 ready", "c2 ready"]).await;
+    until_nodes(&first, &["c1 ready", "c2 ready"]).await;
 
     // The list needs no server.
     new.iter().for_each(|server| server.kill("agent"));
-    hosts_are(&second, &["c1 client alive", "c2 client alive"]).await;
+    until_hosts(&second, &["c1 client alive", "c2 client alive"]).await;
     let members = second.ctl(&["members"]).await;
     assert!(members.code == 0 && members.out.contains(&format!("{}:4649", first.address())), "{members:?}");
 }
@@ -152,31 +152,31 @@ fn witnesses_find_a_vanished_host_that_the_servers_cannot_reach() {
 }
 
 async fn witnesses(lab: Lab) {
-    let [server, witness, no_http, walled, behind_nat] =
+    let [server, witness, no_http, firewalled, behind_nat] =
         ["s1", "witness", "no-http", "walled", "nat"].map(|name| lab.host(name));
     let from_server = format!("ip saddr {}", server.address());
     no_http.drop_in("tcp dport 4646");
     no_http.drop_in("meta l4proto udp");
-    walled.drop_in(&format!("{from_server} tcp dport {{ 4646, 4649 }}"));
-    walled.drop_in(&format!("{from_server} meta l4proto udp"));
+    firewalled.drop_in(&format!("{from_server} tcp dport {{ 4646, 4649 }}"));
+    firewalled.drop_in(&format!("{from_server} meta l4proto udp"));
     behind_nat.drop_in("tcp dport { 4646, 4649 }");
     behind_nat.drop_in("meta l4proto udp");
     start(&server, &server_text("s1", 1, LONG_GRACE, ""));
     start_client(&witness, &server);
-    nodes_are(&server, &["witness ready"]).await;
-    [&no_http, &walled, &behind_nat].into_iter().for_each(|client| start_client(client, &server));
-    is_observed(&server, "no-http", "ThisServer").await;
-    is_observed(&server, "walled", "Nodes").await;
-    hosts_are(&witness, &["nat client alive", "no-http client alive", "walled client alive"]).await;
+    until_nodes(&server, &["witness ready"]).await;
+    [&no_http, &firewalled, &behind_nat].into_iter().for_each(|client| start_client(client, &server));
+    until_observed(&server, "no-http", "ThisServer").await;
+    until_observed(&server, "walled", "Nodes").await;
+    until_hosts(&witness, &["nat client alive", "no-http client alive", "walled client alive"]).await;
 
     // A paused agent's host still responds to its witnesses, and no witness can reach the host behind NAT.
-    walled.signal("agent", "STOP");
+    firewalled.signal("agent", "STOP");
     lab.link(&behind_nat, false);
     tokio::time::sleep(Duration::from_secs(1)).await;
     lab.link(&no_http, false);
-    nodes_are(&server, &["no-http down", "nat ready", "walled ready", "witness ready"]).await;
-    lab.link(&walled, false);
-    nodes_are(&server, &["walled down", "nat ready", "witness ready"]).await;
+    until_nodes(&server, &["no-http down", "nat ready", "walled ready", "witness ready"]).await;
+    lab.link(&firewalled, false);
+    until_nodes(&server, &["walled down", "nat ready", "witness ready"]).await;
 }
 
 #[test]
@@ -194,12 +194,12 @@ async fn lossy(lab: Lab) {
         start_client(client, &server);
     }
     for client in &clients {
-        is_observed(&server, client.name(), "ThisServer").await;
+        until_observed(&server, client.name(), "ThisServer").await;
     }
     for dropped in ["numgen random mod 10 0", "meta l4proto udp"] {
         clients.iter().for_each(|client| [Host::drop_in, Host::drop_out].iter().for_each(|drop| drop(client, dropped)));
         tokio::time::sleep(Duration::from_secs(15)).await;
-        nodes_are(&server, &["c1 ready", "c2 ready", "c3 ready", "c4 ready"]).await;
+        until_nodes(&server, &["c1 ready", "c2 ready", "c3 ready", "c4 ready"]).await;
         assert!(!server.log("agent").contains("node missed its heartbeats"), "with {dropped}: {}", server.log("agent"));
     }
 }
@@ -213,7 +213,7 @@ async fn rotation(lab: Lab) {
     let [server, first, second] = ["s1", "c1", "c2"].map(|name| lab.host(name));
     start(&server, &server_text("s1", 1, &format!("  encrypt = \"{KEY}\"\n"), ""));
     start_client(&first, &server);
-    nodes_are(&server, &["c1 ready"]).await;
+    until_nodes(&server, &["c1 ready"]).await;
     for (change, key) in [("install", NEXT_KEY), ("use", NEXT_KEY), ("remove", KEY)] {
         let changed = server.ctl(&["operator", "gossip", "keyring", change, key]).await;
         assert_eq!(changed.code, 0, "{changed:?}");
@@ -221,9 +221,9 @@ async fn rotation(lab: Lab) {
     // The second client cannot gossip with the server, so only the first one can bring it into the pool.
     second.drop_in(&format!("ip saddr {} meta l4proto udp", server.address()));
     start_client(&second, &server);
-    nodes_are(&server, &["c2 ready"]).await;
+    until_nodes(&server, &["c2 ready"]).await;
     first.drop_out("tcp dport 4647");
-    hosts_are(&first, &["c2 client alive"]).await;
+    until_hosts(&first, &["c2 client alive"]).await;
 }
 
 #[tokio::test]

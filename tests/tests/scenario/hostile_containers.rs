@@ -24,7 +24,7 @@ fn leftovers(agent: &Agent, allocation: &str) -> String {
     left.join("\n")
 }
 
-async fn clean(agent: &Agent, allocation: &Value) {
+async fn until_clean(agent: &Agent, allocation: &Value) {
     let id = allocation["ID"].as_str().unwrap();
     until("nothing of it is left on the host", || async {
         let left = leftovers(agent, id);
@@ -44,7 +44,7 @@ async fn tasks_that_fork_without_end_take_too_much_memory_or_do_not_obey_end_wit
     let image = registry.push("rude:1", "", &[]);
     let bomb = "bomb() { bomb | bomb & }\nbomb\nwhile :; do sleep 0.1; done";
     let memory = "x=0123456789abcdef; while :; do x=$x$x; done";
-    let deaf = "trap '' TERM; (trap '' TERM; while :; do sleep 0.1; done) & while :; do sleep 0.1; done";
+    let ignores_term = "trap '' TERM; (trap '' TERM; while :; do sleep 0.1; done) & while :; do sleep 0.1; done";
     let text = |name: &str, script: &str, more: &str| {
         let job = docker(&jobs::job(name, "service", 1, jobs::ONCE, script), &image, more);
         job.replace("kill_timeout = \"2s\"", "kill_timeout = \"300ms\"")
@@ -52,12 +52,12 @@ async fn tasks_that_fork_without_end_take_too_much_memory_or_do_not_obey_end_wit
     run(&agent, "memory", &text("memory", memory, "")).await;
     let failed = until_status(&agent, "memory", "failed").await;
     assert!(events(&failed).contains("OOM Killed"), "{}", events(&failed));
-    clean(&agent, &failed).await;
+    until_clean(&agent, &failed).await;
     for (name, script, more) in [
         ("limited", bomb, "pids_limit = 40"),
         ("bomb", bomb, ""),
-        ("deaf", deaf, ""),
-        ("deaf-init", deaf, "init = true"),
+        ("deaf", ignores_term, ""),
+        ("deaf-init", ignores_term, "init = true"),
     ] {
         run(&agent, name, &text(name, script, more)).await;
         // A fork bomb may starve its own shell of processes, which can end it at any time.
@@ -68,17 +68,17 @@ async fn tasks_that_fork_without_end_take_too_much_memory_or_do_not_obey_end_wit
         if more.starts_with("pids_limit") {
             let is_reported =
                 |all: &[Value]| all.iter().any(|one| events(one).contains("limit of processes and threads"));
-            agent.allocations_until(name, "its events tell of too many processes", is_reported).await;
+            agent.allocations_until(name, "an event reports the PID limit", is_reported).await;
         }
         agent.ctl(&["job", "stop", "-detach", name]).await.ok();
-        let over = |all: &[Value]| all.iter().all(|one| one["TaskStates"]["t"]["State"] == "dead");
-        let ended = agent.allocations_until(name, "it is over", over).await.remove(0);
+        let is_dead = |all: &[Value]| all.iter().all(|one| one["TaskStates"]["t"]["State"] == "dead");
+        let ended = agent.allocations_until(name, "it is terminal", is_dead).await.remove(0);
         assert!(
             events(&ended).contains("Terminated") && (script == bomb || events(&ended).contains("Killed")),
             "{name}: {}",
             events(&ended)
         );
-        clean(&agent, &ended).await;
+        until_clean(&agent, &ended).await;
     }
 }
 
@@ -93,9 +93,9 @@ async fn a_digest_mismatch_is_reported_and_leaves_nothing() {
     let another = "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
     let absent = format!("{}@{another}", good.strip_suffix(":1").unwrap());
     let cut = registry.push("cut:1", "echo cut > etc/motd", &[]);
-    registry.damage("cut", |layer| layer.truncate(layer.len() / 2));
+    registry.corrupt_layer("cut", |layer| layer.truncate(layer.len() / 2));
     let changed = registry.push("changed:1", "echo changed > etc/motd", &[]);
-    registry.damage("changed", |layer| {
+    registry.corrupt_layer("changed", |layer| {
         let middle = layer.len() / 2;
         layer[middle] ^= 1;
     });
@@ -109,7 +109,7 @@ async fn a_digest_mismatch_is_reported_and_leaves_nothing() {
         let reported = events(&failed);
         println!("{reported}");
         assert!(reported.contains(expected), "{name}: {reported}");
-        clean(&agent, &failed).await;
+        until_clean(&agent, &failed).await;
     }
     // The image store still works for other jobs.
     run(&agent, "good", &docker(&jobs::batch("good", 1, "true"), &good, "")).await;
@@ -133,7 +133,7 @@ async fn of_two_jobs_with_the_same_port_one_is_blocked_with_the_reason() {
             until_status(&agent, name, "running").await;
         }
     }
-    until("it is told what the second one waits for", || async {
+    until("the second job's port collision is reported", || async {
         let why = agent.ctl(&["job", "why", "second"]).await;
         let status = agent.ctl(&["job", "status", "second"]).await;
         let reported = why.out.contains(&port.to_string()) && status.out.contains("reserved port collision");

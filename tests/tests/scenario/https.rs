@@ -6,7 +6,7 @@ use nomadd_tests::{Agent, until};
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_with_https_is_asked_with_certificates() {
     let directory = tempfile::tempdir().unwrap();
-    let at = |name: &str| directory.path().join(name).display().to_string();
+    let path_of = |name: &str| directory.path().join(name).display().to_string();
     for words in
         [&["tls", "ca", "create"][..], &["tls", "cert", "create", "-server"], &["tls", "cert", "create", "-cli"]]
     {
@@ -14,33 +14,34 @@ async fn an_agent_with_https_is_asked_with_certificates() {
     }
     let configuration = format!(
         "enable_debug = true\ntls {{\n  http = true\n  verify_https_client = true\n  ca_file = \"{}\"\n  cert_file = \"{}\"\n  key_file = \"{}\"\n}}\n",
-        at("nomad-agent-ca.pem"),
-        at("global-server-nomad.pem"),
-        at("global-server-nomad-key.pem"),
+        path_of("nomad-agent-ca.pem"),
+        path_of("global-server-nomad.pem"),
+        path_of("global-server-nomad-key.pem"),
     );
     let mut agent = Agent::prepare(&["-dev"], &configuration);
     agent.spawn();
     let address = agent.address().replace("http://", "https://");
-    let (ca, cert, key) = (at("nomad-agent-ca.pem"), at("global-cli-nomad.pem"), at("global-cli-nomad-key.pem"));
+    let (ca, cert, key) =
+        (path_of("nomad-agent-ca.pem"), path_of("global-cli-nomad.pem"), path_of("global-cli-nomad-key.pem"));
     let ask = async |address: &str, words: &[&str], flags: &[&str]| -> Finished {
         let words: Vec<&str> = words.iter().chain(flags).copied().collect();
         ctl(address, &words, agent.path()).await
     };
     let all = ["-ca-cert", &ca, "-client-cert", &cert, "-client-key", &key];
     until("the agent answers over HTTPS", || async {
-        let asked = ask(&address, &["node", "status", "-t", "{{range .}}{{.Status}}{{end}}"], &all).await;
-        if asked.code == 0 && asked.out.contains("ready") { Ok(()) } else { Err((asked, agent.log())) }
+        let output = ask(&address, &["node", "status", "-t", "{{range .}}{{.Status}}{{end}}"], &all).await;
+        if output.code == 0 && output.out.contains("ready") { Ok(()) } else { Err((output, agent.log())) }
     })
     .await;
     let members = ask(&address, &["server", "members"], &all).await.ok();
     assert!(members.contains("alive"), "{members}");
 
-    let reported = async |address: &str, flags: &[&str], expected: &str| {
-        let asked = ask(address, &["server", "members"], flags).await.code(1);
-        assert!(asked.err.starts_with(&format!("Error querying servers: {expected}")), "{}", asked.err);
+    let expect_error = async |address: &str, flags: &[&str], expected: &str| {
+        let output = ask(address, &["server", "members"], flags).await.code(1);
+        assert!(output.err.starts_with(&format!("Error querying servers: {expected}")), "{}", output.err);
     };
     let request = format!("Get \"{address}/v1/agent/members\": ");
-    reported(
+    expect_error(
         &address,
         &[],
         &format!(
@@ -51,27 +52,27 @@ async fn an_agent_with_https_is_asked_with_certificates() {
     let wanted = format!(
         "{request}remote error: tls: certificate required; the agent requires a client certificate from its CA"
     );
-    reported(&address, &["-ca-cert", &ca], &wanted).await;
-    reported(&address, &["-tls-skip-verify"], &wanted).await;
-    reported(
+    expect_error(&address, &["-ca-cert", &ca], &wanted).await;
+    expect_error(&address, &["-tls-skip-verify"], &wanted).await;
+    expect_error(
         &address,
         &["-ca-cert", &ca, "-client-cert", &cert, "-client-key", &key, "-tls-server-name", "server.west.nomad"],
         &format!("{request}tls: failed to verify certificate: x509: certificate is valid for "),
     )
     .await;
-    reported(
+    expect_error(
         &agent.address(),
         &[],
         "Client sent an HTTP request to an HTTPS server.; use https:// in -address or NOMAD_ADDR",
     )
     .await;
     let plain = Agent::start(&["-dev"], "").await;
-    let spoken = plain.address().replace("http://", "https://");
-    let asked = ask(&spoken, &["server", "members"], &all).await.code(1);
+    let https_address = plain.address().replace("http://", "https://");
+    let output = ask(&https_address, &["server", "members"], &all).await.code(1);
     assert!(
-        asked.err.contains("the agent does not use TLS at this address: use http:// in -address or NOMAD_ADDR"),
+        output.err.contains("the agent does not use TLS at this address: use http:// in -address or NOMAD_ADDR"),
         "{}",
-        asked.err
+        output.err
     );
 
     // Streams and WebSockets use TLS too.
@@ -83,15 +84,15 @@ async fn an_agent_with_https_is_asked_with_certificates() {
     let mut words = vec!["alloc", "exec"];
     words.extend(all);
     words.extend(["-job", "hello", "/bin/sh", "-c", "echo inside; exit 3"]);
-    let ran = ctl(&address, &words, agent.path()).await.code(3);
-    assert_eq!(ran.out, "inside\n");
+    let exec_output = ctl(&address, &words, agent.path()).await.code(3);
+    assert_eq!(exec_output.out, "inside\n");
     let captured = ask(&address, &["operator", "debug", "-duration=1s", "-interval=1s"], &all).await.ok();
     assert!(captured.contains("Created debug archive: "), "{captured}");
 
     let mut words = vec!["event", "stream", "-index=1", "-address", &address];
     words.extend(all);
-    let mut events = agent.follow("events", &words);
-    events.prints("hello").await;
+    let mut events = agent.spawn_ctl("events", &words);
+    events.wait_for_output("hello").await;
 
     // A reload switches to certificates of another CA; if the files are missing, the old ones stay in use.
     for file in
@@ -100,7 +101,7 @@ async fn an_agent_with_https_is_asked_with_certificates() {
         std::fs::remove_file(directory.path().join(file)).unwrap();
     }
     agent.reload();
-    until("the agent says that it keeps the old ones", || async {
+    until("the agent logs that it keeps the old certificates", || async {
         let log = agent.log();
         if log.contains("cannot reload the certificates; keeping the old ones") { Ok(()) } else { Err(log) }
     })
@@ -110,11 +111,11 @@ async fn an_agent_with_https_is_asked_with_certificates() {
         ctl("http://127.0.0.1:9", words, directory.path()).await.ok();
     }
     agent.reload();
-    until("the agent shows the new ones", || async {
-        let asked = ask(&address, &["server", "members"], &["-ca-cert", &ca]).await;
-        if asked.err.contains("certificate required") { Ok(()) } else { Err(asked) }
+    until("the agent presents the new certificates", || async {
+        let output = ask(&address, &["server", "members"], &["-ca-cert", &ca]).await;
+        if output.err.contains("certificate required") { Ok(()) } else { Err(output) }
     })
     .await;
     // Connections with a certificate of the first CA are closed.
-    assert_eq!(events.ends().await.code(), Some(1));
+    assert_eq!(events.wait_for_exit().await.code(), Some(1));
 }

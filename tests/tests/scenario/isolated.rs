@@ -9,11 +9,11 @@ use super::jobs;
 pub async fn skip(agent: &Agent) -> bool {
     let nodes = agent.get("/v1/nodes").await;
     let driver = &nodes[0]["Drivers"]["exec"];
-    let cannot = driver["Detected"] != true;
-    if cannot {
+    let unavailable = driver["Detected"] != true;
+    if unavailable {
         eprintln!("SKIPPED: the driver exec is not here: {}", driver["HealthDescription"]);
     }
-    cannot
+    unavailable
 }
 
 /// A job of the exec driver instead of raw_exec; `more` goes into the task's config.
@@ -79,8 +79,9 @@ async fn each_task_may_have_its_own_user_and_cannot_gain_privileges() {
         users.push(user.parse::<u32>().unwrap());
     }
     assert!(users[0] != users[1] && users.iter().all(|user| (61_184..=65_519).contains(user)), "{users:?}");
-    let held = |user: &u32| std::path::Path::new(&format!("/run/systemd/dynamic-uid/{user}")).exists();
-    until("the ids are free again", || async { if users.iter().any(held) { Err(&users) } else { Ok(()) } }).await;
+    let is_reserved = |user: &u32| std::path::Path::new(&format!("/run/systemd/dynamic-uid/{user}")).exists();
+    until("the ids are free again", || async { if users.iter().any(is_reserved) { Err(&users) } else { Ok(()) } })
+        .await;
 
     // Invalid settings are reported at registration.
     for (more, expected) in [
@@ -154,7 +155,7 @@ async fn isolated_tasks_outlive_a_killed_agent_and_everything_works_on_them() {
     agent.ctl(&["job", "run", "stays.nomad.hcl"]).await.ok();
     let id = agent.allocations("stays").await[0]["ID"].as_str().unwrap().to_owned();
     let directory = agent.path().join("data/alloc").join(&id).join("t/local");
-    until("it has told its process id", || async {
+    until("the task has written its PID", || async {
         match std::fs::read_to_string(directory.join("pid")) {
             Ok(text) if text.trim() == "1" => Ok(()),
             other => Err(format!("{other:?}")),
@@ -166,9 +167,9 @@ async fn isolated_tasks_outlive_a_killed_agent_and_everything_works_on_them() {
     agent.restart().await;
     agent.node_ready().await;
     let inside = |script: &'static str| ["alloc", "exec", "-i=false", "-t=false", &id, "/bin/sh", "-c", script];
-    until("it is taken back", || async {
-        let ran = agent.ctl(&inside("id -un; ls -d /root 2>/dev/null; cat /local/pid; echo $NOMAD_TASK_DIR")).await;
-        if ran.code == 0 && ran.out == "nobody\n1\n/local\n" { Ok(()) } else { Err(ran) }
+    until("the task is adopted", || async {
+        let result = agent.ctl(&inside("id -un; ls -d /root 2>/dev/null; cat /local/pid; echo $NOMAD_TASK_DIR")).await;
+        if result.code == 0 && result.out == "nobody\n1\n/local\n" { Ok(()) } else { Err(result) }
     })
     .await;
     agent.ctl(&inside("exit 9")).await.code(9);
@@ -254,12 +255,12 @@ async fn nginx_serves_from_a_root_of_its_own() {
     let port = &all[0]["AllocatedResources"]["Shared"]["Ports"][0]["Value"];
     until("it answers", || async {
         let url = format!("http://127.0.0.1:{port}/");
-        let asked = std::process::Command::new("curl").args(["-sSf", &url]).output().unwrap();
-        let body = String::from_utf8_lossy(&asked.stdout).into_owned();
+        let curl_output = std::process::Command::new("curl").args(["-sSf", &url]).output().unwrap();
+        let body = String::from_utf8_lossy(&curl_output.stdout).into_owned();
         if body == "served\n" {
             Ok(())
         } else {
-            Err((body, asked.stderr, agent.ctl(&["alloc", "logs", "-stderr", "-job", "web"]).await))
+            Err((body, curl_output.stderr, agent.ctl(&["alloc", "logs", "-stderr", "-job", "web"]).await))
         }
     })
     .await;

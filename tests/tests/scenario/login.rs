@@ -22,7 +22,7 @@ const OIDC_PROVIDER: &str = "oidc-provider@9.16.1";
 
 async fn send(agent: &Agent, token: &str, request: Request) -> Result<Value, (u16, String)> {
     match agent.api().call(request.header("X-Nomad-Token", token)).await {
-        Ok(answer) => Ok(answer.value),
+        Ok(response) => Ok(response.value),
         Err(ApiError::Status { status, body }) => Err((status, body)),
         Err(other) => Err((0, other.to_string())),
     }

@@ -31,10 +31,10 @@ async fn skip(agent: &Agent) -> bool {
 async fn a_machine_runs_its_image_answers_on_its_ports_and_is_asked_to_power_down() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("guest.img"), image()).unwrap();
-    let place = directory.path().display();
+    let image_dir = directory.path().display();
     let agent = Agent::start(
         &["-dev"],
-        &format!("plugin \"qemu\" {{\n  config {{\n    image_paths = [\"{place}\"]\n  }}\n}}\n"),
+        &format!("plugin \"qemu\" {{\n  config {{\n    image_paths = [\"{image_dir}\"]\n  }}\n}}\n"),
     )
     .await;
     agent.node_ready().await;
@@ -70,7 +70,7 @@ async fn a_machine_runs_its_image_answers_on_its_ports_and_is_asked_to_power_dow
         .await;
         let port = &all[0]["AllocatedResources"]["Shared"]["Ports"][0]["Value"];
         let address = format!("127.0.0.1:{port}");
-        until("the host's port leads into the machine", || async {
+        until("the host port is forwarded to the guest", || async {
             tokio::net::TcpStream::connect(&address).await.map(drop).map_err(|error| error.to_string())
         })
         .await;
@@ -114,11 +114,11 @@ done
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_has_volumes_and_its_agent_shuts_it_down() {
     let directory = tempfile::tempdir().unwrap();
-    let place = directory.path().display();
+    let image_dir = directory.path().display();
     std::fs::write(directory.path().join("guest.img"), image()).unwrap();
     let text = format!(
-        "client {{\n  host_volume \"data\" {{\n    path = \"{place}\"\n  }}\n}}\nplugin \"qemu\" {{\n  config {{\n    \
-         image_paths = [\"{place}\"]\n  }}\n}}\n"
+        "client {{\n  host_volume \"data\" {{\n    path = \"{image_dir}\"\n  }}\n}}\nplugin \"qemu\" {{\n  config {{\n    \
+         image_paths = [\"{image_dir}\"]\n  }}\n}}\n"
     );
     let agent = Agent::start(&["-dev"], &text).await;
     agent.node_ready().await;

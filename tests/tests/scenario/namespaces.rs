@@ -64,7 +64,7 @@ async fn a_namespace_is_applied_used_and_deleted_when_it_is_empty() {
     assert!(busy.contains("* namespace \"team-a\" has non-terminal jobs in regions: [global]"), "{busy}");
     assert!(busy.contains("* namespace \"team-a\" has non-terminal allocations in regions: [global]"), "{busy}");
     agent.ctl(&["job", "stop", "-namespace=team-a", "-purge", "svc"]).await.ok();
-    nomadd_tests::wait::until("the namespace can go", || async {
+    nomadd_tests::wait::until("the namespace can be deleted", || async {
         let gone = agent.ctl(&["namespace", "delete", "team-a"]).await;
         if gone.code == 0 { Ok(()) } else { Err(gone.err) }
     })

@@ -10,7 +10,7 @@ use super::jobs;
 const SLEEP: &str = "exec sleep 3600";
 const MIGRATE: &str = "migrate {\n  max_parallel = 1\n  min_healthy_time = \"0s\"\n}\n";
 
-async fn own(agent: &Agent) -> Value {
+async fn local_node(agent: &Agent) -> Value {
     let id = agent.get("/v1/nodes").await[0]["ID"].as_str().unwrap().to_owned();
     agent.get(&format!("/v1/node/{id}")).await
 }
@@ -24,12 +24,12 @@ async fn a_drain_moves_what_may_move_and_takes_the_rest_at_its_deadline() {
     let agent = Agent::dev().await;
     agent.file("web.nomad.hcl", &jobs::service("web", 2, MIGRATE, SLEEP));
     agent.ctl(&["job", "run", "web.nomad.hcl"]).await.ok();
-    let node = own(&agent).await["ID"].as_str().unwrap().to_owned();
+    let node = local_node(&agent).await["ID"].as_str().unwrap().to_owned();
 
     let mut monitor =
-        agent.follow("drain", &["node", "drain", "-enable", "-deadline=1h", "-m", "new kernel", "-self", "-yes"]);
-    monitor.prints("Ctrl-C to stop monitoring: will not cancel the node drain").await;
-    monitor.prints(&format!("Node {node:?} drain strategy set")).await;
+        agent.spawn_ctl("drain", &["node", "drain", "-enable", "-deadline=1h", "-m", "new kernel", "-self", "-yes"]);
+    monitor.wait_for_output("Ctrl-C to stop monitoring: will not cancel the node drain").await;
+    monitor.wait_for_output(&format!("Node {node:?} drain strategy set")).await;
     let status = agent.ctl(&["node", "status", &node]).await.ok();
     assert!(value(&status, "Drain").starts_with("true; "), "{status}");
     assert_eq!(value(&status, "Eligibility"), "ineligible");
@@ -44,7 +44,7 @@ async fn a_drain_moves_what_may_move_and_takes_the_rest_at_its_deadline() {
     // The state before the deadline has been checked, so bring the deadline forward.
     let sooner = ["node", "drain", "-enable", "-deadline=1ms", "-m", "new kernel", "-self", "-yes", "-detach"];
     agent.ctl(&sooner).await.ok();
-    assert!(monitor.ends().await.success());
+    assert!(monitor.wait_for_exit().await.success());
     let reported = monitor.printed();
     for part in [
         "marked for migration",
@@ -57,7 +57,7 @@ async fn a_drain_moves_what_may_move_and_takes_the_rest_at_its_deadline() {
     }
     agent.allocations_until("web", "both have left", |all| running(all) == 0).await;
 
-    let drained = own(&agent).await;
+    let drained = local_node(&agent).await;
     assert_eq!((&drained["Drain"], &drained["SchedulingEligibility"]), (&false.into(), &"ineligible".into()));
     assert_eq!(
         (&drained["LastDrain"]["Status"], &drained["LastDrain"]["Meta"]["message"]),
@@ -86,16 +86,16 @@ async fn a_drain_waits_for_batch_jobs_leaves_system_jobs_and_can_be_cancelled() 
     for job in ["sums", "agent"] {
         agent.allocations_until(job, "it runs", |all| running(all) == 1).await;
     }
-    let node = own(&agent).await["ID"].as_str().unwrap().to_owned();
+    let node = local_node(&agent).await["ID"].as_str().unwrap().to_owned();
     let set = agent.ctl(&["node", "drain", "-enable", "-no-deadline", "-ignore-system", "-detach", &node]).await.ok();
-    assert_eq!(set.trim_end(), format!("Node {node:?} drain strategy set"), "a whole id needs no question");
+    assert_eq!(set.trim_end(), format!("Node {node:?} drain strategy set"), "a full ID needs no confirmation");
     let status = agent.ctl(&["node", "status", "-self"]).await.ok();
     assert_eq!(value(&status, "Drain"), "true; no deadline; ignoring system jobs");
     let refused = agent.ctl(&["node", "eligibility", "-enable", "-self"]).await.code(1);
     assert!(refused.err.contains("while it is draining"), "{}", refused.err);
     assert_eq!(running(&agent.allocations("sums").await), 1, "a batch job may end by itself");
     agent.ctl(&["node", "drain", "-disable", "-keep-ineligible", "-yes", "-m", "not today", "-self"]).await.ok();
-    let kept = own(&agent).await;
+    let kept = local_node(&agent).await;
     assert_eq!(
         (&kept["LastDrain"]["Status"], &kept["SchedulingEligibility"]),
         (&"canceled".into(), &"ineligible".into())
@@ -105,7 +105,7 @@ async fn a_drain_waits_for_batch_jobs_leaves_system_jobs_and_can_be_cancelled() 
     assert_eq!(none.err.trim_end(), "No drain strategy set");
 
     agent.ctl(&["node", "drain", "-enable", "-force", "-ignore-system", "-yes", "-self"]).await.ok();
-    agent.allocations_until("sums", "the batch job is made to go", |all| running(all) == 0).await;
+    agent.allocations_until("sums", "the batch job is stopped", |all| running(all) == 0).await;
     assert_eq!(running(&agent.allocations("agent").await), 1, "the system job stays");
     let question = agent.ctl(&["node", "drain", "-enable", &node[..8]]).await.code(1);
     assert!(question.out.starts_with(&format!("Are you sure you want to enable drain mode for node {node:?}? [y/N]")));
@@ -126,7 +126,7 @@ async fn metadata_set_at_run_time_counts_for_constraints_and_outlasts_the_agent(
     agent.kill();
     agent.restart().await;
     agent.node_ready().await;
-    let node = own(&agent).await;
+    let node = local_node(&agent).await;
     assert_eq!((&node["Meta"]["tier"], &node["Meta"]["rack"]), (&"gold".into(), &"r9".into()));
     agent.ctl(&["node", "meta", "apply", "-unset", "rack"]).await.ok();
     let read: Value = serde_json::from_str(&agent.ctl(&["node", "meta", "read", "-json"]).await.ok()).unwrap();

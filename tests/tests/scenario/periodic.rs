@@ -21,8 +21,8 @@ async fn children(agent: &Agent, parent: &str, count: usize) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cron_example_is_forced_once_and_its_child_is_collected() {
     let agent = Agent::dev().await;
-    let ran = agent.ctl(&["job", "run", EXAMPLE]).await.ok();
-    assert!(ran.contains("next launch time"), "{ran}");
+    let output = agent.ctl(&["job", "run", EXAMPLE]).await.ok();
+    assert!(output.contains("next launch time"), "{output}");
     assert_eq!(agent.get("/v1/job/disk-report/evaluations").await, serde_json::json!([]));
     agent.ctl(&["job", "periodic", "force", "disk-report"]).await.ok();
     let child = children(&agent, "disk-report", 1).await.remove(0);

@@ -23,7 +23,7 @@ async fn a_placement_that_fails_is_explained() {
     assert!(status.contains("Placement Failure") && status.contains("1 nodes excluded by filter"), "{status}");
 
     let why = agent.ctl(&["job", "why", "never"]).await.ok();
-    assert!(why.contains("windows") && why.contains("linux"), "names what is asked and what there is:\n{why}");
+    assert!(why.contains("windows") && why.contains("linux"), "names the required and the actual value:\n{why}");
 
     let big = jobs::job("big", "batch", 1, "", "exit 0").replace("memory = 16", "memory = 9000000");
     agent.file("big.nomad.hcl", &big);
@@ -51,8 +51,8 @@ async fn a_blocked_job_is_placed_when_capacity_is_freed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_places_for_a_leader_that_has_no_workers() {
     let mut cluster = Cluster::form(3, 1).await;
-    for place in 0..2 {
-        let server = &mut cluster.servers[place];
+    for index in 0..2 {
+        let server = &mut cluster.servers[index];
         let text = std::fs::read_to_string(server.path().join("agent.hcl")).unwrap();
         server.file("agent.hcl", &text.replace("num_schedulers = 1", "num_schedulers = 0"));
         server.kill();

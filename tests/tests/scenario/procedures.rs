@@ -9,7 +9,7 @@ use nomadd_tests::cluster::{ExtraConfig, client, server, tls, try_get};
 use nomadd_tests::ctl::{ctl, table};
 use nomadd_tests::{Agent, Cluster, until};
 
-use super::cluster::{joined, until_peers, until_running};
+use super::cluster::{join_with_retry, until_peers, until_running};
 use super::jobs;
 
 /// The name of the CA certificate in a certificate directory.
@@ -17,7 +17,7 @@ const CA: &str = "nomad-agent-ca.pem";
 
 /// Writes a namespace through an agent.
 async fn write(agent: &Agent, name: &str) {
-    until("the write is taken", || async {
+    until("the write is accepted", || async {
         let written = agent.ctl(&["namespace", "apply", name]).await;
         if written.code == 0 { Ok(()) } else { Err(written) }
     })
@@ -43,10 +43,10 @@ async fn until_healthy(agent: &Agent) {
 
 /// Creates a CA and server and client certificates in a directory.
 async fn certificates(directory: &Path) {
-    let nobody = "http://127.0.0.1:1";
-    ctl(nobody, &["tls", "ca", "create"], directory).await.ok();
+    let no_agent = "http://127.0.0.1:1";
+    ctl(no_agent, &["tls", "ca", "create"], directory).await.ok();
     for role in ["-server", "-client"] {
-        ctl(nobody, &["tls", "cert", "create", role], directory).await.ok();
+        ctl(no_agent, &["tls", "cert", "create", role], directory).await.ok();
     }
 }
 
@@ -86,29 +86,29 @@ async fn the_last_of_three_servers_leads_again_and_takes_a_new_one_in() {
         write(&cluster.servers[number % 3], &format!("n{number}")).await;
     }
     // A read without `stale` shows that the agent has the data locally.
-    let mut left = cluster.servers.swap_remove(follower);
-    until_written(&left, 5).await;
+    let mut survivor = cluster.servers.swap_remove(follower);
+    until_written(&survivor, 5).await;
     for lost in &mut cluster.servers {
         lost.kill();
     }
     drop(cluster);
 
-    let peers = table(&left.ctl(&["operator", "raft", "list-peers", "-stale"]).await.ok(), "Node");
+    let peers = table(&survivor.ctl(&["operator", "raft", "list-peers", "-stale"]).await.ok(), "Node");
     assert_eq!(peers.len(), 3, "{peers:?}");
-    let own = peers.iter().find(|row| row["Address"] == left.rpc_address()).unwrap();
-    let list = format!(r#"[{{"id": "{}", "address": "{}", "non_voter": false}}]"#, own["ID"], own["Address"]);
-    left.interrupt();
-    std::fs::write(left.path().join("data/server/raft/peers.json"), list).unwrap();
-    left.restart().await;
-    until_peers(&left, 1).await;
-    until_written(&left, 5).await;
+    let peer = peers.iter().find(|row| row["Address"] == survivor.rpc_address()).unwrap();
+    let list = format!(r#"[{{"id": "{}", "address": "{}", "non_voter": false}}]"#, peer["ID"], peer["Address"]);
+    survivor.interrupt();
+    std::fs::write(survivor.path().join("data/server/raft/peers.json"), list).unwrap();
+    survivor.restart().await;
+    until_peers(&survivor, 1).await;
+    until_written(&survivor, 5).await;
 
     // It would vote after 10 s.
-    left.ctl(&["operator", "autopilot", "set-config", "-server-stabilization-time", "0s"]).await.ok();
+    survivor.ctl(&["operator", "autopilot", "set-config", "-server-stabilization-time", "0s"]).await.ok();
     let mut new = server("s4", 3, "");
     new.restart().await;
-    joined(&new, &left).await;
-    for agent in [&left, &new] {
+    join_with_retry(&new, &survivor).await;
+    for agent in [&survivor, &new] {
         until_peers(agent, 2).await;
     }
     write(&new, "n5").await;
@@ -123,41 +123,41 @@ async fn a_running_cluster_is_moved_to_tls_one_agent_after_the_other() {
     let mut agents: Vec<Agent> = servers.into_iter().chain(clients).collect();
     agents[3].file("held.nomad.hcl", &jobs::service("held", 1, "", "exec sleep 1000"));
     agents[3].ctl_with_retry(&["job", "run", "-detach", "held.nomad.hcl"]).await;
-    let held = until_running(&agents[3], "held", 1).await;
+    let running_before = until_running(&agents[3], "held", 1).await;
     let directory = tempfile::tempdir().unwrap();
     certificates(directory.path()).await;
 
     let read = |agent: &Agent| std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap();
     let before: Vec<String> = agents.iter().map(read).collect();
     let mut written = 0;
-    for begin in ["tls {\n  rpc_upgrade_mode = true\n", "tls {\n"] {
-        for (at, text) in before.iter().enumerate() {
-            let block = tls(directory.path(), if at < 3 { "server" } else { "client" });
-            agents[at].file("agent.hcl", &(block.replace("tls {\n", begin) + text));
-            agents[at].interrupt();
+    for tls_header in ["tls {\n  rpc_upgrade_mode = true\n", "tls {\n"] {
+        for (index, text) in before.iter().enumerate() {
+            let block = tls(directory.path(), if index < 3 { "server" } else { "client" });
+            agents[index].file("agent.hcl", &(block.replace("tls {\n", tls_header) + text));
+            agents[index].interrupt();
             // Agents with and without TLS reach the leader, also when the leader was the one restarted.
-            for other in (0..agents.len()).filter(|other| *other != at) {
+            for other in (0..agents.len()).filter(|other| *other != index) {
                 write(&agents[other], &format!("n{written}")).await;
                 written += 1;
             }
-            agents[at].restart().await;
-            write(&agents[at], &format!("n{written}")).await;
+            agents[index].restart().await;
+            write(&agents[index], &format!("n{written}")).await;
             written += 1;
-            until_healthy(&agents[at]).await;
+            until_healthy(&agents[index]).await;
         }
     }
     until_written(&agents[0], written).await;
 
-    assert_eq!(until_running(&agents[3], "held", 1).await, held);
+    assert_eq!(until_running(&agents[3], "held", 1).await, running_before);
     let all = agents[3].allocations("held").await;
     assert_eq!((all.len(), &all[0]["TaskStates"]["t"]["Restarts"]), (1, &0.into()), "{all:?}");
     for server in &agents[..3] {
         let mut outsider = TcpStream::connect(server.rpc_address()).unwrap();
         outsider.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
-        let mut answer = Vec::new();
-        outsider.read_to_end(&mut answer).unwrap();
-        let answer = String::from_utf8_lossy(&answer);
-        assert!(answer.contains("it accepts only TLS connections"), "{answer}");
+        let mut response = Vec::new();
+        outsider.read_to_end(&mut response).unwrap();
+        let response = String::from_utf8_lossy(&response);
+        assert!(response.contains("it accepts only TLS connections"), "{response}");
     }
 }
 
@@ -168,8 +168,8 @@ async fn a_new_ca_takes_the_place_of_the_old_one_while_connections_go_on() {
     certificates(new.path()).await;
     copy(old.path(), used.path());
     let more = ExtraConfig {
-        of_servers: tls(used.path(), "server"),
-        of_clients: tls(used.path(), "client"),
+        server_preamble: tls(used.path(), "server"),
+        client_preamble: tls(used.path(), "client"),
         ..ExtraConfig::default()
     };
     let mut cluster = Cluster::form_with(3, 1, &more).await;
@@ -181,13 +181,13 @@ async fn a_new_ca_takes_the_place_of_the_old_one_while_connections_go_on() {
     let in_task = |script: &'static str| ["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", script];
     // A client reports a running task shortly before its tunnel to the servers is open.
     until("commands reach the task", || async {
-        let ran = first.ctl(&in_task("exit 0")).await;
-        if ran.code == 0 { Ok(()) } else { Err(ran) }
+        let output = first.ctl(&in_task("exit 0")).await;
+        if output.code == 0 { Ok(()) } else { Err(output) }
     })
     .await;
     let waits = "echo open; until [ -e \"$NOMAD_TASK_DIR/end\" ]; do sleep 0.05; done; echo over";
-    let session = first.follow("session", &in_task(waits));
-    session.prints("open").await;
+    let session = first.spawn_ctl("session", &in_task(waits));
+    session.wait_for_output("open").await;
 
     let ca = |directory: &Path| std::fs::read_to_string(directory.join(CA)).unwrap();
     let both = ca(old.path()) + &ca(new.path());
@@ -197,7 +197,7 @@ async fn a_new_ca_takes_the_place_of_the_old_one_while_connections_go_on() {
     std::fs::write(used.path().join(CA), &both).unwrap();
     reload(&cluster, 2).await;
     cluster.servers[1].ctl(&in_task("touch \"$NOMAD_TASK_DIR/end\"")).await.ok();
-    session.prints("over").await;
+    session.wait_for_output("over").await;
     // Removing the old CA closes the connections that were made under it.
     copy(new.path(), used.path());
     reload(&cluster, 3).await;
@@ -205,10 +205,10 @@ async fn a_new_ca_takes_the_place_of_the_old_one_while_connections_go_on() {
     let mut newcomer = client_with("c2", &cluster.servers, new.path());
     newcomer.restart().await;
     cluster.ready(&newcomer, 2).await;
-    let mut late = client_with("c3", &cluster.servers, old.path());
-    late.restart().await;
+    let mut stale_client = client_with("c3", &cluster.servers, old.path());
+    stale_client.restart().await;
     until("a certificate of the old CA is refused", || async {
-        let log = late.log();
+        let log = stale_client.log();
         if log.contains("certificate was issued by another CA") { Ok(()) } else { Err(log) }
     })
     .await;

@@ -42,21 +42,21 @@ async fn tasks_outlive_a_killed_agent_and_are_adopted() {
     agent.restart().await;
     agent.node_ready().await;
     let ended = agent
-        .allocations_until("ends", "how it ended is known", |all| all.iter().any(|one| one["ClientStatus"] == "failed"))
+        .allocations_until("ends", "its exit is reported", |all| all.iter().any(|one| one["ClientStatus"] == "failed"))
         .await;
     let events = ended[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
     assert!(events.iter().any(|event| event["Type"] == "Terminated" && event["ExitCode"] == 7), "{events:?}");
-    let words = agent.ctl(&["alloc", "logs", &ends]).await.ok();
-    assert_eq!(words.trim(), "last words");
+    let last_output = agent.ctl(&["alloc", "logs", &ends]).await.ok();
+    assert_eq!(last_output.trim(), "last words");
 
     // The one that runs is the same process, and everything works on it.
     assert_eq!(pid(&directory(&counts)).await, counting);
     assert!(process::runs(counting));
-    let answered = agent
+    let exec_output = agent
         .ctl(&["alloc", "exec", "-i=false", "-t=false", &counts, "/bin/sh", "-c", "cat $NOMAD_TASK_DIR/pid"])
         .await
         .ok();
-    assert_eq!(answered.trim(), counting.to_string());
+    assert_eq!(exec_output.trim(), counting.to_string());
     agent.ctl(&["alloc", "signal", "-s", "SIGUSR1", &counts]).await.ok();
     let text = until("the signal has arrived", || async {
         let text = agent.ctl(&["alloc", "logs", &counts]).await.out;
@@ -65,10 +65,10 @@ async fn tasks_outlive_a_killed_agent_and_are_adopted() {
     .await;
     let numbers: Vec<u64> = text.lines().filter_map(|line| line.strip_prefix("line ")?.parse().ok()).collect();
     let expected: Vec<u64> = (0..numbers.len() as u64).collect();
-    assert_eq!(numbers, expected, "no line is lost or twice");
+    assert_eq!(numbers, expected, "no line is lost or duplicated");
 
     let now = agent.allocations("counts").await;
-    assert_eq!(now.len(), 1, "nothing was placed anew");
+    assert_eq!(now.len(), 1, "no replacement was placed");
     assert_eq!((&now[0]["ClientStatus"], &now[0]["TaskStates"]["t"]["Restarts"]), (&"running".into(), &0.into()));
     agent.ctl(&["job", "stop", "counts"]).await.ok();
     until("the task is stopped", || async { if process::runs(counting) { Err("runs") } else { Ok(()) } }).await;
@@ -81,7 +81,7 @@ fn id(all: &[Value]) -> String {
 /// The PID that a task has written into its directory.
 async fn pid(directory: &std::path::Path) -> u32 {
     let file = directory.join("pid");
-    until("the task has told its process id", || async {
+    until("the task has written its PID", || async {
         std::fs::read_to_string(&file)
             .map_err(|error| error.to_string())?
             .trim()

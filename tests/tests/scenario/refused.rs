@@ -78,8 +78,8 @@ fn an_unwritable_data_directory_is_refused() {
 
 #[test]
 fn a_server_that_finds_none_of_those_that_it_has_to_join_is_refused() {
-    let nobody = format!("127.0.0.1:{}", free_port());
-    let agent = server("alone", 1, &format!("  start_join = [\"{nobody}\"]\n"));
+    let unreachable = format!("127.0.0.1:{}", free_port());
+    let agent = server("alone", 1, &format!("  start_join = [\"{unreachable}\"]\n"));
     let output = start(&[&format!("-config={}", agent.path().join("agent.hcl").display())]);
-    refused(&output, &["joined none of the servers of start_join", &nobody]);
+    refused(&output, &["joined none of the servers of start_join", &unreachable]);
 }

@@ -5,7 +5,7 @@ use nomadd_tests::cluster::{client, server, try_get};
 use nomadd_tests::{Agent, until};
 use serde_json::Value;
 
-use super::cluster::joined;
+use super::cluster::join_with_retry;
 
 const JOB: &str = r#"job "there" {
   region = "west"
@@ -26,7 +26,7 @@ const JOB: &str = r#"job "there" {
 "#;
 
 /// Writes the region in front of an agent's configuration and starts it.
-fn of_region(mut agent: Agent, region: &str) -> Agent {
+fn start_in_region(mut agent: Agent, region: &str) -> Agent {
     let file = agent.path().join("agent.hcl");
     let text = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, format!("region = \"{region}\"\n{text}")).unwrap();
@@ -34,7 +34,7 @@ fn of_region(mut agent: Agent, region: &str) -> Agent {
     agent
 }
 
-async fn leads(agent: &Agent) {
+async fn until_leader(agent: &Agent) {
     until("it leads", || async {
         match try_get(agent, "/v1/status/leader").await? {
             Value::String(leader) if !leader.is_empty() => Ok(()),
@@ -46,11 +46,11 @@ async fn leads(agent: &Agent) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_for_another_region_is_answered_there() {
-    let west = of_region(server("w1", 1, ""), "west");
-    let east = of_region(server("e1", 1, ""), "east");
-    leads(&west).await;
-    leads(&east).await;
-    let worker = of_region(client("c1", std::slice::from_ref(&west)), "west");
+    let west = start_in_region(server("w1", 1, ""), "west");
+    let east = start_in_region(server("e1", 1, ""), "east");
+    until_leader(&west).await;
+    until_leader(&east).await;
+    let worker = start_in_region(client("c1", std::slice::from_ref(&west)), "west");
     until("the client is ready", || async {
         let nodes = try_get(&west, "/v1/nodes").await?;
         if nodes[0]["Status"] == "ready" { Ok(()) } else { Err(nodes.to_string()) }
@@ -58,10 +58,10 @@ async fn a_request_for_another_region_is_answered_there() {
     .await;
 
     // An unknown region is an error.
-    let lost = east.api().call::<Value>(Request::get("/v1/jobs?region=west")).await.unwrap_err().to_string();
-    assert!(lost.contains("No path to region"), "{lost}");
+    let error = east.api().call::<Value>(Request::get("/v1/jobs?region=west")).await.unwrap_err().to_string();
+    assert!(error.contains("No path to region"), "{error}");
 
-    joined(&east, &west).await;
+    join_with_retry(&east, &west).await;
     until("both know both regions", || async {
         for agent in [&east, &west] {
             let regions = try_get(agent, "/v1/regions").await?;
@@ -90,8 +90,8 @@ async fn a_request_for_another_region_is_answered_there() {
     })
     .await;
     // The client of the west answers for the east, too.
-    let own = try_get(&worker, "/v1/jobs?region=east").await.unwrap();
-    assert_eq!(own, serde_json::json!([]));
+    let east_jobs = try_get(&worker, "/v1/jobs?region=east").await.unwrap();
+    assert_eq!(east_jobs, serde_json::json!([]));
 
     for (agent, name) in [(&east, "e1.east"), (&west, "w1.west")] {
         let servers = try_get(agent, "/v1/operator/raft/configuration").await.unwrap();
@@ -107,7 +107,7 @@ async fn a_request_for_another_region_is_answered_there() {
 
     // A server that joins one of them when it starts knows all of them.
     let join = format!("  start_join = [\"{}\"]\n", west.serf_address());
-    let north = of_region(server("n1", 1, &join), "north");
+    let north = start_in_region(server("n1", 1, &join), "north");
     until("the new one knows all regions", || async {
         let regions = try_get(&north, "/v1/regions").await?;
         if regions == serde_json::json!(["east", "north", "west"]) { Ok(()) } else { Err(regions.to_string()) }

@@ -26,12 +26,12 @@ async fn deployment(agent: &Agent, job: &str, version: u64, check: impl Fn(&Valu
     .await
 }
 
-async fn ends(agent: &Agent, version: u64, status: &str) -> Value {
+async fn until_deployment_status(agent: &Agent, version: u64, status: &str) -> Value {
     deployment(agent, "web", version, |found| found["Status"] == status).await
 }
 
 /// Waits until exactly these job versions run, and returns the allocations.
-async fn runs(agent: &Agent, job: &str, versions: &[u64]) -> Vec<Value> {
+async fn until_versions_run(agent: &Agent, job: &str, versions: &[u64]) -> Vec<Value> {
     let live = |one: &&Value| matches!(one["ClientStatus"].as_str(), Some("running" | "pending"));
     let all = agent
         .allocations_until(job, "the expected versions run", |all| {
@@ -72,7 +72,7 @@ async fn the_canary_example_is_promoted_and_a_later_canary_is_rolled_back() {
     agent.ctl(&["job", "run", "-detach", "-var", "version=2", EXAMPLE]).await.ok();
     let waiting = deployment(&agent, "canary", 1, |found| found["TaskGroups"]["web"]["HealthyAllocs"] == 1).await;
     assert_eq!(waiting["StatusDescription"], "Deployment is running but requires manual promotion");
-    runs(&agent, "canary", &[0, 0, 0, 1]).await;
+    until_versions_run(&agent, "canary", &[0, 0, 0, 1]).await;
     tags(&agent, &["canary", "live", "live", "live"]).await;
     let scaled = agent.ctl(&["job", "scale", "canary", "4"]).await.code(1).err;
     assert!(scaled.contains("job scaling blocked due to active deployment"), "{scaled}");
@@ -81,7 +81,7 @@ async fn the_canary_example_is_promoted_and_a_later_canary_is_rolled_back() {
 
     let promoted = agent.ctl(&["job", "promote", "canary"]).await.ok();
     assert!(promoted.contains("Deployment completed successfully"), "{promoted}");
-    let before = runs(&agent, "canary", &[1, 1, 1]).await;
+    let before = until_versions_run(&agent, "canary", &[1, 1, 1]).await;
     assert!(before.iter().any(|one| one["ID"] == waiting["TaskGroups"]["web"]["PlacedCanaries"][0]));
     tags(&agent, &["live"; 3]).await;
     let again = agent.ctl(&["job", "promote", "canary"]).await.code(1).err;
@@ -94,7 +94,7 @@ async fn the_canary_example_is_promoted_and_a_later_canary_is_rolled_back() {
         agent.ctl(&[&["deployment", verb], detach, &[id(&third)]].concat()).await.ok();
         deployment(&agent, "canary", 2, |found| found["Status"] == status).await;
     }
-    let after = runs(&agent, "canary", &[3, 3, 3]).await;
+    let after = until_versions_run(&agent, "canary", &[3, 3, 3]).await;
     assert!(after.iter().all(|one| before.iter().any(|old| old["ID"] == one["ID"])), "the revert replaces nothing");
 }
 
@@ -103,14 +103,14 @@ async fn a_healthy_canary_is_promoted_automatically_and_a_broken_one_reverts() {
     let agent = Agent::dev().await;
     let update = "canary = 1\nauto_promote = true\nauto_revert = true";
     submit(&agent, "service", update, "exec sleep 1000").await;
-    ends(&agent, 0, "successful").await;
+    until_deployment_status(&agent, 0, "successful").await;
     submit(&agent, "service", update, "exec sleep 1001").await;
-    assert_eq!(ends(&agent, 1, "successful").await["TaskGroups"]["g"]["Promoted"], true);
+    assert_eq!(until_deployment_status(&agent, 1, "successful").await["TaskGroups"]["g"]["Promoted"], true);
     submit(&agent, "service", update, "exit 1").await;
-    let failed = ends(&agent, 2, "failed").await;
+    let failed = until_deployment_status(&agent, 2, "failed").await;
     assert_eq!(failed["StatusDescription"], "Failed due to unhealthy allocations - rolling back to job version 1");
-    ends(&agent, 3, "successful").await;
-    runs(&agent, "web", &[3, 3]).await;
+    until_deployment_status(&agent, 3, "successful").await;
+    until_versions_run(&agent, "web", &[3, 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,16 +120,16 @@ async fn manual_health_decides_a_deployment() {
     for (version, list, status) in [(0, "HealthyAllocationIDs", "successful"), (1, "UnhealthyAllocationIDs", "failed")]
     {
         submit(&agent, "service", update, &format!("exec sleep 100{version}")).await;
-        let running = runs(&agent, "web", &[version; 2]).await;
+        let running = until_versions_run(&agent, "web", &[version; 2]).await;
         let why = agent.ctl(&["job", "why", "web"]).await.out;
         assert!(why.contains("health to be set manually"), "{why}");
-        let found = ends(&agent, version, "running").await;
+        let found = until_deployment_status(&agent, version, "running").await;
         let body = json!({ "DeploymentID": found["ID"], list: running.iter().map(id).collect::<Vec<_>>() });
         assert_eq!(
             put(agent.port, &format!("/v1/deployment/allocation-health/{}", id(&found)), &body).await.status,
             200
         );
-        ends(&agent, version, status).await;
+        until_deployment_status(&agent, version, status).await;
     }
 }
 
@@ -138,14 +138,14 @@ async fn a_failure_wins_against_a_simultaneous_promotion_or_follows_it() {
     let agent = Agent::dev().await;
     let update = "canary = 1\nauto_revert = true";
     submit(&agent, "service", update, "exec sleep 1000").await;
-    ends(&agent, 0, "successful").await;
+    until_deployment_status(&agent, 0, "successful").await;
     submit(&agent, "service", update, "exec sleep 1001").await;
     let found = deployment(&agent, "web", 1, |found| found["TaskGroups"]["g"]["HealthyAllocs"] == 1).await;
     let body = json!({ "DeploymentID": found["ID"], "All": true });
     let [promote, fail] = ["promote", "fail"].map(|verb| format!("/v1/deployment/{verb}/{}", id(&found)));
     let (promoted, failed) = tokio::join!(put(agent.port, &promote, &body), put(agent.port, &fail, &body));
     assert_eq!(failed.status, 200);
-    let ended = ends(&agent, 1, "failed").await;
+    let ended = until_deployment_status(&agent, 1, "failed").await;
     assert_eq!(promoted.status, if ended["TaskGroups"]["g"]["Promoted"] == true { 200 } else { 500 });
     assert_eq!(agent.get("/v1/job/web").await["Version"], 2, "the job is reverted once");
 }
@@ -154,24 +154,24 @@ async fn a_failure_wins_against_a_simultaneous_promotion_or_follows_it() {
 async fn a_system_job_has_canaries_reverts_and_scales_between_zero_and_one() {
     let agent = Agent::dev().await;
     submit(&agent, "system", "auto_revert = true", "exec sleep 1000").await;
-    ends(&agent, 0, "successful").await;
+    until_deployment_status(&agent, 0, "successful").await;
     submit(&agent, "system", "auto_revert = true", "exit 1").await;
-    ends(&agent, 1, "failed").await;
-    ends(&agent, 2, "successful").await;
+    until_deployment_status(&agent, 1, "failed").await;
+    until_deployment_status(&agent, 2, "successful").await;
     submit(&agent, "system", "canary = 50", "exec sleep 1001").await;
     deployment(&agent, "web", 3, |found| found["TaskGroups"]["g"]["HealthyAllocs"] == 1).await;
-    assert_eq!(runs(&agent, "web", &[3]).await[0]["DeploymentStatus"]["Canary"], true);
+    assert_eq!(until_versions_run(&agent, "web", &[3]).await[0]["DeploymentStatus"]["Canary"], true);
     agent.ctl(&["job", "promote", "web"]).await.ok();
-    ends(&agent, 3, "successful").await;
+    until_deployment_status(&agent, 3, "successful").await;
 
     let refused = agent.ctl(&["job", "scale", "web", "2"]).await.code(1).err;
     assert!(refused.contains("can only be scaled between 0 and 1"), "{refused}");
     agent.ctl(&["job", "scale", "-detach", "web", "0"]).await.ok();
-    runs(&agent, "web", &[]).await;
+    until_versions_run(&agent, "web", &[]).await;
     for (flag, expected) in [("-preserve-counts=false", true), ("-preserve-counts", false)] {
         let plan = agent.ctl(&["job", "plan", flag, "web.nomad.hcl"]).await.out;
         assert_eq!(plan.contains("1 create"), expected, "{plan}");
     }
     agent.ctl(&["job", "scale", "-detach", "web", "1"]).await.ok();
-    runs(&agent, "web", &[5]).await;
+    until_versions_run(&agent, "web", &[5]).await;
 }

@@ -36,15 +36,15 @@ async fn private_keys_are_in_no_log_and_no_snapshot() {
     let [keystore] = keystores.as_slice() else { panic!("one keystore, not {keystores:?}") };
     use std::os::unix::fs::MetadataExt as _;
     assert_eq!(std::fs::metadata(keystore).unwrap().mode() & 0o777, 0o600);
-    let opens = std::fs::read(keystore).unwrap()[KEYSTORE_HEAD..].to_vec();
-    assert_eq!(opens.len(), 32);
+    let root_key = std::fs::read(keystore).unwrap()[KEYSTORE_HEAD..].to_vec();
+    assert_eq!(root_key.len(), 32);
 
     assert!(others.iter().any(|path| process::contains(path, &public)), "the search finds the public key in the log");
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into_bytes();
     let secrets = [
-        opens.clone(),
-        hex(&opens),
-        base64::engine::general_purpose::STANDARD.encode(&opens).into_bytes(),
+        root_key.clone(),
+        hex(&root_key),
+        base64::engine::general_purpose::STANDARD.encode(&root_key).into_bytes(),
         CLEAR_KEY.to_vec(),
     ];
     for path in others {

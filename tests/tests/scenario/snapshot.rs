@@ -22,16 +22,13 @@ async fn a_restored_snapshot_brings_back_what_was_there() {
     let mut waiting = Vec::new();
     for path in ["/v1/namespaces", "/v1/namespace/default"] {
         let seen = api.bytes(Request::get(path)).await.unwrap().meta.index;
-        let (api, news) = (api.clone(), Request::get(path).query("index", seen).query("wait", "5m"));
-        waiting.push(tokio::spawn(async move { api.bytes(news).await.unwrap().meta.index > seen }));
+        let (api, blocking_query) = (api.clone(), Request::get(path).query("index", seen).query("wait", "5m"));
+        waiting.push(tokio::spawn(async move { api.bytes(blocking_query).await.unwrap().meta.index > seen }));
     }
     agent.ctl(&["operator", "snapshot", "restore", "state.snap"]).await.ok();
-    for reported in waiting {
-        let reported = tokio::time::timeout(Duration::from_secs(60), reported).await;
-        assert!(
-            reported.unwrap().unwrap(),
-            "who waits for news is told at once, also of what is as old as the snapshot"
-        );
+    for query in waiting {
+        let query = tokio::time::timeout(Duration::from_secs(60), query).await;
+        assert!(query.unwrap().unwrap(), "a restore wakes blocking queries, even on objects that it did not change");
     }
     until("the old state is back", || async {
         let listed = agent.ctl(&["job", "status"]).await.ok();
@@ -40,7 +37,7 @@ async fn a_restored_snapshot_brings_back_what_was_there() {
     .await;
     // The restored state is live, and the node is still part of it.
     agent.node_ready().await;
-    until("what has ended since the snapshot goes on", || async {
+    until("the allocation that stopped after the snapshot is replaced", || async {
         let all = agent.allocations("kept").await;
         let mut running = all.iter().filter(|one| one["ClientStatus"] == "running");
         if running.any(|one| one["PreviousAllocation"].is_string()) { Ok(()) } else { Err(all) }

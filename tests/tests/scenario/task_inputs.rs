@@ -44,8 +44,8 @@ fn parameterized(name: &str, script: &str, blocks: &str) -> String {
 async fn dispatch(agent: &Agent, name: &str, who: &str, status: &str) -> Value {
     let request =
         Request::post(format!("/v1/job/{name}/dispatch")).json(&json!({"Payload": "ZGF0YQ==", "Meta": {"who": who}}));
-    let answer: Value = agent.api().call(request.unwrap()).await.unwrap().value;
-    until_status(agent, answer["DispatchedJobID"].as_str().unwrap(), status).await
+    let response: Value = agent.api().call(request.unwrap()).await.unwrap().value;
+    until_status(agent, response["DispatchedJobID"].as_str().unwrap(), status).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -123,10 +123,10 @@ async fn a_restart_of_all_tasks_takes_the_groups_services_away_until_they_have_e
     until_instances(1).await;
     until_file(&agent, &allocation, "local/starts", |text| text == "\n").await;
     let id = allocation["ID"].as_str().unwrap();
-    let mut restart = agent.follow("restart", &["alloc", "restart", "-all-tasks", id]);
+    let mut restart = agent.spawn_ctl("restart", &["alloc", "restart", "-all-tasks", id]);
     until_instances(0).await;
     std::fs::write(agent.path().join("data/alloc").join(id).join("t/local/go"), "").unwrap();
-    assert!(restart.ends().await.success());
+    assert!(restart.wait_for_exit().await.success());
     until_instances(1).await;
     until_file(&agent, &allocation, "local/starts", |text| text == "\n\n").await;
 }

@@ -149,9 +149,9 @@ async fn the_command_line_renders_what_a_task_gets_and_follows_changes() {
     agent.file("value.tpl", VALUE);
     let missing = agent.ctl(&["template", "render", "value.tpl"]).await.code(1);
     assert!(missing.err.contains("Missing: nomad.var.block(app@default.global)"), "{missing:?}");
-    let watching = agent.follow("watch", &["template", "render", "value.tpl", "-watch"]);
+    let watching = agent.spawn_ctl("watch", &["template", "render", "value.tpl", "-watch"]);
     put(&agent, "one").await;
-    watching.prints("one").await;
+    watching.wait_for_output("one").await;
     put(&agent, "two").await;
-    watching.prints("onetwo").await;
+    watching.wait_for_output("onetwo").await;
 }

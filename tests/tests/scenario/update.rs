@@ -30,8 +30,8 @@ async fn a_destructive_update_replaces_no_more_at_once_than_max_parallel() {
     newest.sort_by_key(|allocation| allocation["CreateIndex"].as_u64());
     for pair in newest.windows(2) {
         let healthy = pair[0]["DeploymentStatus"]["ModifyIndex"].as_u64().unwrap();
-        let made = pair[1]["CreateIndex"].as_u64().unwrap();
-        assert!(healthy < made, "made at {made}, the one before healthy at {healthy}: {pair:?}");
+        let created = pair[1]["CreateIndex"].as_u64().unwrap();
+        assert!(healthy < created, "created at {created}, its predecessor healthy at {healthy}: {pair:?}");
         assert_eq!(pair[0]["DeploymentStatus"]["Healthy"], true);
     }
     let names: std::collections::BTreeSet<_> = newest.iter().map(|one| one["Name"].as_str().unwrap()).collect();
@@ -43,9 +43,9 @@ async fn a_job_is_restarted_one_allocation_after_the_other() {
     let agent = Agent::dev().await;
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("log");
-    let place = log.display();
+    let path = log.display();
     let script = format!(
-        "trap 'echo told >> {place}; sleep 1; echo ends >> {place}; exit 0' INT TERM\necho up >> {place}\n\
+        "trap 'echo told >> {path}; sleep 1; echo ends >> {path}; exit 0' INT TERM\necho up >> {path}\n\
          while :; do sleep 0.05; done"
     );
     agent.file("web.nomad.hcl", &jobs::with_long_kill_timeout(&jobs::service("web", 2, "", &script)));
@@ -66,14 +66,14 @@ async fn a_job_is_restarted_one_allocation_after_the_other() {
 async fn a_new_version_begins_on_a_node_when_the_one_before_has_ended() {
     let agent = Agent::dev().await;
     let directory = tempfile::tempdir().unwrap();
-    let place = directory.path().display();
+    let path = directory.path().display();
     // Both use the same port and directory, as databases do, and each is slow to stop.
     let network =
         format!("network {{\n  port \"db\" {{\n    static = {}\n  }}\n}}\n", nomadd_tests::agent::free_port());
     let text = |word: &str| {
         let script = format!(
-            "mkdir {place}/lock || echo twice >> {place}/log\ntrap 'sleep 1; rmdir {place}/lock; exit 0' INT TERM\n\
-             echo {word} >> {place}/log\nwhile :; do sleep 0.05; done"
+            "mkdir {path}/lock || echo twice >> {path}/log\ntrap 'sleep 1; rmdir {path}/lock; exit 0' INT TERM\n\
+             echo {word} >> {path}/log\nwhile :; do sleep 0.05; done"
         );
         jobs::with_long_kill_timeout(&jobs::service("db", 1, &network, &script))
     };

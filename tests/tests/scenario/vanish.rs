@@ -95,31 +95,31 @@ async fn a_host_that_vanishes_is_down_within_seconds_and_its_allocations_run_els
     let server = &hosts.server;
     server.file("one.nomad.hcl", ONE);
     server.ctl(&["job", "run", "-detach", "one.nomad.hcl"]).await.ok();
-    let mut took = Vec::new();
+    let mut durations = Vec::new();
     for _ in 0..vanishing {
         let name = until("the job runs", || runs_on(server)).await;
-        hosts.network.pull(&hosts.clients[place(&name)].0);
-        let begun = Instant::now();
+        hosts.network.disconnect(&hosts.clients[client_index(&name)].0);
+        let started_at = Instant::now();
         until("the node is down", || async {
             let found = node(server, &name).await?;
             if found["Status"] == "down" { Ok(()) } else { Err(found["Status"].to_string()) }
         })
         .await;
-        let down = begun.elapsed();
+        let down = started_at.elapsed();
         until("the replacement runs", || async {
             let now = runs_on(server).await?;
             if now == name { Err(now) } else { Ok(()) }
         })
         .await;
-        took.push((down, begun.elapsed() - down));
+        durations.push((down, started_at.elapsed() - down));
     }
-    let mut downs: Vec<Duration> = took.iter().map(|(down, _)| *down).collect();
+    let mut downs: Vec<Duration> = durations.iter().map(|(down, _)| *down).collect();
     downs.sort();
-    println!("down: p50 {:?}, max {:?}; replacement after that: {took:?}", downs[downs.len() / 2], downs.last());
+    println!("down: p50 {:?}, max {:?}; replacement after that: {durations:?}", downs[downs.len() / 2], downs.last());
 }
 
 /// The index of the client with this name.
-fn place(name: &str) -> usize {
+fn client_index(name: &str) -> usize {
     name[1..].parse::<usize>().unwrap() - 1
 }
 
@@ -129,9 +129,9 @@ async fn an_agent_that_restarts_is_waited_for_and_nothing_is_replaced() {
     hosts.server.file("one.nomad.hcl", ONE);
     hosts.server.ctl(&["job", "run", "-detach", "one.nomad.hcl"]).await.ok();
     let name = until("the job runs", || runs_on(&hosts.server)).await;
-    let place = place(&name);
+    let index = client_index(&name);
     // Killed, and started again after the time in which a silent node would be down.
-    hosts.clients[place].1.kill();
+    hosts.clients[index].1.kill();
     let killed = Instant::now();
     until("a silent node would be down", || async {
         let found = node(&hosts.server, &name).await?;
@@ -140,14 +140,14 @@ async fn an_agent_that_restarts_is_waited_for_and_nothing_is_replaced() {
         if passed > Duration::from_secs(5) { Ok(()) } else { Err(format!("{passed:?}")) }
     })
     .await;
-    hosts.clients[place].1.restart().await;
+    hosts.clients[index].1.restart().await;
     // The same with a graceful stop. The agent waits only briefly to announce it to a busy server, so retry.
     let id = node(&hosts.server, &name).await.unwrap()["ID"].as_str().unwrap().to_owned();
     let mut events = String::new();
     while !events.contains("Agent stops") {
         assert!(killed.elapsed() < Duration::from_secs(300), "{events}");
-        hosts.clients[place].1.interrupt();
-        hosts.clients[place].1.restart().await;
+        hosts.clients[index].1.interrupt();
+        hosts.clients[index].1.restart().await;
         events = try_get(&hosts.server, &format!("/v1/node/{id}")).await.unwrap()["Events"].to_string();
         assert!(!events.contains("Node heartbeat missed"), "{events}");
     }

@@ -37,8 +37,8 @@ async fn a_lock_has_one_holder_whose_command_stops_when_it_is_lost() {
     agent.ctl(&["var", "lock", "app/leader", "exit 7"]).await.code(7);
 
     let mut holder =
-        agent.follow("holder", &["var", "lock", "-ttl", "10s", "app/leader", "echo $$ runs; exec sleep 1000"]);
-    holder.prints("runs").await;
+        agent.spawn_ctl("holder", &["var", "lock", "-ttl", "10s", "app/leader", "echo $$ runs; exec sleep 1000"]);
+    holder.wait_for_output("runs").await;
     let pid: u32 = holder.printed().split_whitespace().next().unwrap().parse().unwrap();
     assert_eq!(agent.ctl(&["var", "lock", "-early-return", "app/leader", "echo second"]).await.ok(), "");
     let refused = agent.ctl(&["var", "put", "-force", "app/leader", "note=lost"]).await.code(1).err;
@@ -46,7 +46,7 @@ async fn a_lock_has_one_holder_whose_command_stops_when_it_is_lost() {
 
     let lock = agent.api().variable("app/leader").await.unwrap().unwrap().lock.unwrap();
     agent.api().release_lock("app/leader", &lock.id).await.unwrap();
-    assert_eq!(holder.ends().await.code(), Some(1));
+    assert_eq!(holder.wait_for_exit().await.code(), Some(1));
     assert!(!process::runs(pid));
     assert_eq!(item(&agent, "app/leader", "note").await, "kept");
 }

@@ -9,9 +9,9 @@ use super::{isolated, jobs};
 async fn agent() -> (Agent, tempfile::TempDir) {
     let directory = tempfile::Builder::new().prefix("nomadd-test-volumes-").tempdir().unwrap();
     let (data, fixed) = (directory.path().join("data"), directory.path().join("fixed"));
-    for place in [&data, &fixed] {
-        std::fs::create_dir(place).unwrap();
-        std::fs::set_permissions(place, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
+    for path in [&data, &fixed] {
+        std::fs::create_dir(path).unwrap();
+        std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
     }
     std::fs::write(fixed.join("given"), "given\n").unwrap();
     let text = format!(
@@ -30,15 +30,15 @@ const VOLUMES: &str = "volume \"d\" {\n  type = \"host\"\n  source = \"data\"\n}
 
 /// Puts the mounts into the task.
 fn mounted(job: &str, data: &str, fixed: &str) -> String {
-    let block = |volume: &str, place: &str| {
-        format!("volume_mount {{\n  volume = \"{volume}\"\n  destination = \"{place}\"\n}}\n")
+    let block = |volume: &str, path: &str| {
+        format!("volume_mount {{\n  volume = \"{volume}\"\n  destination = \"{path}\"\n}}\n")
     };
     job.replace("      config {", &format!("{}{}      config {{", block("d", data), block("f", fixed)))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_in_a_volume_is_there_again_after_stop_and_run() {
-    let (agent, _folder) = agent().await;
+    let (agent, _directory) = agent().await;
     if isolated::skip(&agent).await {
         return;
     }
@@ -67,7 +67,7 @@ async fn data_in_a_volume_is_there_again_after_stop_and_run() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn raw_exec_tasks_have_their_volumes_too_and_only_they_see_the_mounts() {
-    let (agent, _folder) = agent().await;
+    let (agent, _directory) = agent().await;
     if isolated::skip(&agent).await {
         return;
     }
@@ -81,14 +81,14 @@ async fn raw_exec_tasks_have_their_volumes_too_and_only_they_see_the_mounts() {
     })
     .await;
     let listed = agent.ctl(&["alloc", "exec", "-i=false", "-t=false", &id, "/bin/ls", "d"]).await.ok();
-    assert_eq!(listed.trim(), "raw", "a command beside it sees them too");
+    assert_eq!(listed.trim(), "raw", "alloc exec sees the mounts too");
     let seen = agent.ctl(&["alloc", "fs", "-stat", &id, "t/d/raw"]).await;
     assert_ne!(seen.code, 0, "the host does not: {seen:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unavailable_volumes_are_named() {
-    let (agent, _folder) = agent().await;
+    let (agent, _directory) = agent().await;
     let without = VOLUMES.replace("source = \"data\"", "source = \"elsewhere\"");
     agent.file("none.nomad.hcl", &mounted(&jobs::service("none", 1, &without, "exit 0"), "/d", "/f"));
     agent.ctl(&["job", "run", "-detach", "none.nomad.hcl"]).await.ok();
@@ -132,7 +132,7 @@ async fn volumes_come_and_go_with_the_configuration_while_tasks_run() {
     let text = text.replace("client {", "client {\n  node_class = \"other\"");
     std::fs::write(&file, text).unwrap();
     agent.reload();
-    until("a volume without its folder changes nothing", || async {
+    until("a volume with a missing directory is rejected", || async {
         let log = agent.log();
         let reported = log.contains("the host volumes were not changed") && log.contains(&fresh.display().to_string());
         if reported { Ok(()) } else { Err(log) }

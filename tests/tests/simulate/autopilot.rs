@@ -22,17 +22,17 @@ struct Gossip(BTreeMap<ServerId, (nomadd_raft::Server, GossipStatus)>);
 
 impl Gossip {
     /// Updates the view with a delay, and occasionally marks a live server as dead.
-    fn listen(&mut self, net: &Net, own: &Server) {
-        let (id, address) = (own.raft().id(), &own.config().rpc_address);
+    fn listen(&mut self, net: &Net, local: &Server) {
+        let (id, address) = (local.raft().id(), &local.config().rpc_address);
         let pool: BTreeMap<_, _> = net.pool.lock().unwrap().values().cloned().collect();
         // A server that came back with a new ID replaces its old entry.
         self.0.retain(|id, _| pool.contains_key(id));
         for (other, server) in pool {
-            let received = other == id || net.is_reachable(address, &server.address) && !net.random.chance(5);
+            let is_reachable = other == id || net.is_reachable(address, &server.address) && !net.random.chance(5);
             let before = self.0.get(&other).map(|(_, presence)| *presence);
             let presence = match before {
                 Some(before) if other != id && net.random.chance(500) => before,
-                _ if received => GossipStatus::Alive,
+                _ if is_reachable => GossipStatus::Alive,
                 _ => GossipStatus::Failed,
             };
             self.0.insert(other, (server, presence));
@@ -40,13 +40,13 @@ impl Gossip {
     }
 
     /// The leader's knowledge of each server.
-    fn known(&self, raft: &Raft) -> BTreeMap<ServerId, ServerStatus> {
-        let seated = |peer: PeerHealth| {
+    fn server_statuses(&self, raft: &Raft) -> BTreeMap<ServerId, ServerStatus> {
+        let to_status = |peer: PeerHealth| {
             let PeerHealth { id, server, voter, leader, last_contact, matched: _, lag } = peer;
             let raft_member = RaftMember { server: server.clone(), voter, leader, last_contact, lag };
             (id, ServerStatus { server, presence: None, raft_member: Some(raft_member) })
         };
-        let mut known: BTreeMap<_, _> = raft.health().into_iter().map(seated).collect();
+        let mut known: BTreeMap<_, _> = raft.health().into_iter().map(to_status).collect();
         for (id, (server, presence)) in &self.0 {
             let raft_member = known.remove(id).and_then(|known| known.raft_member);
             known.insert(*id, ServerStatus { server: server.clone(), presence: Some(*presence), raft_member });
@@ -57,21 +57,21 @@ impl Gossip {
 
 /// Runs autopilot on one server until that stops.
 pub async fn autopilot(server: Server, net: Arc<Net>) {
-    let (mut gossip, mut memory) = (Gossip::default(), HealthHistory::default());
+    let (mut gossip, mut history) = (Gossip::default(), HealthHistory::default());
     loop {
         tokio::time::sleep(net.random.millis(100, 500)).await;
         gossip.listen(&net, &server);
         if !server.leads() {
-            memory = HealthHistory::default();
+            history = HealthHistory::default();
             continue;
         }
-        let (known, now) = (gossip.known(server.raft()), server.runtime().clock.steady());
-        let actions = decide(&known, &server.autopilot(), &mut memory, now);
+        let (known, now) = (gossip.server_statuses(server.raft()), server.runtime().clock.steady());
+        let actions = decide(&known, &server.autopilot(), &mut history, now);
         for action in actions {
-            let what = format!("{action:?}");
-            let how = tokio::time::timeout(TIMEOUT, perform(server.raft(), action)).await;
-            let how = how.map(|done| done.map_err(|error| error.to_string()));
-            net.trace.log(format!("autopilot of {}: {what}: {how:?}", server.config().name));
+            let description = format!("{action:?}");
+            let result = tokio::time::timeout(TIMEOUT, perform(server.raft(), action)).await;
+            let result = result.map(|done| done.map_err(|error| error.to_string()));
+            net.trace.log(format!("autopilot of {}: {description}: {result:?}", server.config().name));
         }
     }
 }
@@ -87,7 +87,7 @@ async fn perform(raft: &Raft, action: Action) -> Result<(), MembershipError> {
 
 /// Removes a server as an operator would, until a timeout. If it is the leader, leadership is transferred instead.
 pub async fn remove(workload: &Workload, id: ServerId, timeout: Duration) {
-    let Some((at, leader)) = workload.leader() else { return };
+    let Some((index, leader)) = workload.leader() else { return };
     let removed = async move {
         if leader.raft.id() == id {
             return leader.raft.transfer(None).await.map_err(|error| error.to_string());
@@ -96,8 +96,8 @@ pub async fn remove(workload: &Workload, id: ServerId, timeout: Duration) {
         let removed = operator::remove_peer(&leader.server, &Caller::anonymous(), PeerRef::Id(&id)).await;
         removed.map_err(|error| error.to_string())
     };
-    let how = tokio::time::timeout(timeout, removed).await;
-    workload.trace.log(format!("the operator asked s{at} to remove {id}: {how:?}"));
+    let result = tokio::time::timeout(timeout, removed).await;
+    workload.trace.log(format!("the operator asked s{index} to remove {id}: {result:?}"));
 }
 
 /// Keeps removing the old identities of servers that came back with a new ID; only then is the new one admitted.

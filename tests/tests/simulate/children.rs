@@ -31,14 +31,11 @@ fn step(name: &str, depends_on: &Value) -> Value {
 
 /// Starts the workload.
 pub fn start(workload: &Arc<Workload>, random: Random) -> [JoinHandle<()>; 2] {
-    [
-        tokio::spawn(launch_again(Arc::clone(workload), random.clone())),
-        tokio::spawn(dispatch(Arc::clone(workload), random)),
-    ]
+    [tokio::spawn(relaunch(Arc::clone(workload), random.clone())), tokio::spawn(dispatch(Arc::clone(workload), random))]
 }
 
 /// Purges a finished launch and proposes its time once more, as a deposed leader may.
-async fn launch_again(workload: Arc<Workload>, random: Random) {
+async fn relaunch(workload: Arc<Workload>, random: Random) {
     let periodic = json!({ "Enabled": true, "Specs": ["* * * * * * *"], "ProhibitOverlap": random.chance(500) });
     let job = json!({ "ID": PERIODIC, "Type": "batch", "Periodic": periodic, "TaskGroups": [step("g", &Value::Null)] });
     while !workload.stopped() {
@@ -84,8 +81,8 @@ async fn dispatch(workload: Arc<Workload>, random: Random) {
         let sent = if workload.mutant == Some(Mutant::NoTokenCheck) { "" } else { &token };
         let request = JobDispatchRequest { job_id: PIPELINE.to_owned(), ..JobDispatchRequest::default() };
         let call = async |server| jobs::dispatch(&server, &Caller::anonymous(), "default", request, sent).await;
-        let Some((_, answer)) = workload.call(call).await else { continue };
-        let child = answer.dispatched_job_id;
+        let Some((_, response)) = workload.call(call).await else { continue };
+        let child = response.dispatched_job_id;
         workload.count("dispatches");
         workload.trace.log(format!("{token} was dispatched as {child}"));
         let before = workload.dispatched.lock().unwrap().insert(token.clone(), child.clone());
@@ -120,12 +117,12 @@ pub struct Launches(BTreeMap<Text, u64>);
 impl Launches {
     /// The launches of a state that were seen before with another index.
     pub fn check(&mut self, state: &State) -> Vec<String> {
-        let twice = state.children("default", PERIODIC).filter_map(|child| {
+        let duplicates = state.children("default", PERIODIC).filter_map(|child| {
             let first = *self.0.entry(child.id.clone()).or_insert(child.create_index);
             (first != child.create_index)
                 .then(|| format!("{} was launched at {first} and at {}", child.id, child.create_index))
         });
-        twice.collect()
+        duplicates.collect()
     }
     pub fn count(&self) -> u64 {
         self.0.len() as u64
@@ -140,10 +137,12 @@ pub fn check(state: &State) -> Vec<String> {
         if !token.is_empty() && !tokens.insert(token) {
             violations.push(format!("{token} has two children"));
         }
-        let of = |group: &'static str| {
-            state.allocations_by_job("default", &child.id).filter(move |one| one.task_group == group)
+        let allocations_of = |group: &'static str| {
+            state.allocations_by_job("default", &child.id).filter(move |alloc| alloc.task_group == group)
         };
-        if of("second").next().is_some() && !of("first").any(|one| one.client_status == ClientStatus::Complete) {
+        if allocations_of("second").next().is_some()
+            && !allocations_of("first").any(|alloc| alloc.client_status == ClientStatus::Complete)
+        {
             violations.push(format!("the second step of {} was placed before the first was complete", child.id));
         }
     }

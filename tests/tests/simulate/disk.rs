@@ -18,7 +18,7 @@ use super::tamper;
 /// The content of a file.
 #[derive(Clone, Debug, Default)]
 struct Content {
-    now: Vec<u8>,
+    current: Vec<u8>,
     durable: Vec<u8>,
     unsynced: Vec<(usize, Vec<u8>)>,
 }
@@ -91,22 +91,22 @@ impl Storage {
         let mut inner = self.inner.lock().unwrap();
         let keep = self.random.below(inner.pending.len() as u64 + 1) as usize;
         let mut names = std::mem::take(&mut inner.durable);
-        for naming in std::mem::take(&mut inner.pending).into_iter().take(keep) {
-            naming.apply(&mut names);
+        for change in std::mem::take(&mut inner.pending).into_iter().take(keep) {
+            change.apply(&mut names);
         }
         inner.durable.clone_from(&names);
         inner.names = names;
         for content in inner.contents.values_mut() {
             let mut kept = std::mem::take(&mut content.durable);
-            for (at, data) in std::mem::take(&mut content.unsynced) {
+            for (offset, data) in std::mem::take(&mut content.unsynced) {
                 let length = match self.random.below(3) {
                     0 => 0,
                     1 => data.len(),
                     _ => self.random.below(data.len() as u64 + 1) as usize,
                 };
-                put(&mut kept, at, &data[..length]);
+                put(&mut kept, offset, &data[..length]);
             }
-            content.now.clone_from(&kept);
+            content.current.clone_from(&kept);
             content.durable = kept;
         }
         let Inner { contents, names, .. } = &mut *inner;
@@ -123,11 +123,11 @@ impl Storage {
         *self.inner.lock().unwrap() = copy.0.clone();
     }
     /// Deletes all files except those with these names.
-    pub fn wipe(&self, but: &[&str]) {
+    pub fn wipe(&self, except: &[&str]) {
         let mut inner = self.inner.lock().unwrap();
-        let stays = |path: &PathBuf| but.iter().any(|name| path.ends_with(name));
-        inner.names.retain(|path, _| stays(path));
-        inner.durable.retain(|path, _| stays(path));
+        let is_kept = |path: &PathBuf| except.iter().any(|name| path.ends_with(name));
+        inner.names.retain(|path, _| is_kept(path));
+        inner.durable.retain(|path, _| is_kept(path));
         inner.pending.clear();
     }
 }
@@ -136,14 +136,14 @@ impl Storage {
 #[derive(Clone, Debug)]
 pub struct Copy(Inner);
 
-fn put(into: &mut Vec<u8>, at: usize, data: &[u8]) {
+fn put(into: &mut Vec<u8>, offset: usize, data: &[u8]) {
     if data.is_empty() {
         return;
     }
-    if into.len() < at + data.len() {
-        into.resize(at + data.len(), 0);
+    if into.len() < offset + data.len() {
+        into.resize(offset + data.len(), 0);
     }
-    into[at..at + data.len()].copy_from_slice(data);
+    into[offset..offset + data.len()].copy_from_slice(data);
 }
 
 /// The disk as one incarnation of a server sees it.
@@ -171,10 +171,10 @@ impl View {
         self.alive()?;
         if self.storage.failing.load(Ordering::SeqCst) { Err(error(EIO)) } else { Ok(()) }
     }
-    fn rename_names(&self, naming: DirectoryChange) {
+    fn change_directory(&self, change: DirectoryChange) {
         let mut inner = self.storage.inner.lock().unwrap();
-        naming.clone().apply(&mut inner.names);
-        inner.pending.push(naming);
+        change.clone().apply(&mut inner.names);
+        inner.pending.push(change);
     }
 }
 
@@ -199,9 +199,9 @@ impl Disk for SimDisk {
         let names: BTreeSet<String> = files.map(PathBuf::as_path).chain(directories).filter_map(name).collect();
         Ok(names.into_iter().collect())
     }
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, mode: Open) -> io::Result<Arc<dyn DiskFile>> {
         self.0.alive()?;
-        let file = match how {
+        let file = match mode {
             Open::Read | Open::Write => {
                 let inner = self.0.storage.inner.lock().unwrap();
                 *inner.names.get(path).ok_or(io::ErrorKind::NotFound)?
@@ -212,9 +212,9 @@ impl Disk for SimDisk {
                 inner.next += 1;
                 let file = inner.next;
                 inner.contents.insert(file, Content::default());
-                let naming = DirectoryChange::Put(path.to_owned(), file);
-                naming.clone().apply(&mut inner.names);
-                inner.pending.push(naming);
+                let change = DirectoryChange::Put(path.to_owned(), file);
+                change.clone().apply(&mut inner.names);
+                inner.pending.push(change);
                 file
             }
         };
@@ -228,17 +228,17 @@ impl Disk for SimDisk {
             let mut inner = self.0.storage.inner.lock().unwrap();
             let file = inner.names.get(from).copied();
             if let Some(content) = file.and_then(|file| inner.contents.get_mut(&file)) {
-                let less = tamper::without_namespaces(&content.now);
-                content.now.clone_from(&less);
-                content.durable = less;
+                let tampered = tamper::without_namespaces(&content.current);
+                content.current.clone_from(&tampered);
+                content.durable = tampered;
             }
         }
-        self.0.rename_names(DirectoryChange::Rename(from.to_owned(), to.to_owned()));
+        self.0.change_directory(DirectoryChange::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.0.alive()?;
-        self.0.rename_names(DirectoryChange::Remove(path.to_owned()));
+        self.0.change_directory(DirectoryChange::Remove(path.to_owned()));
         Ok(())
     }
     fn sync_directory(&self, _: &Path) -> io::Result<()> {
@@ -272,12 +272,12 @@ impl SimFile {
 impl DiskFile for SimFile {
     fn length(&self) -> io::Result<u64> {
         self.view.alive()?;
-        self.with(|content| content.now.len() as u64)
+        self.with(|content| content.current.len() as u64)
     }
     fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
         self.view.alive()?;
         self.with(|content| {
-            let rest = content.now.get(offset as usize..).unwrap_or_default();
+            let rest = content.current.get(offset as usize..).unwrap_or_default();
             let count = rest.len().min(into.len());
             into[..count].copy_from_slice(&rest[..count]);
             count
@@ -290,11 +290,11 @@ impl DiskFile for SimFile {
         if matches!(mutant, Some(Mutant::VoteNotPersisted | Mutant::LostTruncation)) {
             let mut inner = self.view.storage.inner.lock().unwrap();
             let Inner { contents, vote, .. } = &mut *inner;
-            let start = contents.get(&self.file).map(|content| content.now.clone()).unwrap_or_default();
+            let start = contents.get(&self.file).map(|content| content.current.clone()).unwrap_or_default();
             tamper::records(&start, &mut data, mutant, vote);
         }
         self.with(|content| {
-            put(&mut content.now, offset as usize, &data);
+            put(&mut content.current, offset as usize, &data);
             content.unsynced.push((offset as usize, data));
         })
     }
@@ -309,7 +309,7 @@ impl DiskFile for SimFile {
         }
         self.with(|content| {
             content.unsynced.clear();
-            content.durable.clone_from(&content.now);
+            content.durable.clone_from(&content.current);
         })
     }
 }

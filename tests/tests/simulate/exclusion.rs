@@ -124,8 +124,8 @@ impl Contest {
                 (id, Command::VariableLockAcquire(VariableLockAcquire { namespace, path: name, items: None, lock }))
             }
             Resource::Volume => {
-                let running = state.allocations().filter(|found| !found.client_status.is_terminal());
-                let alloc_id = running.map(|found| found.id).find(|id| !tickets.used.contains(&id.to_string()))?;
+                let running = state.allocations().filter(|alloc| !alloc.client_status.is_terminal());
+                let alloc_id = running.map(|alloc| alloc.id).find(|id| !tickets.used.contains(&id.to_string()))?;
                 let take = CsiClaimTake { namespace, volume_id: name, alloc_id, ..CsiClaimTake::default() };
                 (alloc_id.to_string(), Command::CsiClaimTake(take))
             }

@@ -37,12 +37,12 @@ pub struct History {
 
 impl History {
     /// The next logical timestamp.
-    pub fn moment(&mut self) -> u64 {
+    pub fn next_timestamp(&mut self) -> u64 {
         self.clock += 1;
         self.clock
     }
-    pub fn note(&mut self, key: &str, client: &str, called: u64, what: Effect) {
-        let returned = if matches!(what, Effect::Indeterminate { .. }) { u64::MAX } else { self.moment() };
+    pub fn record(&mut self, key: &str, client: &str, called: u64, what: Effect) {
+        let returned = if matches!(what, Effect::Indeterminate { .. }) { u64::MAX } else { self.next_timestamp() };
         let operation = Operation { client: client.to_owned(), called, returned, what };
         self.keys.entry(key.to_owned()).or_default().push(operation);
     }
@@ -51,10 +51,10 @@ impl History {
         let violations = self.keys.iter().filter_map(|(key, operations)| match linearizable(operations) {
             Verdict::Yes => None,
             Verdict::No(stuck) => Some(format!(
-                "the history of {key} is not linearizable: at the latest {stuck:?} fits nowhere ({} operations)",
+                "the history of {key} is not linearizable: no position fits {stuck:?} ({} operations)",
                 operations.len()
             )),
-            Verdict::Unknown => Some(format!("the history of {key} is too entangled to be checked")),
+            Verdict::Unknown => Some(format!("the history of {key} is too complex to check")),
         });
         violations.collect()
     }
@@ -70,11 +70,11 @@ pub enum Verdict {
 /// How many steps are taken before giving up.
 const STEPS: usize = 3_000_000;
 
-fn apply(what: &Effect, now: u64) -> Option<u64> {
+fn apply(what: &Effect, current: u64) -> Option<u64> {
     match *what {
-        Effect::Read { saw } => (saw == now).then_some(now),
-        Effect::Wrote { over, mark } | Effect::Indeterminate { over, mark } => (over == now).then_some(mark),
-        Effect::Refused { over } => (over != now).then_some(now),
+        Effect::Read { saw } => (saw == current).then_some(current),
+        Effect::Wrote { over, mark } | Effect::Indeterminate { over, mark } => (over == current).then_some(mark),
+        Effect::Refused { over } => (over != current).then_some(current),
     }
 }
 
@@ -82,36 +82,36 @@ fn apply(what: &Effect, now: u64) -> Option<u64> {
 pub fn linearizable(operations: &[Operation]) -> Verdict {
     let mut operations: Vec<&Operation> = operations.iter().collect();
     operations.sort_by_key(|operation| operation.called);
-    let certain = operations.iter().filter(|operation| operation.returned != u64::MAX).count();
+    let completed = operations.iter().filter(|operation| operation.returned != u64::MAX).count();
     let words = operations.len().div_ceil(64);
     let mut seen: HashSet<(Vec<u64>, u64)> = HashSet::new();
-    let mut open = vec![(vec![0_u64; words], 0_u64, 0_usize)];
+    let mut stack = vec![(vec![0_u64; words], 0_u64, 0_usize)];
     let (mut steps, mut best, mut stuck) = (0, 0, String::new());
-    while let Some((done, value, count)) = open.pop() {
-        if count == certain {
+    while let Some((done, value, count)) = stack.pop() {
+        if count == completed {
             return Verdict::Yes;
         }
         steps += 1;
         if steps > STEPS {
             return Verdict::Unknown;
         }
-        let is_done = |at: usize| done[at / 64] >> (at % 64) & 1 == 1;
-        let rest = || operations.iter().enumerate().filter(|(at, _)| !is_done(*at));
-        let Some(first_return) = rest().map(|(_, operation)| operation.returned).min() else { continue };
+        let is_done = |index: usize| done[index / 64] >> (index % 64) & 1 == 1;
+        let remaining = || operations.iter().enumerate().filter(|(index, _)| !is_done(*index));
+        let Some(first_return) = remaining().map(|(_, operation)| operation.returned).min() else { continue };
         if count >= best {
             best = count;
-            let blocking = rest().find(|(_, operation)| operation.returned == first_return);
-            stuck = format!("{:?} while {value} stood there", blocking.map(|(_, operation)| operation));
+            let blocking = remaining().find(|(_, operation)| operation.returned == first_return);
+            stuck = format!("{:?} while the value was {value}", blocking.map(|(_, operation)| operation));
         }
-        for (at, operation) in rest() {
+        for (index, operation) in remaining() {
             if operation.called > first_return {
                 break;
             }
             let Some(next) = apply(&operation.what, value) else { continue };
             let mut done = done.clone();
-            done[at / 64] |= 1 << (at % 64);
+            done[index / 64] |= 1 << (index % 64);
             if seen.insert((done.clone(), next)) {
-                open.push((done, next, count + usize::from(operation.returned != u64::MAX)));
+                stack.push((done, next, count + usize::from(operation.returned != u64::MAX)));
             }
         }
     }
@@ -130,9 +130,9 @@ pub fn check_the_checker() {
     yes(&[wrote(1, 4, 0, 5), read(2, 3, 0), read(5, 6, 5)]);
     no(&[wrote(1, 6, 0, 5), read(2, 3, 5), read(4, 5, 0)]);
     no(&[wrote(1, 2, 0, 5), wrote(3, 4, 0, 6)]);
-    let perhaps = || operation(1, u64::MAX, Effect::Indeterminate { over: 0, mark: 9 });
-    yes(&[perhaps(), read(2, 3, 0), read(4, 5, 9)]);
-    no(&[perhaps(), read(2, 3, 9), read(4, 5, 0)]);
-    yes(&[perhaps(), read(2, 3, 0)]);
+    let indeterminate = || operation(1, u64::MAX, Effect::Indeterminate { over: 0, mark: 9 });
+    yes(&[indeterminate(), read(2, 3, 0), read(4, 5, 9)]);
+    no(&[indeterminate(), read(2, 3, 9), read(4, 5, 0)]);
+    yes(&[indeterminate(), read(2, 3, 0)]);
     no(&[operation(1, 2, Effect::Refused { over: 0 })]);
 }

@@ -12,7 +12,7 @@ use nomadd_server::{RpcService, Server};
 use super::autopilot;
 use super::disk::{Copy, SimDisk, Storage};
 use super::mutant::Mutant;
-use super::net::{From, Incarnation, Net};
+use super::net::{HostDialer, Incarnation, Net};
 use super::random::Random;
 
 /// The wall-clock time at which simulations start.
@@ -60,17 +60,17 @@ impl Host {
 
     /// Drives the clock of one incarnation: wall-clock time is offset by `skew`, monotonic time is not.
     fn tick(&self, clock: Clock, incarnation: Incarnation) {
-        let (skew, begun) = (Arc::clone(&self.skew), self.net.trace.begun());
-        let one = self.net.mutant == Some(Mutant::OneClock);
-        let mut before = begun.elapsed();
+        let (skew, started_at) = (Arc::clone(&self.skew), self.net.trace.started_at());
+        let single_clock = self.net.mutant == Some(Mutant::OneClock);
+        let mut before = started_at.elapsed();
         let mut set = move || {
-            let now = begun.elapsed();
-            let of_day = Time(START_TIME + now.as_nanos() as i64 + skew.load(Ordering::SeqCst) * 1_000_000);
-            if one {
-                clock.advance(of_day.since(clock.now()));
+            let now = started_at.elapsed();
+            let wall_time = Time(START_TIME + now.as_nanos() as i64 + skew.load(Ordering::SeqCst) * 1_000_000);
+            if single_clock {
+                clock.advance(wall_time.since(clock.now()));
             } else {
                 clock.advance(Span((now - before).as_nanos() as i64));
-                clock.set(of_day);
+                clock.set(wall_time);
             }
             before = now;
         };
@@ -89,8 +89,8 @@ impl Host {
         let incarnation = Incarnation::begin();
         let runtime = Runtime::simulated(self.random.seed());
         self.tick(runtime.clock.clone(), incarnation.clone());
-        let from = || {
-            Arc::new(From {
+        let dialer = || {
+            Arc::new(HostDialer {
                 net: Arc::clone(&self.net),
                 address: self.address.clone(),
                 incarnation: incarnation.clone(),
@@ -99,7 +99,7 @@ impl Host {
         let mut config = Config::new("/sim/raft".into(), self.server(), Durability::Sync, runtime.clone());
         config.bootstrap = Bootstrap::Wait;
         config.disk = Arc::new(SimDisk(self.storage.view()));
-        config.peers = Some(from());
+        config.peers = Some(dialer());
         config.limits.free = 0;
         config.limits.segment = 64 << 10;
         config.limits.snapshot_threshold = 150;
@@ -113,14 +113,14 @@ impl Host {
                 let source = std::error::Error::source(&error).map(|source| format!(": {source}"));
                 return Err(format!("{error}{}", source.unwrap_or_default()));
             }
-            Err(_) => return Err("it does not open its disk".to_owned()),
+            Err(_) => return Err("opening the disk timed out".to_owned()),
         };
         let mut config = nomadd_server::Config::new(self.keys.path().to_owned());
         config.name = format!("s{}", self.number).into();
         config.id = raft.id().to_string().into();
         config.rpc_address = self.address.as_str().into();
         config.expect = 0;
-        config.dial = Some(from());
+        config.dial = Some(dialer());
         config.schedulers = 1;
         config.heartbeats.min_ttl = Span::from_secs(2);
         config.heartbeats.grace = Span::from_secs(2);
@@ -161,8 +161,8 @@ impl Host {
         match self.net.mutant.filter(|_| armed) {
             Some(Mutant::ReusedId) => self.storage.wipe(&["version.json"]),
             Some(Mutant::OldCopy) => {
-                let long_ago = |at: &tokio::time::Instant| at.elapsed() > Duration::from_secs(2);
-                if let Some((_, copy)) = self.copies.iter().rev().find(|(at, _)| long_ago(at)) {
+                let is_old = |at: &tokio::time::Instant| at.elapsed() > Duration::from_secs(2);
+                if let Some((_, copy)) = self.copies.iter().rev().find(|(at, _)| is_old(at)) {
                     self.storage.restore(copy);
                     self.storage.crash();
                 }
@@ -187,7 +187,7 @@ impl Host {
     }
 
     /// Gives the host a new address.
-    pub fn move_away(&mut self) {
+    pub fn change_address(&mut self) {
         self.address = format!("s{}:{}", self.number, 5000 + self.incarnations);
     }
 

@@ -51,10 +51,10 @@ impl Invariants {
                     self.violations.push(format!("term {} has two leaders", leadership.term));
                 }
             }
-            let may_be =
+            let is_expected =
                 |text: &str| host.lost || self.extra_faults.servers && REMOVED.iter().any(|what| text.contains(what));
-            if let Some(text) = running.raft.refused().filter(|text| !may_be(text)) {
-                self.violations.push(format!("s{} must not take part: {text}", host.number));
+            if let Some(text) = running.raft.refused().filter(|text| !is_expected(text)) {
+                self.violations.push(format!("s{} refuses to participate: {text}", host.number));
             }
             let index = running.raft.applied_index();
             let (incarnation, before) = self.last.insert(host.number, (host.incarnations, index)).unwrap_or_default();
@@ -77,7 +77,7 @@ impl Invariants {
                     }
                 }
                 None => {
-                    self.one(host.number, index, &state);
+                    self.check_state(host.number, index, &state);
                     self.states.insert(index, (host.number, state));
                 }
             }
@@ -88,54 +88,55 @@ impl Invariants {
     }
 
     /// Checks a state that was not seen before.
-    fn one(&mut self, server: usize, index: u64, state: &State) {
+    fn check_state(&mut self, server: usize, index: u64, state: &State) {
         self.checked_steps += 1;
         if self.checked_steps.is_multiple_of(8) {
-            self.violations
-                .extend(state.verify().into_iter().map(|what| format!("at index {index} on s{server} {what}")));
+            self.violations.extend(
+                state.verify().into_iter().map(|violation| format!("at index {index} on s{server} {violation}")),
+            );
         }
         let mut memory: BTreeMap<_, i64> = BTreeMap::new();
         let mut ports = BTreeSet::new();
         let mut names = BTreeSet::new();
-        let held = state
+        let live = state
             .allocations()
-            .filter(|found| found.desired_status == DesiredStatus::Run && !found.client_status.is_terminal());
-        for found in held {
-            let resources = &found.allocated_resources;
-            *memory.entry(found.node_id).or_default() +=
+            .filter(|alloc| alloc.desired_status == DesiredStatus::Run && !alloc.client_status.is_terminal());
+        for alloc in live {
+            let resources = &alloc.allocated_resources;
+            *memory.entry(alloc.node_id).or_default() +=
                 resources.tasks.values().map(|task| task.memory.memory_mb).sum::<i64>();
             for port in &resources.shared.ports {
-                if !ports.insert((found.node_id, port.value)) {
-                    self.violations.push(format!("at index {index} port {} of a node is given twice", port.value));
+                if !ports.insert((alloc.node_id, port.value)) {
+                    self.violations.push(format!("at index {index} port {} of a node is assigned twice", port.value));
                 }
             }
-            let lost = found.client_status == ClientStatus::Unknown || found.desired_transition.migrate == Some(true);
+            let lost = alloc.client_status == ClientStatus::Unknown || alloc.desired_transition.migrate == Some(true);
             // A canary shares its name with an allocation of another version.
-            let version = (found.job_id == rollout::JOB).then_some(found.job_version);
-            if !lost && !names.insert((found.name.clone(), version)) {
-                self.violations.push(format!("at index {index} {} is to run twice", found.name));
+            let version = (alloc.job_id == rollout::JOB).then_some(alloc.job_version);
+            if !lost && !names.insert((alloc.name.clone(), version)) {
+                self.violations.push(format!("at index {index} {} is desired to run twice", alloc.name));
             }
         }
         for (node, memory) in memory {
             if memory > MEMORY {
                 self.violations
-                    .push(format!("at index {index} node {} has promised {memory} MB of {MEMORY}", node.short()));
+                    .push(format!("at index {index} node {} has allocated {memory} MB of {MEMORY}", node.short()));
             }
         }
         let violations =
             self.launches.check(state).into_iter().chain(children::check(state)).chain(rollout::check(state));
-        self.violations.extend(violations.map(|what| format!("at index {index} {what}")));
+        self.violations.extend(violations.map(|violation| format!("at index {index} {violation}")));
         if index < self.reports_index {
             return;
         }
         self.reports_index = index;
-        for found in state.allocations() {
-            let Ok(report_number) = found.client_description.parse::<u64>() else { continue };
-            let before = self.reports.insert(found.id, report_number).unwrap_or(0);
+        for alloc in state.allocations() {
+            let Ok(report_number) = alloc.client_description.parse::<u64>() else { continue };
+            let before = self.reports.insert(alloc.id, report_number).unwrap_or(0);
             if report_number < before {
                 self.violations.push(format!(
-                    "at index {index} allocation {} went back from its node's word {before} to {report_number}",
-                    found.id.short()
+                    "at index {index} allocation {} went back from its node's report {before} to {report_number}",
+                    alloc.id.short()
                 ));
             }
         }
@@ -161,34 +162,34 @@ impl Invariants {
         let members = running[0].raft.configuration().members;
         let votes = |host: &Host| members.iter().any(|member| member.voter && host.is(member.id, &member.server));
         if members.len() != hosts.len() || !hosts.iter().all(votes) {
-            missing.push(format!("not all servers and nobody else vote: {members:?}"));
+            missing.push(format!("the voters are not exactly the servers: {members:?}"));
         }
         let state = running[0].raft.state();
         for id in workload::JOBS {
             let Some(job) = state.job("default", id) else { continue };
             let wanted: i64 = job.task_groups.iter().map(|group| group.count).sum();
-            let of_job: Vec<_> = state.allocations_by_job("default", id).collect();
-            let right = of_job
+            let job_allocs: Vec<_> = state.allocations_by_job("default", id).collect();
+            let up_to_date = job_allocs
                 .iter()
                 .filter(|one| one.desired_status == DesiredStatus::Run && one.client_status == ClientStatus::Running)
                 .filter(|one| one.job_version == job.version)
                 .count();
-            if right as i64 != wanted {
-                missing.push(format!("{id} has {right} of {wanted} running at version {}", job.version));
-                missing.extend(of_job.iter().filter(|one| one.desired_status == DesiredStatus::Run).map(|one| {
+            if up_to_date as i64 != wanted {
+                missing.push(format!("{id} has {up_to_date} of {wanted} running at version {}", job.version));
+                missing.extend(job_allocs.iter().filter(|one| one.desired_status == DesiredStatus::Run).map(|one| {
                     let (status, node) = (one.client_status, one.node_id.short());
-                    let (version, made) = (one.job_version, one.create_index);
-                    format!("  {} {status} on {node} of version {version}, made at {made}", one.name)
+                    let (version, create_index) = (one.job_version, one.create_index);
+                    format!("  {} {status} on {node} of version {version}, created at {create_index}", one.name)
                 }));
                 missing.extend(state.evaluations_by_job("default", id).map(|one| {
                     let (status, cause, index) = (one.status, &one.triggered_by, one.modify_index);
                     format!("  evaluation {} {status} by {cause} at {index}", one.id.short())
                 }));
             }
-            let open = state.evaluations_by_job("default", id);
-            let open = open.filter(|one| !one.status.is_terminal()).count();
-            if open > 0 {
-                missing.push(format!("{id} has {open} open evaluations"));
+            let pending = state.evaluations_by_job("default", id);
+            let pending = pending.filter(|one| !one.status.is_terminal()).count();
+            if pending > 0 {
+                missing.push(format!("{id} has {pending} open evaluations"));
             }
         }
         missing.extend(children::missing(&state, workload));
@@ -196,23 +197,23 @@ impl Invariants {
         for node in nodes {
             let (reported, waiting) = node.reported();
             if waiting > 0 {
-                missing.push(format!("{} has {waiting} words to say", node.address));
+                missing.push(format!("{} has {waiting} unsent reports", node.address));
             }
             for (id, (report_number, status)) in reported {
                 // It may have been garbage collected.
-                let Some(found) = state.allocation(id) else { continue };
+                let Some(alloc) = state.allocation(id) else { continue };
                 // The servers mark allocations on a down node as lost.
-                if found.client_status != status || found.client_description.as_ref() != report_number.to_string() {
+                if alloc.client_status != status || alloc.client_description.as_ref() != report_number.to_string() {
                     missing.push(format!(
-                        "allocation {} is {} ({:?}) and its node last said {status} ({report_number})",
+                        "allocation {} is {} ({:?}) and its node last reported {status} ({report_number})",
                         id.short(),
-                        found.client_status,
-                        found.client_description
+                        alloc.client_status,
+                        alloc.client_description
                     ));
                 }
             }
         }
-        let gone: Vec<_> = workload
+        let lost_namespaces: Vec<_> = workload
             .acknowledged
             .lock()
             .unwrap()
@@ -220,8 +221,8 @@ impl Invariants {
             .filter(|name| state.namespace(name).is_none())
             .cloned()
             .collect();
-        if !gone.is_empty() {
-            missing.push(format!("acknowledged namespaces are gone: {}", gone.join(" ")));
+        if !lost_namespaces.is_empty() {
+            missing.push(format!("acknowledged namespaces are gone: {}", lost_namespaces.join(" ")));
         }
         missing
     }

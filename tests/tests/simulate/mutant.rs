@@ -2,33 +2,33 @@
 //! the code under test has no switches. The simulation must find each of them within its seeds.
 
 macro_rules! mutants {
-    ($( $name:ident = $text:literal, $says:literal; )*) => {
+    ($( $name:ident = $text:literal, $description:literal; )*) => {
         /// A defect.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Mutant { $( #[doc = $says] $name, )* }
+        pub enum Mutant { $( #[doc = $description] $name, )* }
         impl Mutant {
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
             pub const fn name(self) -> &'static str { match self { $(Self::$name => $text),* } }
-            pub const fn says(self) -> &'static str { match self { $(Self::$name => $says),* } }
+            pub const fn description(self) -> &'static str { match self { $(Self::$name => $description),* } }
         }
     };
 }
 
 mutants! {
-    NoFsync = "no-fsync", "the disk says that it has synced and has not";
-    VoteNotPersisted = "vote-not-persisted", "a server forgets at a restart for whom it voted";
-    LostTruncation = "lost-truncation", "entries that another leader took back stand in the log again after a restart";
+    NoFsync = "no-fsync", "fsync succeeds without persisting anything";
+    VoteNotPersisted = "vote-not-persisted", "a server loses its vote on restart";
+    LostTruncation = "lost-truncation", "truncated log entries reappear after a restart";
     ReusedId = "reused-id", "a server comes back with its id and an empty log";
-    OldCopy = "old-copy", "a server comes back with a copy of its disk of some time ago";
+    OldCopy = "old-copy", "a server comes back with an old copy of its disk";
     MissingTable = "missing-table", "snapshots lack the namespaces";
-    AcknowledgeBeforeCommit = "acknowledge-before-commit", "a write is acknowledged when it is handed in";
-    AppendUnwritten = "append-unwritten", "a follower answers that it has written entries which it never got";
-    SkippedEntry = "skipped-entry", "a follower applies nothing in the place of some entries";
+    AcknowledgeBeforeCommit = "acknowledge-before-commit", "a write is acknowledged before it is committed";
+    AppendUnwritten = "append-unwritten", "a follower acknowledges entries that it never received";
+    SkippedEntry = "skipped-entry", "a follower skips some entries";
     AppliedTwice = "applied-twice", "a follower applies some entries twice";
     ClockInApply = "clock-in-apply", "a follower applies entries with its own clock";
     StaleRead = "stale-read", "a follower answers reads without asking the leader (no ReadIndex)";
-    OneClock = "one-clock", "whoever waits for a while trusts the time of day, which is set forward and back";
-    LeaseRead = "lease-read", "whoever believes to lead answers reads without asking a majority";
+    OneClock = "one-clock", "timers use the wall clock, which jumps forward and back";
+    LeaseRead = "lease-read", "a leader serves reads without confirming its leadership with a quorum";
     ForgottenCheck = "forgotten-check", "check-and-set of jobs is written without the check";
     DuplicateEvaluation = "duplicate-evaluation", "an evaluation is given to two workers";
     DroppedStatus = "dropped-status", "a batch of statuses is acknowledged and dropped";
@@ -38,7 +38,7 @@ mutants! {
     NoLockCheck = "no-lock-check", "a variable's lock is granted although another holder has it";
     NoClaimCheck = "no-claim-check", "a single-writer volume is granted although another allocation has claimed it";
     NoLaunchCheck = "no-launch-check", "a periodic job is launched for a time although that time was launched before";
-    NoTokenCheck = "no-token-check", "a dispatch makes a child although its idempotency token was used before";
+    NoTokenCheck = "no-token-check", "a dispatch creates a child although its idempotency token was used before";
 }
 
 impl Mutant {

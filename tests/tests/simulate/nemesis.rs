@@ -69,43 +69,43 @@ impl Nemesis {
     fn log(&self, line: String) {
         self.net.trace.log(line);
     }
-    fn later(&mut self, least: u64, most: u64, undo: Undo) {
-        self.undo.push((Instant::now() + self.random.millis(least, most), undo));
+    fn schedule_undo(&mut self, min_ms: u64, max_ms: u64, undo: Undo) {
+        self.undo.push((Instant::now() + self.random.millis(min_ms, max_ms), undo));
     }
 
     /// Crashes a server; it comes back.
-    fn crash(&mut self, hosts: &mut [Host], at: usize, least: u64, most: u64) {
-        if hosts[at].running.is_none() {
+    fn crash(&mut self, hosts: &mut [Host], index: usize, min_ms: u64, max_ms: u64) {
+        if hosts[index].running.is_none() {
             return;
         }
-        self.log(format!("s{at} crashes"));
-        hosts[at].crash();
-        self.later(least, most, Undo::Restart(at));
+        self.log(format!("s{index} crashes"));
+        hosts[index].crash();
+        self.schedule_undo(min_ms, max_ms, Undo::Restart(index));
     }
 
-    async fn restart(&mut self, hosts: &mut [Host], at: usize) -> Step {
-        if hosts[at].running.is_some() {
+    async fn restart(&mut self, hosts: &mut [Host], index: usize) -> Step {
+        if hosts[index].running.is_some() {
             return Ok(());
         }
-        hosts[at].storage.full.store(false, Ordering::SeqCst);
-        hosts[at].storage.failing.store(false, Ordering::SeqCst);
-        if let Err(error) = hosts[at].start().await {
-            return Err(vec![format!("s{at} does not start again: {error}")]);
+        hosts[index].storage.full.store(false, Ordering::SeqCst);
+        hosts[index].storage.failing.store(false, Ordering::SeqCst);
+        if let Err(error) = hosts[index].start().await {
+            return Err(vec![format!("s{index} does not start again: {error}")]);
         }
-        self.log(format!("s{at} is there"));
-        let refused = hosts[at].running.as_ref().and_then(|running| running.raft.refused());
-        if hosts[at].lost && refused.is_none() {
-            return Err(vec![format!("s{at} has lost its log and takes part")]);
+        self.log(format!("s{index} is up"));
+        let refused = hosts[index].running.as_ref().and_then(|running| running.raft.refused());
+        if hosts[index].lost && refused.is_none() {
+            return Err(vec![format!("s{index} has lost its log and still participates")]);
         }
         Ok(())
     }
 
     /// Empties the data directory of a server that lost its log.
-    async fn replace(&mut self, hosts: &mut [Host], at: usize) -> Step {
-        self.log(format!("the operator gives s{at} an empty directory"));
-        hosts[at].crash();
-        hosts[at].replace_disk();
-        self.restart(hosts, at).await
+    async fn replace(&mut self, hosts: &mut [Host], index: usize) -> Step {
+        self.log(format!("the operator gives s{index} an empty directory"));
+        hosts[index].crash();
+        hosts[index].replace_disk();
+        self.restart(hosts, index).await
     }
 
     /// Ends the faults that are due, and occasionally starts one.
@@ -117,28 +117,28 @@ impl Nemesis {
         }
         let mut due = Vec::new();
         self.undo.retain_mut(|(at, undo)| {
-            let over = *at <= now;
-            if over {
+            let is_due = *at <= now;
+            if is_due {
                 due.push(std::mem::replace(undo, Undo::Reconnect));
             }
-            !over
+            !is_due
         });
         for undo in due {
             match undo {
                 Undo::Restart(at) => self.restart(hosts, at).await?,
                 Undo::Replace(at) => self.replace(hosts, at).await?,
                 Undo::Move(at) => {
-                    hosts[at].move_away();
+                    hosts[at].change_address();
                     self.log(format!("s{at} has moved to {}", hosts[at].address));
                     self.restart(hosts, at).await?;
                 }
                 Undo::Disk(at) => {
-                    self.log(format!("the disk of s{at} is well again"));
+                    self.log(format!("the disk of s{at} has recovered"));
                     hosts[at].storage.full.store(false, Ordering::SeqCst);
                     hosts[at].storage.failing.store(false, Ordering::SeqCst);
                 }
                 Undo::Reconnect => {
-                    self.log("the network is whole".to_owned());
+                    self.log("the network is healed".to_owned());
                     self.net.reconnect();
                 }
             }
@@ -158,29 +158,29 @@ impl Nemesis {
     }
 
     /// Isolates a server until a vote for another one is granted.
-    fn make_vote(&mut self, hosts: &[Host], one: usize) {
-        self.log(format!("s{one} is cut off until somebody else is voted for"));
-        self.isolate(hosts, one);
+    fn force_election(&mut self, hosts: &[Host], target: usize) {
+        self.log(format!("s{target} is isolated until another server gets a vote"));
+        self.isolate(hosts, target);
         *self.net.voted.lock().unwrap() = None;
         self.waits_for_vote = true;
-        self.later(800, 2500, Undo::Reconnect);
+        self.schedule_undo(800, 2500, Undo::Reconnect);
     }
 
     /// Crashes the voter and isolates only its candidate. The voter must remember its vote when another candidate asks.
     fn after_vote(&mut self, hosts: &mut [Host], voter: &str, candidate: &str) {
-        let at = |address: &str| hosts.iter().position(|host| host.address == address);
-        let (Some(voter), Some(candidate)) = (at(voter), at(candidate)) else { return };
+        let index_of = |address: &str| hosts.iter().position(|host| host.address == address);
+        let (Some(voter), Some(candidate)) = (index_of(voter), index_of(candidate)) else { return };
         self.log(format!("s{voter} has voted for s{candidate}, which is cut off"));
         self.net.reconnect();
         self.isolate(hosts, candidate);
         self.crash(hosts, voter, 10, 60);
-        self.later(1500, 3000, Undo::Reconnect);
+        self.schedule_undo(1500, 3000, Undo::Reconnect);
     }
 
-    fn isolate(&self, hosts: &[Host], at: usize) {
-        for other in hosts.iter().filter(|other| other.number != at) {
-            self.net.cut(&hosts[at].address, &other.address);
-            self.net.cut(&other.address, &hosts[at].address);
+    fn isolate(&self, hosts: &[Host], index: usize) {
+        for other in hosts.iter().filter(|other| other.number != index) {
+            self.net.cut(&hosts[index].address, &other.address);
+            self.net.cut(&other.address, &hosts[index].address);
         }
     }
 
@@ -190,22 +190,22 @@ impl Nemesis {
 
     async fn inject(&mut self, hosts: &mut [Host]) {
         let any = self.random.below(hosts.len() as u64) as usize;
-        let one = if self.random.chance(500) { Self::leader(hosts).unwrap_or(any) } else { any };
+        let target = if self.random.chance(500) { Self::leader(hosts).unwrap_or(any) } else { any };
         if self.net.extra_faults.clocks && self.random.chance(250) {
-            return self.set_clock(&hosts[one]);
+            return self.set_clock(&hosts[target]);
         }
         if self.net.extra_faults.servers && self.random.chance(300) {
-            return self.change_servers(hosts, one).await;
+            return self.change_servers(hosts, target).await;
         }
         // This mutant needs many votes, since few of them meet a second candidate in the same term.
         if self.net.mutant == Some(Mutant::VoteNotPersisted) && self.random.chance(700) {
-            return self.make_vote(hosts, Self::leader(hosts).unwrap_or(any));
+            return self.force_election(hosts, Self::leader(hosts).unwrap_or(any));
         }
         match self.random.below(15) {
             0 | 1 => {
-                self.log(format!("s{one} is cut off"));
-                self.isolate(hosts, one);
-                self.later(200, 2500, Undo::Reconnect);
+                self.log(format!("s{target} is cut off"));
+                self.isolate(hosts, target);
+                self.schedule_undo(200, 2500, Undo::Reconnect);
             }
             2 => {
                 let side: Vec<bool> = hosts.iter().map(|_| self.random.chance(500)).collect();
@@ -215,55 +215,55 @@ impl Nemesis {
                         self.net.cut(&hosts[a].address, &hosts[b].address);
                     }
                 }
-                self.later(200, 2500, Undo::Reconnect);
+                self.schedule_undo(200, 2500, Undo::Reconnect);
             }
             3 | 4 => {
                 let other = self.random.below(hosts.len() as u64) as usize;
-                self.log(format!("nothing comes from s{one} to s{other}"));
-                self.net.cut(&hosts[one].address, &hosts[other].address);
+                self.log(format!("messages from s{target} to s{other} are dropped"));
+                self.net.cut(&hosts[target].address, &hosts[other].address);
                 if self.random.chance(500) {
-                    self.log(format!("nothing comes from s{one} at all"));
+                    self.log(format!("all messages from s{target} are dropped"));
                     for host in hosts.iter() {
-                        self.net.cut(&hosts[one].address, &host.address);
+                        self.net.cut(&hosts[target].address, &host.address);
                     }
                 }
-                self.later(200, 2500, Undo::Reconnect);
+                self.schedule_undo(200, 2500, Undo::Reconnect);
             }
-            5 | 6 => self.crash(hosts, one, 10, 1500),
+            5 | 6 => self.crash(hosts, target, 10, 1500),
             7 => {
-                self.log("the power goes".to_owned());
-                for at in 0..hosts.len() {
-                    self.crash(hosts, at, 10, 400);
+                self.log("all servers lose power".to_owned());
+                for index in 0..hosts.len() {
+                    self.crash(hosts, index, 10, 400);
                 }
             }
             8 => {
                 // Crash the leader with entries that only it may have, while the others have just restarted.
-                let other = (one + 1) % hosts.len();
-                self.crash(hosts, one, 500, 2500);
+                let other = (target + 1) % hosts.len();
+                self.crash(hosts, target, 500, 2500);
                 self.crash(hosts, other, 10, 200);
             }
             9 => {
-                self.log(format!("the disk of s{one} fails to sync"));
-                hosts[one].storage.failing.store(true, Ordering::SeqCst);
-                self.later(50, 1500, Undo::Disk(one));
+                self.log(format!("the disk of s{target} fails to sync"));
+                hosts[target].storage.failing.store(true, Ordering::SeqCst);
+                self.schedule_undo(50, 1500, Undo::Disk(target));
             }
             10 => {
-                self.log(format!("the disk of s{one} is full"));
-                hosts[one].storage.full.store(true, Ordering::SeqCst);
-                self.later(50, 1500, Undo::Disk(one));
+                self.log(format!("the disk of s{target} is full"));
+                hosts[target].storage.full.store(true, Ordering::SeqCst);
+                self.schedule_undo(50, 1500, Undo::Disk(target));
             }
             11 => {
                 // A slow disk shows itself as a slow server.
-                self.log(format!("s{one} is slow"));
-                self.net.slow(&hosts[one].address);
-                self.later(200, 2000, Undo::Reconnect);
+                self.log(format!("s{target} is slow"));
+                self.net.slow(&hosts[target].address);
+                self.schedule_undo(200, 2000, Undo::Reconnect);
             }
             12 => {
-                self.log("messages are late, lost and doubled".to_owned());
-                self.net.late.store(self.random.below(400), Ordering::SeqCst);
-                self.net.lossy.store(self.random.below(150), Ordering::SeqCst);
-                self.net.doubling.store(self.random.below(200), Ordering::SeqCst);
-                self.later(300, 2500, Undo::Reconnect);
+                self.log("messages are delayed, lost and duplicated".to_owned());
+                self.net.max_delay_ms.store(self.random.below(400), Ordering::SeqCst);
+                self.net.loss_rate.store(self.random.below(150), Ordering::SeqCst);
+                self.net.duplicate_rate.store(self.random.below(200), Ordering::SeqCst);
+                self.schedule_undo(300, 2500, Undo::Reconnect);
             }
             13 => {
                 let node = self.random.pick(&self.nodes).clone();
@@ -272,16 +272,16 @@ impl Nemesis {
                     self.net.cut(&node, &host.address);
                     self.net.cut(&host.address, &node);
                 }
-                self.later(1000, 6000, Undo::Reconnect);
+                self.schedule_undo(1000, 6000, Undo::Reconnect);
             }
-            _ => self.make_vote(hosts, one),
+            _ => self.force_election(hosts, target),
         }
     }
 
     /// Sets a host's wall clock, by hours or by a little.
     fn set_clock(&self, host: &Host) {
-        let most = [1000, 20_000, 3 * HOUR, 50 * HOUR][self.random.below(4) as usize];
-        let skew = self.random.below(2 * most) as i64 - most as i64;
+        let max_ms = [1000, 20_000, 3 * HOUR, 50 * HOUR][self.random.below(4) as usize];
+        let skew = self.random.below(2 * max_ms) as i64 - max_ms as i64;
         self.log(format!("the clock of s{} is off by {:.1} s", host.number, skew as f64 / 1e3));
         host.skew.store(skew, Ordering::SeqCst);
     }
@@ -289,43 +289,43 @@ impl Nemesis {
     /// Whether all servers are reachable voters. Only then may one lose its disk or move, since a lost quorum could not
     /// recover.
     fn all_are_voters(hosts: &[Host]) -> bool {
-        let Some(leader) = Self::leader(hosts).and_then(|at| hosts[at].running.as_ref()) else { return false };
+        let Some(leader) = Self::leader(hosts).and_then(|index| hosts[index].running.as_ref()) else { return false };
         let mut health = leader.raft.health();
         health.retain(|peer| peer.voter && peer.last_contact.is_some_and(|since| since < RECENT_CONTACT));
-        let is_well = |host: &Host| !host.lost && health.iter().any(|peer| host.is(peer.id, &peer.server));
-        !leader.raft.configuration().changing && hosts.iter().filter(|host| host.incarnations > 0).all(is_well)
+        let is_healthy = |host: &Host| !host.lost && health.iter().any(|peer| host.is(peer.id, &peer.server));
+        !leader.raft.configuration().changing && hosts.iter().filter(|host| host.incarnations > 0).all(is_healthy)
     }
 
     /// Servers come, go, move, or lose their disks.
-    async fn change_servers(&mut self, hosts: &mut [Host], one: usize) {
+    async fn change_servers(&mut self, hosts: &mut [Host], target: usize) {
         match self.random.below(6) {
             0 => {
                 if let Some(new) = hosts.iter().position(|host| host.incarnations == 0) {
                     self.log(format!("s{new} is new"));
-                    self.later(0, 100, Undo::Restart(new));
+                    self.schedule_undo(0, 100, Undo::Restart(new));
                 }
             }
-            1 => self.crash(hosts, one, 2500, 5000),
-            _ if hosts[one].running.is_none() || !Self::all_are_voters(hosts) => {}
+            1 => self.crash(hosts, target, 2500, 5000),
+            _ if hosts[target].running.is_none() || !Self::all_are_voters(hosts) => {}
             2 => {
-                self.crash(hosts, one, 10, 3000);
-                self.log(format!("s{one} gets a new disk"));
-                hosts[one].replace_disk();
+                self.crash(hosts, target, 10, 3000);
+                self.log(format!("s{target} gets a new disk"));
+                hosts[target].replace_disk();
             }
             3 => {
-                self.crash(hosts, one, 10, 500);
-                self.log(format!("the log of s{one} is lost"));
-                hosts[one].lose_log();
-                self.later(700, 3000, Undo::Replace(one));
+                self.crash(hosts, target, 10, 500);
+                self.log(format!("the log of s{target} is lost"));
+                hosts[target].lose_log();
+                self.schedule_undo(700, 3000, Undo::Replace(target));
             }
             4 => {
-                self.log(format!("s{one} begins to move"));
-                hosts[one].crash();
-                self.undo.retain(|(_, undo)| !matches!(undo, Undo::Restart(at) if *at == one));
-                self.later(10, 3000, Undo::Move(one));
+                self.log(format!("s{target} begins to move"));
+                hosts[target].crash();
+                self.undo.retain(|(_, undo)| !matches!(undo, Undo::Restart(at) if *at == target));
+                self.schedule_undo(10, 3000, Undo::Move(target));
             }
             _ => {
-                if let Some(id) = hosts[one].id() {
+                if let Some(id) = hosts[target].id() {
                     autopilot::remove(&self.workload, id, REMOVAL_TIMEOUT).await;
                 }
             }
@@ -336,16 +336,16 @@ impl Nemesis {
     pub async fn heal(&mut self, hosts: &mut [Host]) -> Step {
         self.net.reconnect();
         self.undo.clear();
-        for at in 0..hosts.len() {
-            hosts[at].storage.full.store(false, Ordering::SeqCst);
-            hosts[at].storage.failing.store(false, Ordering::SeqCst);
+        for index in 0..hosts.len() {
+            hosts[index].storage.full.store(false, Ordering::SeqCst);
+            hosts[index].storage.failing.store(false, Ordering::SeqCst);
             if self.net.extra_faults.clocks {
-                hosts[at].skew.store(self.random.below(1000) as i64 - 500, Ordering::SeqCst);
+                hosts[index].skew.store(self.random.below(1000) as i64 - 500, Ordering::SeqCst);
             }
-            if hosts[at].lost {
-                self.replace(hosts, at).await?;
+            if hosts[index].lost {
+                self.replace(hosts, index).await?;
             }
-            self.restart(hosts, at).await?;
+            self.restart(hosts, index).await?;
         }
         Ok(())
     }

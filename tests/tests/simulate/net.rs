@@ -28,7 +28,7 @@ use super::tamper;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Per thousand node update batches, how many are delivered again late, even on a healthy network.
-const STRAY: u64 = 50;
+const LATE_REDELIVERY_RATE: u64 = 50;
 
 /// One incarnation of a host, which ends when it crashes.
 #[derive(Clone, Debug)]
@@ -69,15 +69,15 @@ pub struct Net {
     delivered: Mutex<BTreeMap<EvaluationId, Delivered>>,
     /// The newest token of each term.
     tokens: Mutex<BTreeMap<u64, u64>>,
-    again: Mutex<BTreeMap<String, Vec<u8>>>,
+    replay_cache: Mutex<BTreeMap<String, Vec<u8>>>,
     /// The ID and address that each server last announced, by name.
     pub pool: Mutex<BTreeMap<String, (ServerId, Server)>>,
     pub violations: Mutex<Vec<String>>,
     /// Per thousand messages, how many are lost or duplicated.
-    pub lossy: AtomicU64,
-    pub doubling: AtomicU64,
+    pub loss_rate: AtomicU64,
+    pub duplicate_rate: AtomicU64,
     /// The longest delay, in ms.
-    pub late: AtomicU64,
+    pub max_delay_ms: AtomicU64,
     /// The host that is to crash once it has granted a vote, and whom it voted for.
     pub voted: Mutex<Option<(String, String)>>,
     pub random: Random,
@@ -102,12 +102,12 @@ impl Net {
             slow: Mutex::default(),
             delivered: Mutex::default(),
             tokens: Mutex::default(),
-            again: Mutex::default(),
+            replay_cache: Mutex::default(),
             pool: Mutex::default(),
             violations: Mutex::default(),
-            lossy: AtomicU64::new(0),
-            doubling: AtomicU64::new(0),
-            late: AtomicU64::new(3),
+            loss_rate: AtomicU64::new(0),
+            duplicate_rate: AtomicU64::new(0),
+            max_delay_ms: AtomicU64::new(3),
             voted: Mutex::default(),
             random,
             trace,
@@ -131,9 +131,9 @@ impl Net {
     pub fn reconnect(&self) {
         self.cut.lock().unwrap().clear();
         self.slow.lock().unwrap().clear();
-        self.lossy.store(0, Ordering::SeqCst);
-        self.doubling.store(0, Ordering::SeqCst);
-        self.late.store(3, Ordering::SeqCst);
+        self.loss_rate.store(0, Ordering::SeqCst);
+        self.duplicate_rate.store(0, Ordering::SeqCst);
+        self.max_delay_ms.store(3, Ordering::SeqCst);
     }
     pub fn slow(&self, address: &str) {
         self.slow.lock().unwrap().insert(address.to_owned());
@@ -161,26 +161,26 @@ impl Net {
     /// Called when the leader of a term steps down or resumes. It then forgets outstanding evaluations and rejects
     /// their tokens.
     pub fn leadership_changed(&self, term: u64) {
-        self.delivered.lock().unwrap().retain(|_, held| held.token >> 40 != term);
+        self.delivered.lock().unwrap().retain(|_, delivery| delivery.token >> 40 != term);
     }
 
     /// A worker that dequeues holds no evaluation, so the one that it had may be delivered to another.
-    fn asked(&self, method: Method, request: &[u8]) {
+    fn observe_request(&self, method: Method, request: &[u8]) {
         if method == Method::EvaluationDequeue
             && let Ok(EvaluationDequeueRequest { worker, .. }) = decode(request)
             && worker != 0
         {
-            self.delivered.lock().unwrap().retain(|_, held| held.worker != worker);
+            self.delivered.lock().unwrap().retain(|_, delivery| delivery.worker != worker);
         }
     }
 
     /// Tracks which worker holds which evaluation. Under uninterrupted leadership a job has at most one evaluation in
     /// flight. Tokens increase throughout a term, so a token from before an interruption is never reissued.
-    fn watch(&self, method: Method, request: &[u8], answer: &[u8]) {
+    fn observe_response(&self, method: Method, request: &[u8], response: &[u8]) {
         let mut delivered = self.delivered.lock().unwrap();
         match method {
             Method::EvaluationDequeue => {
-                let Ok(EvaluationDequeueResponse { evaluation: Some(evaluation), token, .. }) = decode(answer) else {
+                let Ok(EvaluationDequeueResponse { evaluation: Some(evaluation), token, .. }) = decode(response) else {
                     return;
                 };
                 let now = tokio::time::Instant::now();
@@ -192,11 +192,11 @@ impl Net {
                 }
                 let other = delivered
                     .iter()
-                    .find(|(_, held)| held.job == job && held.token >> 40 == term && held.until > now)
-                    .map(|(id, held)| (*id, held.token));
-                if let Some((other, held)) = other {
+                    .find(|(_, delivery)| delivery.job == job && delivery.token >> 40 == term && delivery.until > now)
+                    .map(|(id, delivery)| (*id, delivery.token));
+                if let Some((other, delivery)) = other {
                     self.violations.lock().unwrap().push(format!(
-                        "two evaluations of job {} are in flight: {} with token {held} and {} with token {token}",
+                        "two evaluations of job {} are in flight: {} with token {delivery} and {} with token {token}",
                         job.1,
                         other.short(),
                         evaluation.id.short()
@@ -209,7 +209,7 @@ impl Net {
             }
             Method::EvaluationAcknowledge | Method::EvaluationRefuse => {
                 if let Ok(EvaluationDoneRequest { id, token }) = decode(request)
-                    && delivered.get(&id).is_some_and(|held| held.token == token)
+                    && delivered.get(&id).is_some_and(|delivery| delivery.token == token)
                 {
                     delivered.remove(&id);
                 }
@@ -221,17 +221,17 @@ impl Net {
 
 /// The dialer of one host.
 #[derive(Debug)]
-pub struct From {
+pub struct HostDialer {
     pub net: Arc<Net>,
     pub address: String,
     pub incarnation: Incarnation,
 }
-impl Peers for From {
+impl Peers for HostDialer {
     fn to(&self, server: &Server, _: bool) -> Arc<dyn Connection> {
         self.net.link(&self.address, &self.incarnation, &server.address)
     }
 }
-impl Dial for From {
+impl Dial for HostDialer {
     fn dial(&self, address: &str) -> Arc<dyn Connection> {
         self.net.link(&self.address, &self.incarnation, address)
     }
@@ -260,25 +260,25 @@ enum Reply {
 }
 
 impl Link {
-    async fn silence(&self) -> RpcError {
+    async fn time_out(&self) -> RpcError {
         tokio::time::sleep(CALL_TIMEOUT).await;
         RpcError::Silent { address: self.to.clone() }
     }
     /// Delays a message, and returns whether it arrives.
     async fn deliver(&self, from: &str, to: &str) -> bool {
-        let (net, late) = (&self.net, self.net.late.load(Ordering::SeqCst));
+        let (net, max_delay_ms) = (&self.net, self.net.max_delay_ms.load(Ordering::SeqCst));
         let mut delay = 100 + net.random.below(900);
         if net.random.chance(100) {
-            delay += net.random.below(late * 1000);
+            delay += net.random.below(max_delay_ms * 1000);
         }
         if net.slow.lock().unwrap().contains(from) {
             delay += 20_000 + net.random.below(180_000);
         }
-        let lost = net.random.chance(net.lossy.load(Ordering::SeqCst));
+        let lost = net.random.chance(net.loss_rate.load(Ordering::SeqCst));
         tokio::time::sleep(Duration::from_micros(delay)).await;
         !lost && !net.is_cut(from, to)
     }
-    fn reached(&self) -> Result<Listening, RpcError> {
+    fn find_listener(&self) -> Result<Listening, RpcError> {
         let found = self.net.listening.lock().unwrap().get(&self.to).cloned();
         found.ok_or_else(|| RpcError::ConnectionRefused { address: self.to.clone() })
     }
@@ -306,41 +306,43 @@ impl Link {
     }
 
     /// Delivers a node's update again through another server, possibly after newer updates.
-    fn stray(&self, request: Vec<u8>) {
-        let (net, from, late) = (Arc::clone(&self.net), self.from.clone(), self.net.random.millis(0, 3000));
+    fn redeliver_late(&self, request: Vec<u8>) {
+        let (net, from, delay) = (Arc::clone(&self.net), self.from.clone(), self.net.random.millis(0, 3000));
         tokio::spawn(async move {
-            tokio::time::sleep(late).await;
+            tokio::time::sleep(delay).await;
             let all: Vec<Listening> = net.listening.lock().unwrap().values().cloned().collect();
             if !all.is_empty() {
-                let there = net.random.pick(&all).clone();
-                let _answer = there.service.call(&Peer::in_process(), Method::NodeUpdateAllocations, &request).await;
+                let listener = net.random.pick(&all).clone();
+                let _answer = listener.service.call(&Peer::in_process(), Method::NodeUpdateAllocations, &request).await;
                 net.trace.note(format!("{from} again").as_bytes());
             }
         });
     }
 
-    async fn serve(net: Arc<Net>, there: Listening, from: String, method: Method, request: Vec<u8>) -> Answered {
+    async fn serve(net: Arc<Net>, listener: Listening, from: String, method: Method, request: Vec<u8>) -> CallResult {
         let peer = Peer::in_process();
-        net.asked(method, &request);
-        let answer = there.service.call(&peer, method, &request).await;
-        if let Ok(answer) = &answer {
-            net.watch(method, &request, answer);
+        net.observe_request(method, &request);
+        let response = listener.service.call(&peer, method, &request).await;
+        if let Ok(response) = &response {
+            net.observe_response(method, &request, response);
             if method == Method::NodeUpdateAllocations && net.is(Mutant::ReorderedStatus) {
-                let before = net.again.lock().unwrap().insert(from.clone(), request.clone());
-                if let Some(before) = before.filter(|before| older(before, &request) && net.random.chance(300)) {
+                let before = net.replay_cache.lock().unwrap().insert(from.clone(), request.clone());
+                if let Some(before) =
+                    before.filter(|before| share_allocation(before, &request) && net.random.chance(300))
+                {
                     let unnumbered = NodeAllocationUpdateRequest { number: 0, ..decode(&before).unwrap() };
-                    let _answer = there.service.call(&peer, method, &encode(&unnumbered).unwrap()).await;
+                    let _answer = listener.service.call(&peer, method, &encode(&unnumbered).unwrap()).await;
                 }
             }
         }
-        answer
+        response
     }
 }
 
-type Answered = Result<Vec<u8>, RpcError>;
+type CallResult = Result<Vec<u8>, RpcError>;
 
 /// Whether both updates concern the same allocation.
-fn older(before: &[u8], after: &[u8]) -> bool {
+fn share_allocation(before: &[u8], after: &[u8]) -> bool {
     let ids = |bytes: &[u8]| {
         let request = decode::<NodeAllocationUpdateRequest>(bytes).unwrap_or_default();
         request.updates.into_iter().map(|update| update.id).collect::<BTreeSet<_>>()
@@ -364,67 +366,68 @@ const fn may_repeat(method: Method) -> bool {
 
 #[async_trait::async_trait]
 impl Connection for Link {
-    async fn call(&self, method: Method, request: Vec<u8>) -> Answered {
+    async fn call(&self, method: Method, request: Vec<u8>) -> CallResult {
         let net = &self.net;
         // Snapshots contain randomly generated keys, so their compressed size differs between runs.
         let size = |bytes: &[u8]| if method == Method::RaftSnapshot { 0 } else { bytes.len() };
         if !self.incarnation.is_alive() {
-            return Err(self.silence().await);
+            return Err(self.time_out().await);
         }
         if !self.deliver(&self.from, &self.to).await {
-            return Err(self.silence().await);
+            return Err(self.time_out().await);
         }
-        let there = self.reached()?;
+        let listener = self.find_listener()?;
         net.trace.note(format!("{}>{} {method:?} {}", self.from, self.to, size(&request)).as_bytes());
         let request = match self.mutate(method, request) {
             Ok(request) => request,
-            Err(answer) => return Ok(answer),
+            Err(response) => return Ok(response),
         };
         if net.is(Mutant::DuplicateEvaluation) && method == Method::EvaluationDequeue {
-            let before = net.again.lock().unwrap().remove(&self.to);
+            let before = net.replay_cache.lock().unwrap().remove(&self.to);
             if let Some(before) = before {
-                net.watch(method, &request, &before);
+                net.observe_response(method, &request, &before);
                 return Ok(before);
             }
         }
-        let incarnation = there.incarnation.clone();
-        let mut twice = may_repeat(method) && net.random.chance(net.doubling.load(Ordering::SeqCst));
-        if method == Method::NodeUpdateAllocations && (twice || net.random.chance(STRAY)) {
+        let incarnation = listener.incarnation.clone();
+        let mut twice = may_repeat(method) && net.random.chance(net.duplicate_rate.load(Ordering::SeqCst));
+        if method == Method::NodeUpdateAllocations && (twice || net.random.chance(LATE_REDELIVERY_RATE)) {
             twice = false;
-            self.stray(request.clone());
+            self.redeliver_late(request.clone());
         }
-        let serve = |there: Listening| {
-            tokio::spawn(Self::serve(Arc::clone(net), there, self.from.clone(), method, request.clone()))
+        let serve = |listener: Listening| {
+            tokio::spawn(Self::serve(Arc::clone(net), listener, self.from.clone(), method, request.clone()))
         };
-        let answered = serve(there.clone());
+        let pending_response = serve(listener.clone());
         if twice {
-            drop(serve(there));
+            drop(serve(listener));
         }
-        let answered = answered.await;
+        let pending_response = pending_response.await;
         if !incarnation.is_alive() || !self.deliver(&self.to, &self.from).await || !self.incarnation.is_alive() {
-            return Err(self.silence().await);
+            return Err(self.time_out().await);
         }
-        let answer = answered.map_err(|_| RpcError::Lost { address: self.to.clone(), reason: "it ended".into() })??;
-        net.trace.note(format!("{}<{} {method:?} {}", self.from, self.to, size(&answer)).as_bytes());
+        let response =
+            pending_response.map_err(|_| RpcError::Lost { address: self.to.clone(), reason: "it ended".into() })??;
+        net.trace.note(format!("{}<{} {method:?} {}", self.from, self.to, size(&response)).as_bytes());
         match method {
-            Method::EvaluationDequeue if net.is(Mutant::DuplicateEvaluation) && answer.len() > 40 => {
-                net.again.lock().unwrap().insert(self.to.clone(), answer.clone());
+            Method::EvaluationDequeue if net.is(Mutant::DuplicateEvaluation) && response.len() > 40 => {
+                net.replay_cache.lock().unwrap().insert(self.to.clone(), response.clone());
             }
             Method::RaftVote if net.voted.lock().unwrap().is_none() => {
                 *net.voted.lock().unwrap() = Some((self.to.clone(), self.from.clone()));
             }
             _ => {}
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<Updates, RpcError> {
         if !self.incarnation.is_alive() || !self.deliver(&self.from, &self.to).await {
-            return Err(self.silence().await);
+            return Err(self.time_out().await);
         }
-        let there = self.reached()?;
+        let listener = self.find_listener()?;
         let (sender, mut pushed) = mpsc::channel(16);
-        there.service.subscribe(&Peer::in_process(), method, &request, sender).await?;
+        listener.service.subscribe(&Peer::in_process(), method, &request, sender).await?;
         let (relay, receiver) = mpsc::channel(16);
         let (net, from, to, incarnation) =
             (Arc::clone(&self.net), self.from.clone(), self.to.clone(), self.incarnation.clone());
@@ -432,7 +435,7 @@ impl Connection for Link {
         tokio::spawn(async move {
             loop {
                 let message = tokio::time::timeout(Duration::from_millis(500), pushed.recv()).await;
-                if !incarnation.is_alive() || !there.incarnation.is_alive() {
+                if !incarnation.is_alive() || !listener.incarnation.is_alive() {
                     return;
                 }
                 match message {

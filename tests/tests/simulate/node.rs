@@ -24,7 +24,7 @@ use super::rollout;
 /// The memory of every node. The jobs that compete for it ask for multiples of 100, so the small ones never displace
 /// them.
 pub const MEMORY: i64 = 1090;
-const TURN: Duration = Duration::from_secs(3);
+const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The sequence number and status of a node's latest report on each allocation.
 pub type Reports = BTreeMap<AllocationId, (u64, ClientStatus)>;
@@ -55,7 +55,7 @@ struct Inner {
     number: u64,
 }
 
-pub fn described(number: u8) -> Node {
+pub fn node_spec(number: u8) -> Node {
     let mut node = Node {
         id: NodeId::from_random([number + 1; 16]),
         name: format!("n{number}").into(),
@@ -91,7 +91,7 @@ pub fn described(number: u8) -> Node {
 impl FakeNode {
     pub fn start(number: u8, net: &Arc<Net>) -> Self {
         let node = Self {
-            id: described(number).id,
+            id: node_spec(number).id,
             address: format!("n{number}"),
             secret: NodeSecret([number + 1; 16]),
             net: Arc::clone(net),
@@ -99,7 +99,7 @@ impl FakeNode {
             wake: Arc::default(),
         };
         tokio::spawn(node.clone().send_heartbeats(number));
-        tokio::spawn(node.clone().follow());
+        tokio::spawn(node.clone().watch_allocations());
         tokio::spawn(node.clone().report());
         node
     }
@@ -117,38 +117,38 @@ impl FakeNode {
         let all: Vec<Server> = self.net.pool.lock().unwrap().values().map(|(_, server)| server.clone()).collect();
         self.net.link(&self.address, &Incarnation::begin(), &self.net.random.pick(&all).address)
     }
-    async fn ask<Q: serde::Serialize + Sync, A: serde::de::DeserializeOwned>(
+    async fn call_server<Q: serde::Serialize + Sync, A: serde::de::DeserializeOwned>(
         &self,
         server: &Link,
         method: Method,
         request: &Q,
     ) -> Result<A, RpcError> {
-        tokio::time::timeout(TURN, call(server, method, request)).await.unwrap_or(Err(RpcError::Unreachable))
+        tokio::time::timeout(RPC_TIMEOUT, call(server, method, request)).await.unwrap_or(Err(RpcError::Unreachable))
     }
 
     async fn send_heartbeats(self, number: u8) {
         let mut registered = false;
         let mut server = self.server();
         loop {
-            let answer = if registered {
+            let response = if registered {
                 let request = NodeHeartbeatRequest { node_id: self.id, secret: self.secret, status: NodeStatus::Ready };
-                self.ask::<_, NodeHeartbeatResponse>(&server, Method::NodeHeartbeat, &request)
+                self.call_server::<_, NodeHeartbeatResponse>(&server, Method::NodeHeartbeat, &request)
                     .await
-                    .map(|answer| registered = !answer.unknown)
+                    .map(|response| registered = !response.unknown)
             } else {
-                let request = NodeRegisterRequest { node: described(number), secret: self.secret };
-                self.ask::<_, NodeRegisterResponse>(&server, Method::NodeRegister, &request)
+                let request = NodeRegisterRequest { node: node_spec(number), secret: self.secret };
+                self.call_server::<_, NodeRegisterResponse>(&server, Method::NodeRegister, &request)
                     .await
                     .map(|_| registered = true)
             };
-            let rest = match answer {
+            let interval = match response {
                 Ok(()) => Duration::from_millis(700),
                 Err(_) => {
                     server = self.server();
                     Duration::from_millis(100)
                 }
             };
-            tokio::time::sleep(rest).await;
+            tokio::time::sleep(interval).await;
         }
     }
 
@@ -162,14 +162,14 @@ impl FakeNode {
         known
     }
 
-    async fn follow(self) {
+    async fn watch_allocations(self) {
         loop {
             let (node_id, secret, known) = (self.id, self.secret, self.known());
             let request = NodeAllocationsRequest { node_id, secret, lean: false, address: "".into(), known };
-            let asked = tokio::time::timeout(TURN, async {
+            let subscription = tokio::time::timeout(RPC_TIMEOUT, async {
                 self.server().subscribe_to(Method::NodeAllocations, encode(&request).unwrap()).await
             });
-            let Ok(Ok(mut stream)) = asked.await else {
+            let Ok(Ok(mut stream)) = subscription.await else {
                 tokio::time::sleep(Duration::from_millis(200)).await;
                 continue;
             };
@@ -181,50 +181,50 @@ impl FakeNode {
 
     fn take(&self, message: NodeAllocations) {
         for assigned in message.changed {
-            let found = assigned.allocation;
+            let alloc = assigned.allocation;
             let (known, joined) = {
                 let mut inner = self.inner.lock().unwrap();
-                let before = inner.deployments.insert(found.id, found.deployment_id);
-                let joined = found.job_id == rollout::JOB && before.is_some_and(|before| before != found.deployment_id);
-                inner.known.insert(found.id, KnownAllocation::of(&found, found.client_status));
-                (inner.reported.get(&found.id).map(|(_, status)| *status), joined)
+                let before = inner.deployments.insert(alloc.id, alloc.deployment_id);
+                let joined = alloc.job_id == rollout::JOB && before.is_some_and(|before| before != alloc.deployment_id);
+                inner.known.insert(alloc.id, KnownAllocation::of(&alloc, alloc.client_status));
+                (inner.reported.get(&alloc.id).map(|(_, status)| *status), joined)
             };
-            let wanted = found.desired_status == DesiredStatus::Run;
+            let wanted = alloc.desired_status == DesiredStatus::Run;
             match known {
-                None if found.client_status.is_terminal() => {}
+                None if alloc.client_status.is_terminal() => {}
                 None if wanted => {
-                    self.log(found.id, ClientStatus::Pending);
+                    self.queue_report(alloc.id, ClientStatus::Pending);
                     let node = self.clone();
                     tokio::spawn(async move {
                         tokio::time::sleep(node.net.random.millis(5, 60)).await;
-                        node.go_on(found.id, ClientStatus::Running);
+                        node.advance(alloc.id, ClientStatus::Running);
                         let failing = node.inner.lock().unwrap().failing;
                         if failing && node.net.random.chance(100) {
                             tokio::time::sleep(node.net.random.millis(5, 2000)).await;
-                            node.go_on(found.id, ClientStatus::Failed);
-                        } else if found.job_id.contains('/') {
+                            node.advance(alloc.id, ClientStatus::Failed);
+                        } else if alloc.job_id.contains('/') {
                             // Only the children of other jobs are batch work.
                             tokio::time::sleep(node.net.random.millis(5, 300)).await;
-                            node.go_on(found.id, ClientStatus::Complete);
+                            node.advance(alloc.id, ClientStatus::Complete);
                         }
                     });
                 }
                 // An in-place update needs a new health report.
-                Some(ClientStatus::Running) if wanted && joined => self.log(found.id, ClientStatus::Running),
+                Some(ClientStatus::Running) if wanted && joined => self.queue_report(alloc.id, ClientStatus::Running),
                 Some(status) if wanted || status.is_terminal() => {}
-                _ => self.log(found.id, ClientStatus::Complete),
+                _ => self.queue_report(alloc.id, ClientStatus::Complete),
             }
         }
     }
 
-    fn go_on(&self, id: AllocationId, status: ClientStatus) {
-        let over = self.inner.lock().unwrap().reported.get(&id).is_some_and(|(_, status)| status.is_terminal());
-        if !over {
-            self.log(id, status);
+    fn advance(&self, id: AllocationId, status: ClientStatus) {
+        let is_terminal = self.inner.lock().unwrap().reported.get(&id).is_some_and(|(_, status)| status.is_terminal());
+        if !is_terminal {
+            self.queue_report(id, status);
         }
     }
 
-    fn log(&self, id: AllocationId, status: ClientStatus) {
+    fn queue_report(&self, id: AllocationId, status: ClientStatus) {
         let mut inner = self.inner.lock().unwrap();
         inner.reports += 1;
         let number = inner.reports;
@@ -264,8 +264,8 @@ impl FakeNode {
                     inner.number
                 };
                 let server = self.server();
-                match self.ask::<_, NodeAllocationUpdateResponse>(&server, method, &request).await {
-                    Ok(answer) if answer.reported <= request.number => break,
+                match self.call_server::<_, NodeAllocationUpdateResponse>(&server, method, &request).await {
+                    Ok(response) if response.reported <= request.number => break,
                     _ => tokio::time::sleep(Duration::from_millis(50)).await,
                 }
             }

@@ -16,18 +16,18 @@ impl Random {
         self.0.seed()
     }
     /// A random number below the given bound.
-    pub fn below(&self, most: u64) -> u64 {
-        self.seed() % most.max(1)
+    pub fn below(&self, bound: u64) -> u64 {
+        self.seed() % bound.max(1)
     }
     /// True with the given probability per thousand.
-    pub fn chance(&self, of_thousand: u64) -> bool {
-        self.below(1000) < of_thousand
+    pub fn chance(&self, per_thousand: u64) -> bool {
+        self.below(1000) < per_thousand
     }
-    pub fn millis(&self, least: u64, most: u64) -> std::time::Duration {
-        std::time::Duration::from_micros(least * 1000 + self.below((most - least) * 1000))
+    pub fn millis(&self, min_ms: u64, max_ms: u64) -> std::time::Duration {
+        std::time::Duration::from_micros(min_ms * 1000 + self.below((max_ms - min_ms) * 1000))
     }
-    pub fn pick<'a, T>(&self, of: &'a [T]) -> &'a T {
-        &of[self.below(of.len() as u64) as usize]
+    pub fn pick<'a, T>(&self, items: &'a [T]) -> &'a T {
+        &items[self.below(items.len() as u64) as usize]
     }
 }
 
@@ -43,18 +43,18 @@ impl Trace {
             std::env::var_os("MESSAGES").is_some(),
         )
     }
-    pub fn begun(&self) -> tokio::time::Instant {
+    pub fn started_at(&self) -> tokio::time::Instant {
         self.1
     }
     /// Adds bytes to the hash only.
-    pub fn note(&self, what: &[u8]) {
+    pub fn note(&self, bytes: &[u8]) {
         let micros = self.1.elapsed().as_micros() as u64;
         let at = micros.to_le_bytes();
         let mut inner = self.0.lock().unwrap();
         if self.2 {
-            inner.0.push(format!("{:>10.3} ms  . {}", micros as f64 / 1e3, String::from_utf8_lossy(what)));
+            inner.0.push(format!("{:>10.3} ms  . {}", micros as f64 / 1e3, String::from_utf8_lossy(bytes)));
         }
-        for byte in at.iter().chain(what) {
+        for byte in at.iter().chain(bytes) {
             inner.1 = (inner.1 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         }
     }

@@ -43,7 +43,7 @@ pub async fn operate(workload: Arc<Workload>, random: Random) {
         let Some(state) = workload.state() else { continue };
         let active = state.latest_deployment("default", JOB).filter(|found| found.status.is_active());
         let version = state.job("default", JOB).map_or(0, |job| job.version);
-        let (what, done) = match (active.map(|found| (found.id, found.status)), random.below(10)) {
+        let (counter, done) = match (active.map(|found| (found.id, found.status)), random.below(10)) {
             (Some((id, DeploymentStatus::Paused)), 0..=6) => {
                 ("resumptions", set_progress(&workload, id, Progress::Resume).await)
             }
@@ -67,8 +67,8 @@ pub async fn operate(workload: Arc<Workload>, random: Random) {
             }
         };
         if done {
-            workload.count(what);
-            workload.trace.log(format!("the operator of {JOB} adds to its {what}, at version {version}"));
+            workload.count(counter);
+            workload.trace.log(format!("the operator of {JOB} made a change ({counter}) at version {version}"));
         }
     }
 }
@@ -93,29 +93,29 @@ pub async fn finish(workload: &Workload) -> Result<(), Vec<String>> {
 
 /// The violations of the rollout invariants in a state.
 pub fn check(state: &State) -> Vec<String> {
-    let updated = |one: &&Allocation| {
-        let previous = state.allocation(one.previous_allocation).map(AsRef::as_ref);
+    let updated = |alloc: &&Allocation| {
+        let previous = state.allocation(alloc.previous_allocation).map(AsRef::as_ref);
         previous.filter(|previous| previous.desired_description == reason::UPDATING)
     };
-    let (mut violations, mut taken_away) = (Vec::new(), Vec::new());
-    for one in state.allocations_by_job("default", JOB).map(AsRef::as_ref).filter(|one| !is_terminal(one)) {
-        let part = state.deployment(one.deployment_id).and_then(|found| found.task_groups.get("g"));
-        if updated(&one).is_some()
-            && part.is_some_and(|part| part.desired_canaries > 0 && !part.promoted)
-            && one.create_index == one.alloc_modify_index
+    let (mut violations, mut unavailable) = (Vec::new(), Vec::new());
+    for alloc in state.allocations_by_job("default", JOB).map(AsRef::as_ref).filter(|alloc| !is_terminal(alloc)) {
+        let group_state = state.deployment(alloc.deployment_id).and_then(|found| found.task_groups.get("g"));
+        if updated(&alloc).is_some()
+            && group_state.is_some_and(|group_state| group_state.desired_canaries > 0 && !group_state.promoted)
+            && alloc.create_index == alloc.alloc_modify_index
         {
-            violations.push(format!("{} was updated before its deployment was promoted", one.name));
+            violations.push(format!("{} was updated before its deployment was promoted", alloc.name));
         }
-        let mut replaced = std::iter::successors(updated(&one), updated);
+        let mut replaced = std::iter::successors(updated(&alloc), updated);
         let served = |previous: &Allocation| is_healthy(previous) && previous.client_status != ClientStatus::Failed;
-        if one.client_status == ClientStatus::Pending
+        if alloc.client_status == ClientStatus::Pending
             && replaced.find(|previous| is_healthy(previous)).is_some_and(served)
         {
-            taken_away.push(&one.name);
+            unavailable.push(&alloc.name);
         }
     }
-    if taken_away.len() > MAX_PARALLEL {
-        violations.push(format!("updates have taken {taken_away:?} away at once"));
+    if unavailable.len() > MAX_PARALLEL {
+        violations.push(format!("updates have taken {unavailable:?} away at once"));
     }
     violations
 }
@@ -124,17 +124,21 @@ pub fn check(state: &State) -> Vec<String> {
 pub fn missing(state: &State) -> Vec<String> {
     let Some(job) = state.job("default", JOB) else { return Vec::new() };
     let deployment = state.latest_deployment("default", JOB);
-    let live: Vec<_> = state.allocations_by_job("default", JOB).filter(|one| !is_terminal(one)).collect();
-    let right =
-        live.iter().filter(|one| one.is_of(job) && one.client_status == ClientStatus::Running && !is_canary(one));
-    let names: BTreeSet<_> = right.map(|one| &one.name).collect();
+    let live: Vec<_> = state.allocations_by_job("default", JOB).filter(|alloc| !is_terminal(alloc)).collect();
+    let up_to_date = live
+        .iter()
+        .filter(|alloc| alloc.is_of(job) && alloc.client_status == ClientStatus::Running && !is_canary(alloc));
+    let names: BTreeSet<_> = up_to_date.map(|alloc| &alloc.name).collect();
     let has_succeeded =
         deployment.is_some_and(|found| found.is_of(job) && found.status == DeploymentStatus::Successful);
     if has_succeeded && names.len() == COUNT && live.len() == COUNT {
         return Vec::new();
     }
-    let lines = live.iter().map(|one| {
-        format!("  {} {} of version {}: {:?}", one.name, one.client_status, one.job_version, one.deployment_status)
+    let lines = live.iter().map(|alloc| {
+        format!(
+            "  {} {} of version {}: {:?}",
+            alloc.name, alloc.client_status, alloc.job_version, alloc.deployment_status
+        )
     });
     [format!("{JOB} is not rolled out at version {}: {deployment:?}", job.version)].into_iter().chain(lines).collect()
 }

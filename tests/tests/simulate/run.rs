@@ -57,7 +57,7 @@ pub fn simulate(seed: u64, mutant: Option<Mutant>) -> Outcome {
         .build()
         .unwrap();
     PANICS.with_borrow_mut(Vec::clear);
-    let mut outcome = runtime.block_on(live(seed, mutant));
+    let mut outcome = runtime.block_on(run_cluster(seed, mutant));
     drop(runtime);
     outcome
         .violations
@@ -65,7 +65,7 @@ pub fn simulate(seed: u64, mutant: Option<Mutant>) -> Outcome {
     outcome
 }
 
-async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
+async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
     let trace = Trace::begin();
     let random = Random::new(seed, 1);
     let count = [3, 3, 4, 5][random.below(4) as usize];
@@ -80,7 +80,7 @@ async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
     let all = count + usize::from(extra_faults.servers);
     let mut hosts: Vec<Host> =
         (0..all).map(|number| Host::new(number, &net, Random::new(seed, 10 + number as u64))).collect();
-    let mut watch = Invariants::new(extra_faults);
+    let mut invariants = Invariants::new(extra_faults);
     let workload = Arc::new(Workload {
         running: Mutex::default(),
         history: Mutex::default(),
@@ -126,7 +126,7 @@ async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
         while Instant::now() < end {
             nemesis.step(&mut hosts).await?;
             publish(&hosts, &workload);
-            check_step(&mut watch, &hosts, &workload, &net)?;
+            check_step(&mut invariants, &hosts, &workload, &net)?;
             sleep(STEP).await;
         }
         trace.log("everything is healed".to_owned());
@@ -139,7 +139,7 @@ async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
             let _ended = client.await;
         }
         if !workload::evict(&workload).await {
-            return Err(vec!["nobody stops a job after healing".to_owned()]);
+            return Err(vec!["a job cannot be stopped after healing".to_owned()]);
         }
         children::finish(&workload).await?;
         rollout::finish(&workload).await?;
@@ -147,7 +147,7 @@ async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
             workload::renew(&workload).await;
         }
         publish(&hosts, &workload);
-        settle(&mut watch, &hosts, &nodes, &workload, &net).await?;
+        settle(&mut invariants, &hosts, &nodes, &workload, &net).await?;
         for host in &hosts {
             let Some(running) = &host.running else { continue };
             for job in workload::JOBS {
@@ -156,7 +156,7 @@ async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
                 }
             }
         }
-        check_step(&mut watch, &hosts, &workload, &net)?;
+        check_step(&mut invariants, &hosts, &workload, &net)?;
         let violations = workload.history.lock().unwrap().violations();
         if violations.is_empty() { Ok(()) } else { Err(violations) }
     };
@@ -165,14 +165,14 @@ async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
         trace.log(format!("WRONG: {line}"));
     }
     let mut counts = workload.counts.lock().unwrap().clone();
-    counts.insert("states compared", watch.compared);
-    counts.insert("launches", watch.launches.count());
+    counts.insert("states compared", invariants.compared);
+    counts.insert("launches", invariants.launches.count());
     counts.insert(
         "entries",
         hosts.iter().filter_map(|host| Some(host.running.as_ref()?.raft.applied_index())).max().unwrap_or(0),
     );
-    counts.insert("lives", hosts.iter().map(|host| host.incarnations).sum());
-    counts.insert("virtual ms", trace.begun().elapsed().as_millis() as u64);
+    counts.insert("incarnations", hosts.iter().map(|host| host.incarnations).sum());
+    counts.insert("virtual ms", trace.started_at().elapsed().as_millis() as u64);
     Outcome { hash: trace.hash(), lines: trace.lines(), violations, counts }
 }
 
@@ -183,9 +183,9 @@ fn publish(hosts: &[Host], workload: &Workload) {
     running.extend(hosts.iter().filter_map(|host| Some((host.number, host.running.clone()?))));
 }
 
-fn check_step(watch: &mut Invariants, hosts: &[Host], workload: &Workload, net: &Net) -> Result<(), Vec<String>> {
-    watch.check_step(hosts);
-    let mut violations = std::mem::take(&mut watch.violations);
+fn check_step(invariants: &mut Invariants, hosts: &[Host], workload: &Workload, net: &Net) -> Result<(), Vec<String>> {
+    invariants.check_step(hosts);
+    let mut violations = std::mem::take(&mut invariants.violations);
     violations.append(&mut workload.violations.lock().unwrap());
     violations.append(&mut net.violations.lock().unwrap());
     PANICS.with_borrow_mut(|panics| violations.extend(panics.drain(..).map(|panic| format!("a panic: {panic}"))));
@@ -197,9 +197,9 @@ async fn begin(hosts: &mut [Host], trace: &Trace) -> Result<(), Vec<String>> {
         host.start().await.map_err(|error| vec![error])?;
     }
     let list = hosts.iter().filter_map(Host::listed).collect();
-    let Some(first) = &hosts[0].running else { return Err(vec!["the first server is not there".to_owned()]) };
+    let Some(first) = &hosts[0].running else { return Err(vec!["the first server is not running".to_owned()]) };
     first.raft.bootstrap(list).await.map_err(|error| vec![error.to_string()])?;
-    trace.log(format!("{} servers are a cluster", hosts.len()));
+    trace.log(format!("{} servers have formed a cluster", hosts.len()));
     Ok(())
 }
 
@@ -216,28 +216,28 @@ async fn ready(hosts: &[Host]) -> Result<(), Vec<String>> {
 
 /// Waits until the cluster has converged.
 async fn settle(
-    watch: &mut Invariants,
+    invariants: &mut Invariants,
     hosts: &[Host],
     nodes: &[FakeNode],
     workload: &Workload,
     net: &Net,
 ) -> Result<(), Vec<String>> {
     let end = Instant::now() + CONVERGENCE_TIMEOUT;
-    let mut calm = 0;
+    let mut stable_checks = 0;
     loop {
-        check_step(watch, hosts, workload, net)?;
-        let missing = watch.missing(hosts, nodes, workload);
-        calm = if missing.is_empty() { calm + 1 } else { 0 };
-        if calm == 10 {
+        check_step(invariants, hosts, workload, net)?;
+        let missing = invariants.missing(hosts, nodes, workload);
+        stable_checks = if missing.is_empty() { stable_checks + 1 } else { 0 };
+        if stable_checks == 10 {
             return Ok(());
         }
         if Instant::now() > end {
             let mut missing = missing;
-            missing.insert(0, format!("not as it should be {} s after healing:", CONVERGENCE_TIMEOUT.as_secs()));
+            missing.insert(0, format!("not converged {} s after healing:", CONVERGENCE_TIMEOUT.as_secs()));
             for host in hosts {
                 let Some(running) = &host.running else { continue };
                 if let Err(error) = running.raft.read_barrier().await {
-                    missing.push(format!("s{} says: {error}", host.number));
+                    missing.push(format!("s{}: {error}", host.number));
                 }
             }
             return Err(missing);

@@ -8,8 +8,8 @@ use nomadd_state::Command;
 
 use super::mutant::Mutant;
 
-fn u32_at(bytes: &[u8], at: usize) -> Option<usize> {
-    Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?) as usize)
+fn u32_at(bytes: &[u8], offset: usize) -> Option<usize> {
+    Some(u32::from_le_bytes(bytes.get(offset..offset + 4)?.try_into().ok()?) as usize)
 }
 
 /// Log records in a batch that is being written to the file whose start is given.
@@ -20,9 +20,9 @@ pub fn records(file: &[u8], batch: &mut [u8], mutant: Option<Mutant>, vote: &mut
     if batch.len() < BATCH || batch[..4] != *b"nLb\xa7" {
         return;
     }
-    let mut at = BATCH;
-    while let Some(length) = u32_at(batch, at + 4) {
-        let (kind, body) = (batch[at + 1], at + HEAD..at + HEAD + length);
+    let mut offset = BATCH;
+    while let Some(length) = u32_at(batch, offset + 4) {
+        let (kind, body) = (batch[offset + 1], offset + HEAD..offset + HEAD + length);
         if body.end > batch.len() {
             return;
         }
@@ -37,34 +37,35 @@ pub fn records(file: &[u8], batch: &mut [u8], mutant: Option<Mutant>, vote: &mut
             }
             _ => {}
         }
-        let sum = crc32c::crc32c_append(crc32c::crc32c_append(salt as u32, &batch[at..at + 8]), &batch[body.clone()]);
-        batch[at + 8..at + 12].copy_from_slice(&sum.to_le_bytes());
-        at = body.end;
+        let sum =
+            crc32c::crc32c_append(crc32c::crc32c_append(salt as u32, &batch[offset..offset + 8]), &batch[body.clone()]);
+        batch[offset + 8..offset + 12].copy_from_slice(&sum.to_le_bytes());
+        offset = body.end;
     }
 }
 
 /// A snapshot without its namespaces, in the first format, whose chunks are not compressed.
 pub fn without_namespaces(snapshot: &[u8]) -> Vec<u8> {
-    less(snapshot).unwrap_or_else(|| snapshot.to_vec())
+    strip_namespaces(snapshot).unwrap_or_else(|| snapshot.to_vec())
 }
 
-fn less(snapshot: &[u8]) -> Option<Vec<u8>> {
+fn strip_namespaces(snapshot: &[u8]) -> Option<Vec<u8>> {
     const CHUNK: usize = 256 << 10;
     let start = 16 + u32_at(snapshot, 8)?;
     let mut stream = Vec::new();
-    let mut at = start;
+    let mut offset = start;
     loop {
-        let length = u32_at(snapshot, at)?;
+        let length = u32_at(snapshot, offset)?;
         if length == 0 {
             break;
         }
-        stream.extend(lz4_flex::block::decompress(snapshot.get(at + 8..at + 8 + length)?, CHUNK).ok()?);
-        at += 8 + length;
+        stream.extend(lz4_flex::block::decompress(snapshot.get(offset + 8..offset + 8 + length)?, CHUNK).ok()?);
+        offset += 8 + length;
     }
-    let (mut kept, mut frames, mut at) = (Vec::new(), 0_u64, 0);
-    while at < stream.len() {
-        let end = at + 10 + u32_at(&stream, at + 2)?;
-        let frame = stream.get(at..end)?;
+    let (mut kept, mut frames, mut offset) = (Vec::new(), 0_u64, 0);
+    while offset < stream.len() {
+        let end = offset + 10 + u32_at(&stream, offset + 2)?;
+        let frame = stream.get(offset..end)?;
         match frame[1] {
             2 if !frame.windows(7).any(|window| window == b"default") => {}
             255 => {
@@ -81,21 +82,21 @@ fn less(snapshot: &[u8]) -> Option<Vec<u8>> {
                 kept.extend_from_slice(frame);
             }
         }
-        at = end;
+        offset = end;
     }
-    let mut whole = snapshot[..start].to_vec();
-    whole[7] = 1;
+    let mut output = snapshot[..start].to_vec();
+    output[7] = 1;
     for chunk in kept.chunks(CHUNK) {
-        whole.extend_from_slice(&(chunk.len() as u32).to_le_bytes());
-        whole.extend_from_slice(&crc32c::crc32c(chunk).to_le_bytes());
-        whole.extend_from_slice(chunk);
+        output.extend_from_slice(&(chunk.len() as u32).to_le_bytes());
+        output.extend_from_slice(&crc32c::crc32c(chunk).to_le_bytes());
+        output.extend_from_slice(chunk);
     }
-    whole.extend_from_slice(&[0; 4]);
-    let length = (whole.len() as u64).to_le_bytes();
-    whole.extend_from_slice(&length);
-    let sum = crc32c::crc32c(&whole).to_le_bytes();
-    whole.extend_from_slice(&sum);
-    Some(whole)
+    output.extend_from_slice(&[0; 4]);
+    let length = (output.len() as u64).to_le_bytes();
+    output.extend_from_slice(&length);
+    let sum = crc32c::crc32c(&output).to_le_bytes();
+    output.extend_from_slice(&sum);
+    Some(output)
 }
 
 /// Whether an append carries entries.
@@ -105,17 +106,17 @@ pub fn has_entries(append: &[u8]) -> bool {
 
 /// An append with some of its commands changed.
 pub fn append(request: &[u8], mutant: Mutant, clock: i64, hit: impl Fn() -> bool) -> Vec<u8> {
-    changed(request, mutant, clock, hit).unwrap_or_else(|| request.to_vec())
+    tamper_entries(request, mutant, clock, hit).unwrap_or_else(|| request.to_vec())
 }
 
-fn changed(request: &[u8], mutant: Mutant, clock: i64, hit: impl Fn() -> bool) -> Option<Vec<u8>> {
+fn tamper_entries(request: &[u8], mutant: Mutant, clock: i64, hit: impl Fn() -> bool) -> Option<Vec<u8>> {
     const ENTRY: usize = 17;
     const COMMAND: u8 = 1;
-    let mut at = 4 + u32_at(request, 0)?;
-    let mut whole = request.get(..at)?.to_vec();
-    while at < request.len() {
-        let end = at + 4 + u32_at(request, at)?;
-        let mut entry = request.get(at + 4..end)?.to_vec();
+    let mut offset = 4 + u32_at(request, 0)?;
+    let mut output = request.get(..offset)?.to_vec();
+    while offset < request.len() {
+        let end = offset + 4 + u32_at(request, offset)?;
+        let mut entry = request.get(offset + 4..end)?.to_vec();
         if entry.get(16) == Some(&COMMAND) && hit() {
             let command = Command::decode(entry.get(ENTRY + 8..)?).ok();
             let other = match (mutant, command) {
@@ -132,9 +133,9 @@ fn changed(request: &[u8], mutant: Mutant, clock: i64, hit: impl Fn() -> bool) -
                 entry.extend_from_slice(&other.encode().ok()?);
             }
         }
-        whole.extend_from_slice(&(entry.len() as u32).to_le_bytes());
-        whole.extend_from_slice(&entry);
-        at = end;
+        output.extend_from_slice(&(entry.len() as u32).to_le_bytes());
+        output.extend_from_slice(&entry);
+        offset = end;
     }
-    Some(whole)
+    Some(output)
 }

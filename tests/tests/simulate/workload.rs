@@ -81,12 +81,17 @@ impl Workload {
     fn any_server(&self) -> Option<(usize, Running)> {
         let running = self.running.lock().unwrap();
         let all: Vec<usize> = running.keys().copied().collect();
-        (!all.is_empty()).then(|| *self.random.pick(&all)).and_then(|at| Some((at, running.get(&at)?.clone())))
+        (!all.is_empty())
+            .then(|| *self.random.pick(&all))
+            .and_then(|server_index| Some((server_index, running.get(&server_index)?.clone())))
     }
     pub fn leader(&self) -> Option<(usize, Running)> {
         let running = self.running.lock().unwrap();
-        let leading: Vec<usize> = running.iter().filter(|(_, one)| one.server.leads()).map(|(at, _)| *at).collect();
-        (!leading.is_empty()).then(|| *self.random.pick(&leading)).and_then(|at| Some((at, running.get(&at)?.clone())))
+        let leading: Vec<usize> =
+            running.iter().filter(|(_, one)| one.server.leads()).map(|(server_index, _)| *server_index).collect();
+        (!leading.is_empty())
+            .then(|| *self.random.pick(&leading))
+            .and_then(|server_index| Some((server_index, running.get(&server_index)?.clone())))
     }
     /// Calls the leader. Returns `None` if the call fails or its outcome is unknown.
     pub async fn call<T, F: Future<Output = Result<T, EndpointError>>>(
@@ -94,8 +99,8 @@ impl Workload {
         call: impl FnOnce(Server) -> F,
     ) -> Option<T> {
         let (_, leader) = self.leader()?;
-        let answer = tokio::time::timeout(REQUEST_TIMEOUT, call(leader.server.clone())).await;
-        answer.ok()?.ok().filter(|_| leader.incarnation.is_alive())
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, call(leader.server.clone())).await;
+        response.ok()?.ok().filter(|_| leader.incarnation.is_alive())
     }
     /// Registers a job that is given as JSON; whether that was acknowledged.
     pub async fn register(&self, job: serde_json::Value) -> bool {
@@ -124,8 +129,8 @@ impl Workload {
     }
 
     /// Reads a job's index and mark from a server; `None` on failure.
-    pub async fn read(&self, client: &str, at: usize, from: &Running, job: &str) -> Option<(u64, u64)> {
-        let called = self.history.lock().unwrap().moment();
+    pub async fn read(&self, client: &str, server_index: usize, from: &Running, job: &str) -> Option<(u64, u64)> {
+        let called = self.history.lock().unwrap().next_timestamp();
         let stale = match self.mutant {
             Some(Mutant::StaleRead) => true,
             Some(Mutant::LeaseRead) => from.server.leads(),
@@ -139,47 +144,47 @@ impl Workload {
         }
         let (index, mark) = seen(&from.server.state(), job);
         self.mark(job, index, mark);
-        self.history.lock().unwrap().note(job, client, called, Effect::Read { saw: mark });
-        self.trace.log(format!("{client} reads {job} at s{at}: {mark} at index {index}"));
+        self.history.lock().unwrap().record(job, client, called, Effect::Read { saw: mark });
+        self.trace.log(format!("{client} reads {job} at s{server_index}: {mark} at index {index}"));
         self.count("reads");
         Some((index, mark))
     }
 
     /// Registers a job with check-and-set against the version that was read.
-    async fn write(&self, client: &str, at: usize, to: &Running, job: &str, over: (u64, u64), mark: u64) {
-        let called = self.history.lock().unwrap().moment();
+    async fn write(&self, client: &str, server_index: usize, to: &Running, job: &str, expected: (u64, u64), mark: u64) {
+        let called = self.history.lock().unwrap().next_timestamp();
         let request = JobRegisterRequest {
             job: Some(self::job(job, mark, self.nodes)),
             enforce_index: self.mutant != Some(Mutant::ForgottenCheck),
-            job_modify_index: over.0,
+            job_modify_index: expected.0,
             ..JobRegisterRequest::default()
         };
         let server = to.server.clone();
         let register = async move { nomadd_server::jobs::register(&server, &Caller::anonymous(), request).await };
-        let answer = tokio::time::timeout(REQUEST_TIMEOUT, register).await;
-        let what = match answer {
-            Ok(Ok((_, answer))) if to.incarnation.is_alive() => {
-                self.mark(job, answer.job_modify_index, mark);
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, register).await;
+        let what = match response {
+            Ok(Ok((_, response))) if to.incarnation.is_alive() => {
+                self.mark(job, response.job_modify_index, mark);
                 self.count("writes");
-                Effect::Wrote { over: over.1, mark }
+                Effect::Wrote { over: expected.1, mark }
             }
             Ok(Err(error)) if error.message.starts_with("Enforcing job modify index") && to.incarnation.is_alive() => {
                 self.count("refused");
-                Effect::Refused { over: over.1 }
+                Effect::Refused { over: expected.1 }
             }
             other => {
                 if let Ok(Err(error)) = other {
-                    self.trace.log(format!("{client} is told: {error}"));
+                    self.trace.log(format!("{client} got an error: {error}"));
                 }
                 self.count("unknown");
-                Effect::Indeterminate { over: over.1, mark }
+                Effect::Indeterminate { over: expected.1, mark }
             }
         };
-        self.trace.log(format!("{client} writes {job} at s{at}: {what:?}"));
-        self.history.lock().unwrap().note(job, client, called, what);
+        self.trace.log(format!("{client} writes {job} at s{server_index}: {what:?}"));
+        self.history.lock().unwrap().record(job, client, called, what);
     }
 
-    async fn namespace(&self, at: usize, to: &Running, name: String) {
+    async fn namespace(&self, server_index: usize, to: &Running, name: String) {
         let namespace = Namespace { name: name.as_str().into(), ..Namespace::default() };
         let server = to.server.clone();
         let write =
@@ -192,7 +197,7 @@ impl Workload {
         if let Ok(Ok(index)) = tokio::time::timeout(REQUEST_TIMEOUT, write).await
             && to.incarnation.is_alive()
         {
-            self.trace.log(format!("namespace {name} was acknowledged by s{at} at index {index}"));
+            self.trace.log(format!("namespace {name} was acknowledged by s{server_index} at index {index}"));
             self.acknowledged.lock().unwrap().push(name);
             self.count("namespaces");
         }
@@ -208,27 +213,27 @@ pub async fn client(workload: Arc<Workload>, number: u64) {
         let job = *workload.random.pick(&JOBS);
         match workload.random.below(10) {
             0..=3 => {
-                let Some((at, from)) = workload.any_server() else { continue };
-                let Some(over) = workload.read(&name, at, &from, job).await else { continue };
+                let Some((server_index, from)) = workload.any_server() else { continue };
+                let Some(expected) = workload.read(&name, server_index, &from, job).await else { continue };
                 drop(from);
                 if workload.random.chance(300) {
                     tokio::time::sleep(workload.random.millis(1, 50)).await;
                 }
-                let Some((at, to)) = workload.leader() else { continue };
+                let Some((server_index, to)) = workload.leader() else { continue };
                 written += 1;
-                workload.write(&name, at, &to, job, over, number * 1_000_000 + written).await;
+                workload.write(&name, server_index, &to, job, expected, number * 1_000_000 + written).await;
             }
             4..=6 => {
                 let stale = workload.mutant == Some(Mutant::LeaseRead);
-                let Some((at, from)) = (if stale { workload.leader() } else { workload.any_server() }) else {
+                let Some((server_index, from)) = (if stale { workload.leader() } else { workload.any_server() }) else {
                     continue;
                 };
-                workload.read(&name, at, &from, job).await;
+                workload.read(&name, server_index, &from, job).await;
             }
             7..=8 => {
-                let Some((at, to)) = workload.leader() else { continue };
+                let Some((server_index, to)) = workload.leader() else { continue };
                 written += 1;
-                workload.namespace(at, &to, format!("{name}-{written}")).await;
+                workload.namespace(server_index, &to, format!("{name}-{written}")).await;
             }
             _ => {
                 let Some((_, to)) = workload.leader() else { continue };
@@ -248,14 +253,14 @@ pub async fn rival(workload: Arc<Workload>) {
     let mut number = 0_u64;
     while !workload.stopped() {
         tokio::time::sleep(workload.random.millis(100, 500)).await;
-        let Some((at, from)) = workload.any_server() else { continue };
+        let Some((server_index, from)) = workload.any_server() else { continue };
         let (state, now) = (from.server.state(), from.server.runtime().clock.now());
         drop(from);
         let job = *workload.random.pick(&JOBS);
         let Some(found) = state.job("default", job) else { continue };
         number += 1;
-        let plan = planned(&workload, &state, found, (0xaa, number), now);
-        submit_plan(&workload, at, plan).await;
+        let plan = make_plan(&workload, &state, found, (0xaa, number), now);
+        submit_plan(&workload, server_index, plan).await;
     }
 }
 
@@ -284,10 +289,10 @@ pub async fn squatter(workload: Arc<Workload>) {
     let mut number = 0_u64;
     while !workload.stopped() {
         tokio::time::sleep(workload.random.millis(50, 300)).await;
-        let Some((at, leader)) = workload.leader() else { continue };
-        let Some(pattern) = leader.server.state().job("default", "large").cloned() else { continue };
+        let Some((server_index, leader)) = workload.leader() else { continue };
+        let Some(template) = leader.server.state().job("default", "large").cloned() else { continue };
         number += 1;
-        let mut job = nomadd_model::Job::clone(&pattern);
+        let mut job = nomadd_model::Job::clone(&template);
         (job.id, job.name) = (SQUAT.into(), SQUAT.into());
         job.meta.insert("mark".to_owned(), number.to_string());
         for task in job.task_groups.iter_mut().flat_map(|group| &mut group.tasks) {
@@ -299,8 +304,8 @@ pub async fn squatter(workload: Arc<Workload>) {
         let (state, now) = (leader.server.state(), leader.server.runtime().clock.now());
         drop(leader);
         let Some(found) = state.job("default", SQUAT).filter(|_| matches!(registered, Ok(Ok(_)))) else { continue };
-        let plan = planned(&workload, &state, found, (0xbb, number), now);
-        submit_plan(&workload, at, plan).await;
+        let plan = make_plan(&workload, &state, found, (0xbb, number), now);
+        submit_plan(&workload, server_index, plan).await;
     }
 }
 
@@ -327,10 +332,10 @@ pub async fn renew(workload: &Workload) {
     for job in JOBS {
         for mark in FIRST..FIRST + 100 {
             tokio::time::sleep(Duration::from_millis(200)).await;
-            let Some((at, to)) = workload.leader() else { continue };
-            match workload.read("the operator", at, &to, job).await {
+            let Some((server_index, to)) = workload.leader() else { continue };
+            match workload.read("the operator", server_index, &to, job).await {
                 Some((_, seen)) if seen >= FIRST => break,
-                Some(over) => workload.write("the operator", at, &to, job, over, mark).await,
+                Some(expected) => workload.write("the operator", server_index, &to, job, expected, mark).await,
                 None => {}
             }
         }
@@ -339,14 +344,14 @@ pub async fn renew(workload: &Workload) {
 
 /// Schedules a job for an evaluation that is not in the state. Returns the plan and its follow-up evaluations, which a
 /// real worker also commits in one entry.
-fn planned(
+fn make_plan(
     workload: &Workload,
     state: &State,
     job: &nomadd_model::Job,
-    (whose, number): (u8, u64),
+    (id_prefix, number): (u8, u64),
     now: Time,
 ) -> Option<(Plan, Vec<Evaluation>)> {
-    let mut id = [whose; 16];
+    let mut id = [id_prefix; 16];
     id[8..].copy_from_slice(&number.to_be_bytes());
     let evaluation = Evaluation {
         id: EvaluationId::from_random(id),
@@ -359,12 +364,12 @@ fn planned(
         ..Evaluation::default()
     };
     let outcome = process(state, &evaluation, &Context { now, seed: workload.random.seed() });
-    let later = outcome.created.into_iter().filter(|created| created.wait_until.0 != 0).collect();
-    Some((outcome.plan?, later))
+    let follow_ups = outcome.created.into_iter().filter(|created| created.wait_until.0 != 0).collect();
+    Some((outcome.plan?, follow_ups))
 }
 
 /// Submits a plan to the current leader after a delay.
-async fn submit_plan(workload: &Workload, at: usize, planned: Option<(Plan, Vec<Evaluation>)>) {
+async fn submit_plan(workload: &Workload, server_index: usize, planned: Option<(Plan, Vec<Evaluation>)>) {
     let Some((mut plan, evaluations)) = planned else { return };
     let job = plan.job_id.clone();
     tokio::time::sleep(workload.random.millis(1, 400)).await;
@@ -382,7 +387,10 @@ async fn submit_plan(workload: &Workload, at: usize, planned: Option<(Plan, Vec<
     let proposed = async move { leader.raft.propose(command).await };
     if let Ok(Ok(committed)) = tokio::time::timeout(REQUEST_TIMEOUT, proposed).await {
         workload.count("rival plans");
-        workload.trace.log(format!("a rival's plan for {job} from s{at} went in at s{to}, index {}", committed.index));
+        workload.trace.log(format!(
+            "a rival's plan for {job} from s{server_index} was committed at s{to}, index {}",
+            committed.index
+        ));
     }
 }
 

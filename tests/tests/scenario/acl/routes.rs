@@ -73,11 +73,11 @@ impl Walk {
             "Volumes": [{"ID": "hidden-job"}], "Volume": {"Name": "v"}, "Prefix": "hid", "Text": "hidden",
         });
         let body = if method == "PUT" { body.to_string() } else { String::new() };
-        let mut answer = token
+        let mut response = token
             .open(&self.agent, method, &path, &body)
             .await
             .unwrap_or_else(|error| panic!("{method} {path}: {error}"));
-        (answer.status, if answer.is_chunked { String::new() } else { answer.rest().await })
+        (response.status, if response.is_chunked { String::new() } else { response.rest().await })
     }
 }
 
@@ -95,13 +95,13 @@ async fn every_route_rejects_unauthorized_callers_and_admits_the_right_capabilit
             [("GET", route, route.read), ("PUT", route, route.write), ("DELETE", route, route.delete)]
         })
     };
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
 
     // All refusals first: the calls that are admitted change the cluster.
     for (method, route, rule) in calls().filter(|(_, _, rule)| *rule != Access::Public) {
-        for (who, token) in [("no token", &Token::default()), ("a stranger", &outsider)] {
+        for (caller, token) in [("no token", &Token::default()), ("a stranger", &outsider)] {
             let (status, text) = walk.call(token, method, route, rule).await;
-            let is_fine = match rule {
+            let is_expected = match rule {
                 _ if status == 403 => text.starts_with("Permission denied: this needs"),
                 Access::PerItem => !text.contains("hidden"),
                 Access::Variables if status == 200 => text == "[]",
@@ -109,8 +109,8 @@ async fn every_route_rejects_unauthorized_callers_and_admits_the_right_capabilit
                 Access::InBody(_) | Access::Variables => status == 405,
                 _ => false,
             };
-            if !is_fine {
-                wrong.push(format!("{method} {} with {who}: {status} {text}", route.pattern));
+            if !is_expected {
+                failures.push(format!("{method} {} with {caller}: {status} {text}", route.pattern));
             }
         }
     }
@@ -127,8 +127,8 @@ async fn every_route_rejects_unauthorized_callers_and_admits_the_right_capabilit
         };
         let (status, text) = walk.call(&token, method, route, rule).await;
         if text.starts_with("Permission denied: this needs") {
-            wrong.push(format!("{method} {} with its capability: {status} {text}", route.pattern));
+            failures.push(format!("{method} {} with its capability: {status} {text}", route.pattern));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

@@ -160,7 +160,7 @@ impl<'a> Session<'a> {
     }
 
     /// The same for a command that only reads: it is repeated until the cluster has got as far.
-    pub async fn reach(&self, number: u32, id: &str, keys: &[&str]) -> String {
+    pub async fn play_until_match(&self, number: u32, id: &str, keys: &[&str]) -> String {
         let recording = self.recording(number, id);
         until(&format!("the state of recording {number}"), || self.attempt(&recording, keys)).await
     }
