@@ -14,7 +14,7 @@ use crate::wire::{Request, Response, decode, encode};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn at(seconds: u32) -> Now {
+fn time_at(seconds: u32) -> Now {
     Now { at: SECOND * seconds, wall: Time(1_700_000_000_000_000_000 + i64::from(seconds) * 1_000_000_000) }
 }
 
@@ -22,14 +22,14 @@ fn member(number: u8) -> Core {
     let address = SocketAddr::from(([10, 0, 0, number], 4648));
     let identity = Identity { name: format!("s{number}.global").into(), address, generation: 7 };
     let tags = BTreeMap::from([("role".into(), "nomad".into())]);
-    Core::new(identity, tags, Timing { members: 100, ..Timing::default() }, number.into(), at(0))
+    Core::new(identity, tags, Timing { members: 100, ..Timing::default() }, number.into(), time_at(0))
 }
 
 /// Two members that know each other.
-fn pool() -> (Core, Core) {
+fn joined_pair() -> (Core, Core) {
     let (mut first, mut second) = (member(1), member(2));
-    let answer = first.handle_request(at(0), second.join());
-    second.handle_response(at(0), ExchangeReason::Join, answer);
+    let response = first.handle_request(time_at(0), second.join());
+    second.handle_response(time_at(0), ExchangeReason::Join, response);
     (first, second)
 }
 
@@ -37,12 +37,12 @@ fn pool() -> (Core, Core) {
 /// holds.
 pub fn check_packet(datagram: &[u8]) -> bool {
     let Ok(packet) = seal::open(None, DATAGRAM, datagram) else { return false };
-    let (mut member, _) = pool();
+    let (mut member, _) = joined_pair();
     let before = member.dropped();
-    member.packet(at(1), &packet);
+    member.packet(time_at(1), &packet);
     let after = member.dropped();
     for seconds in 2..6 {
-        member.tick(at(seconds));
+        member.tick(time_at(seconds));
         drop(member.actions());
     }
     assert!(member.table().len() <= 100, "a packet must not raise the member count above the limit");
@@ -51,33 +51,33 @@ pub fn check_packet(datagram: &[u8]) -> bool {
 
 /// Feeds a TCP message to a member, both as a request and as a response. Returns whether it decoded as either.
 pub fn check_message(message: &[u8]) -> bool {
-    let (mut member, _) = pool();
-    let question = decode::<Request>(message);
-    let answer = decode::<Response>(message);
-    let understood = question.is_some() || answer.is_some();
-    if let Some(request) = question {
-        drop(member.handle_request(at(1), request));
+    let (mut member, _) = joined_pair();
+    let decoded_request = decode::<Request>(message);
+    let decoded_response = decode::<Response>(message);
+    let is_decoded = decoded_request.is_some() || decoded_response.is_some();
+    if let Some(request) = decoded_request {
+        drop(member.handle_request(time_at(1), request));
     }
-    if let Some(response) = answer {
-        drop(member.handle_response(at(1), ExchangeReason::Sync, response));
+    if let Some(response) = decoded_response {
+        drop(member.handle_response(time_at(1), ExchangeReason::Sync, response));
     }
-    member.tick(at(2));
+    member.tick(time_at(2));
     assert!(member.table().len() <= 100, "a member list must not raise the member count above the limit");
-    understood
+    is_decoded
 }
 
 /// Real datagrams and TCP messages, as seeds for a fuzz corpus.
 pub fn sample_messages() -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
-    let (mut first, mut second) = pool();
-    let mut messages = vec![encode(&second.join()), encode(&first.handle_request(at(0), second.join()))];
+    let (mut first, mut second) = joined_pair();
+    let mut messages = vec![encode(&second.join()), encode(&first.handle_request(time_at(0), second.join()))];
     let mut packets = Vec::new();
     for seconds in 1..20 {
-        second.tick(at(seconds));
+        second.tick(time_at(seconds));
         for action in second.actions() {
             match action {
                 Action::Send { packet, .. } => packets.extend(seal::seal(None, DATAGRAM, &packet)),
                 Action::Exchange { request, .. } => messages.push(encode(&request)),
-                Action::Keep { .. } | Action::Warn(_) => {}
+                Action::PersistGeneration { .. } | Action::Warn(_) => {}
             }
         }
     }

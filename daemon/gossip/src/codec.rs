@@ -121,7 +121,7 @@ impl foca::Codec<Identity> for Codec {
     }
 
     fn encode_member(&mut self, member: &Member<Identity>, mut buf: impl BufMut) -> Result<(), CodecError> {
-        if buf.remaining_mut() < length(member.id()) + 3 {
+        if buf.remaining_mut() < encoded_length(member.id()) + 3 {
             return Err(CodecError::Full);
         }
         put_identity(member.id(), &mut buf)?;
@@ -152,12 +152,12 @@ fn put_numbered(kind: u8, number: u8, buf: &mut impl BufMut) {
     buf.put_u8(number);
 }
 
-fn length(identity: &Identity) -> usize {
+fn encoded_length(identity: &Identity) -> usize {
     1 + identity.name.len() + 8 + 1 + if identity.address.is_ipv4() { 4 } else { 16 } + 2
 }
 
 fn put_identity(identity: &Identity, buf: &mut impl BufMut) -> Result<(), CodecError> {
-    if buf.remaining_mut() < length(identity) {
+    if buf.remaining_mut() < encoded_length(identity) {
         return Err(CodecError::Full);
     }
     buf.put_u8(u8::try_from(identity.name.len()).map_err(|_| CodecError::Malformed)?);

@@ -112,7 +112,7 @@ impl Timing {
     }
 
     /// The suspicion timeout in a pool of `members`.
-    pub(crate) fn suspicion_of(&self, members: usize) -> Duration {
+    pub(crate) fn suspicion_timeout(&self, members: usize) -> Duration {
         let members = members.max(50) as f64;
         self.suspicion.mul_f64(members.log10() / 50_f64.log10())
     }

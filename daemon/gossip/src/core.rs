@@ -51,7 +51,7 @@ const ECHO_REPLY: u8 = 4;
 pub struct Now {
     /// Monotonic time since an arbitrary origin.
     pub at: Duration,
-    /// The wall clock, which may jump; see `Core::date`.
+    /// The wall clock, which may jump; see `Core::monotonic_wall_time`.
     pub wall: Time,
 }
 
@@ -63,7 +63,7 @@ pub enum Action {
     /// Send a request over TCP and pass the response to `handle_response`.
     Exchange { to: SocketAddr, why: ExchangeReason, request: Request },
     /// Persist the generation, so that the next start uses a higher one.
-    Keep { generation: u64 },
+    PersistGeneration { generation: u64 },
     /// Log a warning.
     Warn(String),
 }
@@ -103,7 +103,7 @@ pub struct Core {
     codec: Codec,
     inbox: Inbox,
     /// Tags that arrived before foca reported their member.
-    early: BTreeMap<Text, (Version, BTreeMap<Text, Text>)>,
+    early_tags: BTreeMap<Text, (Version, BTreeMap<Text, Text>)>,
     identity: Identity,
     stage: Stage,
     table: Table,
@@ -117,13 +117,13 @@ pub struct Core {
     wall_clock_origin: Time,
     rng: SmallRng,
     /// The sequence number of the last packet sent.
-    count: u64,
+    sequence: u64,
     actions: Vec<Action>,
     dropped: Dropped,
     suspicions: u64,
     conflict: Option<String>,
     /// When a name conflict was last reported, for rate limiting.
-    told: Option<Duration>,
+    conflict_reported_at: Option<Duration>,
     /// The addresses that an echo request went to, and whether each has replied.
     echoes: BTreeMap<SocketAddr, bool>,
 }
@@ -146,7 +146,7 @@ impl Core {
             foca_config,
             codec,
             inbox,
-            early: BTreeMap::new(),
+            early_tags: BTreeMap::new(),
             stage: Stage::Running,
             table: Table::default(),
             timers: Timers::default(),
@@ -154,12 +154,12 @@ impl Core {
             replay: Replay::new(timing.members.saturating_mul(2)),
             wall_clock_origin: Time(now.wall.0.saturating_sub(nanos(now.at))),
             rng: SmallRng::seed_from_u64(seed ^ 0x6f73_7369_7067),
-            count: 0,
+            sequence: 0,
             actions: Vec::new(),
             dropped: Dropped::default(),
             suspicions: 0,
             conflict: None,
-            told: None,
+            conflict_reported_at: None,
             echoes: BTreeMap::new(),
             identity: identity.clone(),
             timing,
@@ -233,14 +233,14 @@ impl Core {
         }
         match packet.split_first_chunk::<ENVELOPE>() {
             _ if packet.len() > MAX_PACKET - seal::OVERHEAD => self.dropped.oversized += 1,
-            Some(([FOCA, count @ ..], data)) => self.foca_packet(now, u64::from_be_bytes(*count), data),
+            Some(([FOCA, sequence @ ..], data)) => self.handle_foca_packet(now, u64::from_be_bytes(*sequence), data),
             Some(([NAME_CONFLICT, ..], data)) => self.on_name_conflict(now, data),
-            Some(([kind @ (ECHO_REQUEST | ECHO_REPLY), ..], data)) => self.echo_packet(*kind, data),
+            Some(([kind @ (ECHO_REQUEST | ECHO_REPLY), ..], data)) => self.handle_echo_packet(*kind, data),
             _ => self.dropped.malformed += 1,
         }
     }
 
-    fn foca_packet(&mut self, now: Now, count: u64, data: &[u8]) {
+    fn handle_foca_packet(&mut self, now: Now, sequence: u64, data: &[u8]) {
         let mut rest = data;
         let Ok(header) = self.codec.clone().decode_header(&mut rest) else {
             self.dropped.malformed += 1;
@@ -256,7 +256,7 @@ impl Core {
             self.dropped.stale += 1;
             return;
         }
-        if let Some(holder) = self.holder_against(&sender) {
+        if let Some(holder) = self.prior_name_holder(&sender) {
             self.dropped.conflict += 1;
             self.send_name_conflict(now, &sender, holder);
             return;
@@ -265,7 +265,7 @@ impl Core {
             self.dropped.stale += 1;
             return;
         }
-        match self.replay.check(&sender, count) {
+        match self.replay.check(&sender, sequence) {
             Err(ReplayError::Replayed) => {
                 self.dropped.replayed += 1;
                 return;
@@ -282,7 +282,7 @@ impl Core {
         }
         // At the member limit, use only the header: the payload could add sixty more members.
         let data = if self.is_full() { &data[..data.len() - rest.len()] } else { data };
-        self.evict_newer_namesake(now, &sender);
+        self.evict_newer_name_holder(now, &sender);
         self.foca_step(now, |foca, effects| foca.handle_data(data, effects));
     }
 
@@ -319,7 +319,7 @@ impl Core {
                 timer => {
                     if let foca::Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer {
                         self.suspicions += 1;
-                        self.confirm(member_id.clone(), *incarnation);
+                        self.confirm_suspicion(member_id.clone(), *incarnation);
                     }
                     self.timers.push(at, Due::Foca(timer));
                 }
@@ -335,16 +335,16 @@ impl Core {
     }
 
     fn send(&mut self, to: SocketAddr, kind: u8, data: &[u8]) {
-        self.count += 1;
+        self.sequence += 1;
         let mut packet = Vec::with_capacity(ENVELOPE + data.len());
         packet.push(kind);
-        packet.extend_from_slice(&self.count.to_be_bytes());
+        packet.extend_from_slice(&self.sequence.to_be_bytes());
         packet.extend_from_slice(data);
         self.actions.push(Action::Send { to, packet });
     }
 
     /// The wall time used for expiry. It advances monotonically from startup and ignores later clock changes.
-    fn date(&self, now: Now) -> Time {
+    fn monotonic_wall_time(&self, now: Now) -> Time {
         Time(self.wall_clock_origin.0.saturating_add(nanos(now.at)))
     }
 
@@ -361,27 +361,28 @@ impl Core {
     }
 
     /// The address of a present member with the same name, if it differs from this identity's.
-    fn held(&self, identity: &Identity) -> Option<SocketAddr> {
+    fn conflicting_address(&self, identity: &Identity) -> Option<SocketAddr> {
         let record = self.table.get(&identity.name)?;
-        let other = record.identity.address != identity.address && record.status.is_present();
-        other.then_some(record.identity.address)
+        let is_conflict = record.identity.address != identity.address && record.status.is_present();
+        is_conflict.then_some(record.identity.address)
     }
 
-    /// The address of the member that keeps this name against `speaker`, because it had the name first.
-    fn holder_against(&self, speaker: &Identity) -> Option<SocketAddr> {
-        let record = self.table.get(&speaker.name)?;
-        let keeps = record.identity.name == self.identity.name || record.identity.generation <= speaker.generation;
-        self.held(speaker).filter(|_| keeps)
+    /// The address of the member that keeps this name against `sender`, because it had the name first.
+    fn prior_name_holder(&self, sender: &Identity) -> Option<SocketAddr> {
+        let record = self.table.get(&sender.name)?;
+        let has_priority =
+            record.identity.name == self.identity.name || record.identity.generation <= sender.generation;
+        self.conflicting_address(sender).filter(|_| has_priority)
     }
 
     fn send_name_conflict(&mut self, now: Now, sender: &Identity, holder: SocketAddr) {
-        if self.told.is_some_and(|told| now.at < told + Duration::from_secs(1)) {
+        if self.conflict_reported_at.is_some_and(|reported_at| now.at < reported_at + Duration::from_secs(1)) {
             return;
         }
-        self.told = Some(now.at);
+        self.conflict_reported_at = Some(now.at);
         self.note_conflict(&sender.name, holder, sender.address);
-        let taken = NameConflict { name: sender.name.clone(), holder, own: sender.address };
-        if let Some(bytes) = encode(&taken) {
+        let conflict = NameConflict { name: sender.name.clone(), holder, own: sender.address };
+        if let Some(bytes) = encode(&conflict) {
             self.send(sender.address, NAME_CONFLICT, &bytes);
         }
     }
@@ -389,8 +390,8 @@ impl Core {
     fn on_name_conflict(&mut self, now: Now, data: &[u8]) {
         match decode::<NameConflict>(data) {
             Some(NameConflict { name, holder, own }) if name == self.identity.name && own == self.identity.address => {
-                if self.told.is_none_or(|told| now.at >= told + Duration::from_secs(1)) {
-                    self.told = Some(now.at);
+                if self.conflict_reported_at.is_none_or(|reported_at| now.at >= reported_at + Duration::from_secs(1)) {
+                    self.conflict_reported_at = Some(now.at);
                     self.note_conflict(&name, holder, own);
                 }
             }
@@ -416,7 +417,7 @@ impl Core {
     /// Scales the retransmission count and suspicion timeout with the number of members.
     fn scale_to_pool_size(&mut self) {
         let members = self.foca.num_members() + 1;
-        let (transmissions, suspicion) = (self.timing.transmissions(members), self.timing.suspicion_of(members));
+        let (transmissions, suspicion) = (self.timing.transmissions(members), self.timing.suspicion_timeout(members));
         if self.foca_config.max_transmissions.get() != transmissions
             || self.foca_config.suspect_to_down_after != suspicion
         {
@@ -434,19 +435,19 @@ fn nanos(span: Duration) -> i64 {
 }
 
 fn foca_config(timing: &Timing, members: usize) -> foca::Config {
-    let least = |count: usize| NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN);
+    let non_zero = |count: usize| NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN);
     foca::Config {
         probe_period: timing.probe,
         probe_rtt: timing.round_trip,
-        num_indirect_probes: least(timing.indirect),
+        num_indirect_probes: non_zero(timing.indirect),
         max_transmissions: NonZeroU8::new(timing.transmissions(members)).unwrap_or(NonZeroU8::MIN),
-        suspect_to_down_after: timing.suspicion_of(members),
+        suspect_to_down_after: timing.suspicion_timeout(members),
         remove_down_after: Some(timing.reap),
-        max_packet_size: least(MAX_PACKET - seal::OVERHEAD - ENVELOPE),
+        max_packet_size: non_zero(MAX_PACKET - seal::OVERHEAD - ENVELOPE),
         notify_down_members: true,
         // The member list exchange over TCP replaces both.
         periodic_announce: None,
         periodic_announce_to_down_members: None,
-        periodic_gossip: Some(PeriodicParams { frequency: timing.gossip, num_members: least(timing.indirect) }),
+        periodic_gossip: Some(PeriodicParams { frequency: timing.gossip, num_members: non_zero(timing.indirect) }),
     }
 }

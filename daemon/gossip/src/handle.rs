@@ -70,7 +70,7 @@ struct PoolState {
     changes: watch::Sender<u64>,
     /// Held while a received message is decoded and merged. This bounds memory: a decoded list is many times its wire
     /// size.
-    lists: tokio::sync::Mutex<()>,
+    decode_lock: tokio::sync::Mutex<()>,
     /// Held while the peers file is written, so that clearing it on leave is the last write.
     persist_lock: tokio::sync::Mutex<()>,
     /// The response to a new client that asks for the servers. Empty in the servers' pool.
@@ -83,13 +83,13 @@ struct PoolState {
 
 impl PoolState {
     /// Runs `work` on the core in the event loop. Returns `None` if the pool has stopped.
-    async fn with<T: Send + 'static>(&self, work: impl FnOnce(&mut Core, Now) -> T + Send + 'static) -> Option<T> {
-        let (done, response) = oneshot::channel();
-        let order: LoopCommand = Box::new(move |core, now| {
+    async fn with_core<T: Send + 'static>(&self, work: impl FnOnce(&mut Core, Now) -> T + Send + 'static) -> Option<T> {
+        let (reply, response) = oneshot::channel();
+        let command: LoopCommand = Box::new(move |core, now| {
             let result = work(core, now);
-            Box::new(move || drop(done.send(result)))
+            Box::new(move || drop(reply.send(result)))
         });
-        self.commands.send(order).await.ok()?;
+        self.commands.send(command).await.ok()?;
         response.await.ok()
     }
 
@@ -141,22 +141,22 @@ impl Gossip {
         let (generation, peers) = match directory.clone() {
             None => (wall, Vec::new()),
             Some(directory) => {
-                let failed = |source| StartError::Directory { directory: directory.clone(), source };
+                let directory_error = |source| StartError::Directory { directory: directory.clone(), source };
                 let path = directory.clone();
                 let read = move || Ok((persist::next_generation(&path, wall)?, persist::peers(&path)));
-                let done: std::io::Result<_> =
+                let result: std::io::Result<_> =
                     runtime.pool.run(read).await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
-                done.map_err(failed)?
+                result.map_err(directory_error)?
             }
         };
         let identity = Identity { name: name.clone(), address: advertise, generation };
         if !identity.is_valid() {
             return Err(StartError::Name(name));
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         let now = Now { at: Duration::ZERO, wall: runtime.clock.now() };
         let core = Core::new(identity, tags, timing.clone(), runtime.seeds.seed(), now);
-        let (commands, waiting) = mpsc::channel(MAX_COMMANDS);
+        let (commands, command_receiver) = mpsc::channel(MAX_COMMANDS);
         let view = View { members: core.table().members(), counts: BTreeMap::from([(Status::Alive, 1)]), local: 0 };
         let shared = Arc::new(PoolState {
             name,
@@ -169,14 +169,16 @@ impl Gossip {
             commands,
             view: ArcSwap::from_pointee(view),
             changes: watch::Sender::new(core.table().revision()),
-            lists: tokio::sync::Mutex::default(),
+            decode_lock: tokio::sync::Mutex::default(),
             persist_lock: tokio::sync::Mutex::default(),
             introduction: ArcSwap::default(),
             counters: Counters::default(),
             key_warning: Mutex::default(),
             counts: Mutex::default(),
         });
-        shared.spawn(EventLoop { core, shared: Arc::clone(&shared), socket, commands: waiting, began }.run());
+        shared.spawn(
+            EventLoop { core, shared: Arc::clone(&shared), socket, commands: command_receiver, started_at }.run(),
+        );
         shared.spawn(listen::serve(Arc::clone(&shared), listener));
         if !peers.is_empty() {
             shared.spawn(join::rejoin(Arc::clone(&shared), peers));
@@ -213,14 +215,14 @@ impl Gossip {
     pub(crate) async fn echo(&self, address: SocketAddr) -> bool {
         let mut replied = false;
         for _ in 0..ECHO_ATTEMPTS {
-            self.0.with(move |core, _| core.send_echo(address)).await;
+            self.0.with_core(move |core, _| core.send_echo(address)).await;
             sleep(ECHO_WAIT).await;
-            replied = self.0.with(move |core, _| core.has_echo(address)).await == Some(true);
+            replied = self.0.with_core(move |core, _| core.has_echo(address)).await == Some(true);
             if replied {
                 break;
             }
         }
-        self.0.with(move |core, _| core.forget_echo(address)).await;
+        self.0.with_core(move |core, _| core.forget_echo(address)).await;
         replied
     }
 
@@ -258,29 +260,30 @@ impl Gossip {
 
     /// Replaces this member's tags. Fails if they do not fit into a packet.
     pub async fn set_tags(&self, tags: BTreeMap<Text, Text>) -> Result<(), TagsError> {
-        self.0.with(move |core, now| core.set_tags(now, tags)).await.unwrap_or(Err(TagsError::Stopped))
+        self.0.with_core(move |core, now| core.set_tags(now, tags)).await.unwrap_or(Err(TagsError::Stopped))
     }
 
     /// Leaves gracefully: announces the leave, waits for it to spread, and notifies a few members directly. Takes at
     /// most twice `Timing::leave`. Afterwards this member stops responding and forgets its peers.
     pub async fn leave(&self) {
         let shared = &self.0;
-        let Some(anyone) = shared.with(|core, now| core.begin_leave(now)).await else { return };
-        if anyone {
-            let output = async {
-                while shared.with(|core, _| core.is_leave_announced()).await == Some(false) {
+        let Some(has_peers) = shared.with_core(|core, now| core.begin_leave(now)).await else { return };
+        if has_peers {
+            let announced = async {
+                while shared.with_core(|core, _| core.is_leave_announced()).await == Some(false) {
                     sleep(shared.timing.gossip).await;
                 }
             };
-            let _ = timeout(shared.timing.leave, output).await;
+            let _ = timeout(shared.timing.leave, announced).await;
         }
-        let reported = shared.with(|core, now| core.end_leave(now)).await.unwrap_or_default();
-        let completion = reported.iter().map(|(member, request)| dial::request_once(shared, member.address, request));
-        let _ = timeout(shared.timing.leave, join_all(completion)).await;
+        let notifications = shared.with_core(|core, now| core.end_leave(now)).await.unwrap_or_default();
+        let requests =
+            notifications.iter().map(|(member, request)| dial::request_once(shared, member.address, request));
+        let _ = timeout(shared.timing.leave, join_all(requests)).await;
         if let Some(directory) = shared.directory.clone() {
-            let _last = shared.persist_lock.lock().await;
-            let forgotten = shared.runtime.pool.run(move || persist::persist_peers(&directory, &[])).await;
-            if !matches!(forgotten, Ok(Ok(()))) {
+            let _guard = shared.persist_lock.lock().await;
+            let cleared = shared.runtime.pool.run(move || persist::persist_peers(&directory, &[])).await;
+            if !matches!(cleared, Ok(Ok(()))) {
                 tracing::warn!("cannot clear the stored list of gossip peers");
             }
         }
@@ -295,8 +298,8 @@ impl Gossip {
     /// [`Member::reported_status`].
     pub async fn force_leave(&self, name: &str, prune: Prune) -> Result<(), ForceLeaveError> {
         let name = Text::from(name);
-        let order = self.0.with(move |core, now| core.force_leave(now, &name, prune));
-        order.await.unwrap_or(Err(ForceLeaveError::Stopped))
+        let result = self.0.with_core(move |core, now| core.force_leave(now, &name, prune));
+        result.await.unwrap_or(Err(ForceLeaveError::Stopped))
     }
 
     /// The keys of all members.

@@ -85,12 +85,12 @@ impl LocalHost {
     }
 
     fn tags(&self, record: Option<&ServerRecord>) -> BTreeMap<Text, Text> {
-        let cut = |text: &str| Text::from(&text[..text.floor_char_boundary(MAX_NAME)]);
+        let truncate = |text: &str| Text::from(&text[..text.floor_char_boundary(MAX_NAME)]);
         let mut tags = BTreeMap::from([
-            (NAME.into(), cut(&self.name)),
-            (REGION.into(), cut(&self.region)),
-            (DATACENTER.into(), cut(&self.datacenter)),
-            (VERSION.into(), cut(&self.version)),
+            (NAME.into(), truncate(&self.name)),
+            (REGION.into(), truncate(&self.region)),
+            (DATACENTER.into(), truncate(&self.datacenter)),
+            (VERSION.into(), truncate(&self.version)),
         ]);
         tags.extend(self.node_id.as_ref().map(|id| (NODE.into(), id.as_str().into())));
         if let Some(record) = record {
@@ -183,8 +183,8 @@ impl HostPool {
         let _applying = self.0.applying.lock().await;
         let keys = credentials.keys.iter().map(|key| GossipKey::from_base64(&key.0)).collect::<Result<Vec<_>, _>>();
         let keys = keys.map_err(KeyringError::from)?;
-        let own = credentials.server.as_ref().filter(|record| record.member == *self.0.local.member_name());
-        let tags = self.0.local.tags(own);
+        let local_record = credentials.server.as_ref().filter(|record| record.member == *self.0.local.member_name());
+        let tags = self.0.local.tags(local_record);
         let gossip = match self.gossip() {
             Some(gossip) if gossip.keyring().is_none() == keys.is_empty() => {
                 if let Some(keyring) = gossip.keyring() {
@@ -255,9 +255,9 @@ impl HostPool {
     pub fn hosts(&self) -> Vec<Host> {
         let Some(gossip) = self.gossip() else { return Vec::new() };
         let servers = self.verified_servers();
-        let (own, local_tags) = (self.0.local.member_name(), self.0.local.tags(None));
-        let members =
-            gossip.members_where(|member| member.name != own && member.tags.get(REGION) == local_tags.get(REGION));
+        let (local_name, local_tags) = (self.0.local.member_name(), self.0.local.tags(None));
+        let members = gossip
+            .members_where(|member| member.name != local_name && member.tags.get(REGION) == local_tags.get(REGION));
         let host = |member: Member| {
             let tag = |name: &str| member.tags.get(name).map(ToString::to_string);
             let is_server = servers.iter().any(|(record, _)| record.member == *member.name);

@@ -3,7 +3,7 @@
 
 use std::fmt::Debug;
 
-use foca::{Codec as _, Header, Member, Message, State as Life};
+use foca::{Codec as _, Header, Member, Message, State as FocaState};
 use nomadd_kept::Kept;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -47,12 +47,12 @@ fn entry(state: State) -> Entry {
     Entry { identity: identity("a.global", "10.0.0.1:4648"), incarnation: 3, state, since: 5, version: (7, 2), tags }
 }
 
-fn named<T: Serialize + DeserializeOwned + PartialEq + Debug>(kept: &mut Kept, name: &str, samples: &[T]) {
+fn check_decoded<T: Serialize + DeserializeOwned + PartialEq + Debug>(kept: &mut Kept, name: &str, samples: &[T]) {
     kept.check(name, samples, |value| encode(value).unwrap(), |bytes| decode(bytes).unwrap());
 }
 
 /// Types that carry keys implement neither comparison nor a revealing `Debug`, so they are compared in encoded form.
-fn spoken<T: Serialize + DeserializeOwned>(kept: &mut Kept, name: &str, samples: &[T]) {
+fn check_encoded<T: Serialize + DeserializeOwned>(kept: &mut Kept, name: &str, samples: &[T]) {
     let samples: Vec<Vec<u8>> = samples.iter().map(|value| encode(value).unwrap()).collect();
     kept.check(name, &samples, Clone::clone, |bytes| encode(&decode::<T>(bytes).unwrap()).unwrap());
 }
@@ -68,7 +68,8 @@ fn messages_of_every_release_decode() {
         bytes
     };
     kept.check("headers", &headers, write, |bytes| Codec::default().decode_header(bytes).unwrap());
-    let members = [Life::Alive, Life::Suspect, Life::Down].map(|state| Member::new(b.clone(), 65535, state));
+    let members =
+        [FocaState::Alive, FocaState::Suspect, FocaState::Down].map(|state| Member::new(b.clone(), 65535, state));
     let write = |member: &Member<Identity>| {
         let mut bytes = Vec::new();
         Codec::default().encode_member(member, &mut bytes).unwrap();
@@ -97,20 +98,20 @@ fn messages_of_every_release_decode() {
 
     let announcement = |what| Announcement { name: "a.global".into(), generation: 7, what };
     let tags = [("role".into(), "nomad".into())].into();
-    let reported = [
+    let announcements = [
         BroadcastKind::Tags { version: (7, 2), tags },
         BroadcastKind::Leaving {},
         BroadcastKind::Forced { prune: true },
     ]
     .map(announcement);
-    named(&mut kept, "news", &reported);
+    check_decoded(&mut kept, "news", &announcements);
     let states = [State::Alive, State::Suspect, State::Leaving, State::Left, State::Failed, State::Pruned];
-    named(&mut kept, "entries", &states.map(entry));
+    check_decoded(&mut kept, "entries", &states.map(entry));
     let (holder, own) = (a.address, b.address);
-    named(&mut kept, "taken", &[NameConflict { name: "a.global".into(), holder, own }]);
+    check_decoded(&mut kept, "taken", &[NameConflict { name: "a.global".into(), holder, own }]);
     let key = || WireKey(KEY.to_owned());
     let keyring = |operation| Request::Keyring { from: a.clone(), operation };
-    let asked = [
+    let requests = [
         Request::Join { from: a.clone(), entries: vec![entry(State::Alive)] },
         Request::Digest { from: a.clone(), buckets: vec![1, u64::MAX] },
         Request::Entries { from: a.clone(), entries: vec![entry(State::Left)] },
@@ -119,14 +120,14 @@ fn messages_of_every_release_decode() {
         keyring(KeyOperation::Use { key: key() }),
         keyring(KeyOperation::Remove { key: key() }),
     ];
-    spoken(&mut kept, "requests", &asked);
-    let answered = [
+    check_encoded(&mut kept, "requests", &requests);
+    let responses = [
         Response::Entries { entries: vec![entry(State::Alive)] },
         Response::Differs { buckets: vec![1, 2], entries: vec![entry(State::Failed)] },
         Response::Keyring { keys: vec![key()], error: Some("e".into()) },
         Response::Conflict { name: "a.global".into(), holder, own },
         Response::Refused { reason: "r".into() },
     ];
-    spoken(&mut kept, "responses", &answered);
+    check_encoded(&mut kept, "responses", &responses);
     kept.finish();
 }

@@ -82,8 +82,8 @@ impl Cipher {
         let unbound = secret.expand(&[b"packets"], &aead::AES_256_GCM).map_err(|_| KeyError::Cipher)?;
         let aead = aead::LessSafeKey::new(aead::UnboundKey::from(unbound));
         let mut id = KeyId::default();
-        let named = secret.expand(&[b"id"], IdLength).and_then(|made| made.fill(&mut id));
-        named.map_err(|_| KeyError::Cipher)?;
+        let derived = secret.expand(&[b"id"], IdLength).and_then(|material| material.fill(&mut id));
+        derived.map_err(|_| KeyError::Cipher)?;
         Ok(Self { key, id, aead })
     }
 }

@@ -37,7 +37,7 @@ impl fmt::Debug for Keyring {
 impl Keyring {
     /// A keyring with one key and no file.
     pub fn in_memory(key: &str) -> Result<Self, KeyringError> {
-        Ok(Self::of(None, vec![Arc::new(Cipher::new(GossipKey::from_base64(key)?)?)]))
+        Ok(Self::from_ciphers(None, vec![Arc::new(Cipher::new(GossipKey::from_base64(key)?)?)]))
     }
 
     /// Loads a keyring file, or creates it from `initial` (the `encrypt` setting). Returns `None` if there is neither.
@@ -46,7 +46,7 @@ impl Keyring {
         match read(file)? {
             Some(keys) => {
                 let ciphers = keys.into_iter().map(|key| Ok(Arc::new(Cipher::new(key)?)));
-                let ring = Self::of(Some(file.to_owned()), ciphers.collect::<Result<_, KeyringError>>()?);
+                let ring = Self::from_ciphers(Some(file.to_owned()), ciphers.collect::<Result<_, KeyringError>>()?);
                 if let Some(initial) = initial.map(GossipKey::from_base64).transpose()?
                     && !ring.keys().contains(&initial)
                 {
@@ -63,7 +63,7 @@ impl Keyring {
                 Some(key) => {
                     let cipher = Cipher::new(GossipKey::from_base64(key)?)?;
                     write(file, std::slice::from_ref(&cipher.key))?;
-                    Ok(Some(Self::of(Some(file.to_owned()), vec![Arc::new(cipher)])))
+                    Ok(Some(Self::from_ciphers(Some(file.to_owned()), vec![Arc::new(cipher)])))
                 }
             },
         }
@@ -94,7 +94,7 @@ impl Keyring {
         })
     }
 
-    fn of(file: Option<PathBuf>, ciphers: Vec<Arc<Cipher>>) -> Self {
+    fn from_ciphers(file: Option<PathBuf>, ciphers: Vec<Arc<Cipher>>) -> Self {
         Self(Arc::new(Shared { file, managed: false, changing: Mutex::default(), ciphers: RwLock::new(ciphers) }))
     }
 
@@ -119,8 +119,8 @@ impl Keyring {
     /// Makes an installed key the primary key. Blocks.
     pub(crate) fn use_key(&self, key: &GossipKey) -> Result<(), KeyringError> {
         self.change(|ciphers| {
-            let at = ciphers.iter().position(|cipher| cipher.key == *key).ok_or(KeyringError::Unknown)?;
-            let cipher = ciphers.remove(at);
+            let index = ciphers.iter().position(|cipher| cipher.key == *key).ok_or(KeyringError::Unknown)?;
+            let cipher = ciphers.remove(index);
             ciphers.insert(0, cipher);
             Ok(())
         })
@@ -130,8 +130,8 @@ impl Keyring {
     pub(crate) fn remove(&self, key: &GossipKey) -> Result<(), KeyringError> {
         self.change(|ciphers| match ciphers.iter().position(|cipher| cipher.key == *key) {
             Some(0) => Err(KeyringError::Primary),
-            Some(at) => {
-                ciphers.remove(at);
+            Some(index) => {
+                ciphers.remove(index);
                 Ok(())
             }
             // Removal is idempotent.
@@ -139,10 +139,13 @@ impl Keyring {
         })
     }
 
-    fn change(&self, how: impl FnOnce(&mut Vec<Arc<Cipher>>) -> Result<(), KeyringError>) -> Result<(), KeyringError> {
+    fn change(
+        &self,
+        update: impl FnOnce(&mut Vec<Arc<Cipher>>) -> Result<(), KeyringError>,
+    ) -> Result<(), KeyringError> {
         let _changing = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut ciphers = self.ciphers();
-        how(&mut ciphers)?;
+        update(&mut ciphers)?;
         if let Some(file) = &self.0.file {
             let keys: Vec<_> = ciphers.iter().map(|cipher| cipher.key.clone()).collect();
             write(file, &keys)?;
@@ -154,7 +157,7 @@ impl Keyring {
     pub(crate) fn primary(&self) -> Option<Arc<Cipher>> {
         self.0.ciphers.read().unwrap_or_else(PoisonError::into_inner).first().cloned()
     }
-    pub(crate) fn named(&self, id: &KeyId) -> Vec<Arc<Cipher>> {
+    pub(crate) fn ciphers_with_id(&self, id: &KeyId) -> Vec<Arc<Cipher>> {
         let ciphers = self.0.ciphers.read().unwrap_or_else(PoisonError::into_inner);
         ciphers.iter().filter(|cipher| cipher.id == *id).cloned().collect()
     }
@@ -182,13 +185,13 @@ fn read(file: &Path) -> Result<Option<Vec<GossipKey>>, KeyringError> {
 }
 
 fn write(file: &Path, keys: &[GossipKey]) -> Result<(), KeyringError> {
-    let failed = |source| KeyringError::File { path: file.to_owned(), source };
+    let file_error = |source| KeyringError::File { path: file.to_owned(), source };
     let keys: Vec<String> = keys.iter().map(GossipKey::to_base64).collect();
     let text = serde_json::to_vec_pretty(&keys).map_err(|_| KeyringError::Content(file.to_owned()))?;
     if let Some(directory) = file.parent() {
-        std::fs::create_dir_all(directory).map_err(failed)?;
+        std::fs::create_dir_all(directory).map_err(file_error)?;
     }
-    nomadd_fs::write_atomic(file, text, 0o600, nomadd_fs::Durability::Synced).map_err(failed)
+    nomadd_fs::write_atomic(file, text, 0o600, nomadd_fs::Durability::Synced).map_err(file_error)
 }
 
 #[cfg(test)]

@@ -77,7 +77,7 @@ pub fn open(keyring: Option<&Keyring>, associated: &[u8], packet: &[u8]) -> Resu
                 return Err(DecryptError::Foreign);
             }
             // Two keys may share a short id, so try each.
-            let ciphers = keyring.named(id);
+            let ciphers = keyring.ciphers_with_id(id);
             ciphers.iter().find_map(|cipher| try_open(cipher, *nonce, associated, body)).ok_or(DecryptError::WrongKey)
         }
         _ => Err(DecryptError::Foreign),

@@ -24,19 +24,19 @@ use crate::wire::{Request, Response};
 
 enum Event {
     Packet { to: SocketAddr, packet: Vec<u8> },
-    Asked { from: usize, to: SocketAddr, why: ExchangeReason, request: Request, questions: usize },
-    Answer { to: usize, from: SocketAddr, why: ExchangeReason, response: Response, questions: usize },
+    Asked { from: usize, to: SocketAddr, why: ExchangeReason, request: Request, request_count: usize },
+    Answer { to: usize, from: SocketAddr, why: ExchangeReason, response: Response, request_count: usize },
     Tick(usize),
 }
 
 struct Host {
     core: Core,
     /// The scheduled tick.
-    ticking: Option<Duration>,
+    next_tick: Option<Duration>,
     alive: bool,
     /// The packets that arrived while the process is paused, if it is.
     paused: Option<Vec<Event>>,
-    began: Duration,
+    started_at: Duration,
 }
 
 /// The network and its hosts.
@@ -44,7 +44,7 @@ struct World {
     hosts: Vec<Host>,
     at: Duration,
     /// The wall time at which `at` was zero. Tests change it to step the clocks.
-    began: Time,
+    started_at: Time,
     events: BinaryHeap<Reverse<(Duration, u64)>>,
     contents: BTreeMap<u64, Event>,
     count: u64,
@@ -54,14 +54,14 @@ struct World {
     /// Datagrams do not pass at all.
     no_udp: bool,
     /// These hosts are partitioned from the others.
-    cut: BTreeSet<usize>,
+    partitioned: BTreeSet<usize>,
     timing: Timing,
     packets: u64,
     /// Every packet, if recording is on.
     recorded: Option<Vec<(SocketAddr, Vec<u8>)>>,
     /// The members that any host saw as failed, with the time.
     failures: Vec<(Duration, usize, String)>,
-    seen: Vec<u64>,
+    seen_revisions: Vec<u64>,
     conflicts: Vec<(usize, SocketAddr)>,
 }
 
@@ -78,19 +78,19 @@ impl World {
         Self {
             hosts: Vec::new(),
             at: Duration::ZERO,
-            began: Time(1_700_000_000_000_000_000),
+            started_at: Time(1_700_000_000_000_000_000),
             events: BinaryHeap::new(),
             contents: BTreeMap::new(),
             count: 0,
             rng: SmallRng::seed_from_u64(seed),
             loss: 0.0,
             no_udp: false,
-            cut: BTreeSet::new(),
+            partitioned: BTreeSet::new(),
             timing: Timing::default(),
             packets: 0,
             recorded: None,
             failures: Vec::new(),
-            seen: Vec::new(),
+            seen_revisions: Vec::new(),
             conflicts: Vec::new(),
         }
     }
@@ -105,14 +105,14 @@ impl World {
             }
             world.run(Duration::from_millis(50));
         }
-        world.until(Duration::from_secs(40), "all know all", |world| {
+        world.run_until(Duration::from_secs(40), "all members see each other as alive", |world| {
             (0..members).all(|host| world.count(host, Status::Alive) == members)
         });
         world
     }
 
     fn now(&self) -> Now {
-        Now { at: self.at, wall: Time(self.began.0 + self.at.as_nanos() as i64) }
+        Now { at: self.at, wall: Time(self.started_at.0 + self.at.as_nanos() as i64) }
     }
 
     fn start(&mut self, host: usize, name: &str) {
@@ -121,27 +121,27 @@ impl World {
         let tags = BTreeMap::from([("role".into(), "nomad".into()), ("host".into(), host.to_string().into())]);
         let seed = self.rng.random();
         let core = Core::new(identity, tags, self.timing.clone(), seed, self.now());
-        let host_of = Host { core, ticking: None, alive: true, paused: None, began: self.at };
+        let new_host = Host { core, next_tick: None, alive: true, paused: None, started_at: self.at };
         if host == self.hosts.len() {
-            self.hosts.push(host_of);
-            self.seen.push(0);
+            self.hosts.push(new_host);
+            self.seen_revisions.push(0);
         } else {
-            self.hosts[host] = host_of;
+            self.hosts[host] = new_host;
         }
-        self.after(host);
+        self.perform_actions(host);
     }
 
     fn join(&mut self, host: usize, through: usize) {
         let request = self.hosts[host].core.join();
-        self.ask(host, address(through), ExchangeReason::Join, request, 0);
+        self.send_request(host, address(through), ExchangeReason::Join, request, 0);
     }
 
     /// Runs a closure on a host's core and performs the resulting actions.
-    fn with<T>(&mut self, host: usize, work: impl FnOnce(&mut Core, Now) -> T) -> T {
+    fn with_core<T>(&mut self, host: usize, work: impl FnOnce(&mut Core, Now) -> T) -> T {
         let now = self.now();
-        let done = work(&mut self.hosts[host].core, now);
-        self.after(host);
-        done
+        let result = work(&mut self.hosts[host].core, now);
+        self.perform_actions(host);
+        result
     }
 
     fn push(&mut self, after: Duration, event: Event) {
@@ -165,12 +165,19 @@ impl World {
         latency
     }
 
-    fn ask(&mut self, from: usize, to: SocketAddr, why: ExchangeReason, request: Request, questions: usize) {
+    fn send_request(
+        &mut self,
+        from: usize,
+        to: SocketAddr,
+        why: ExchangeReason,
+        request: Request,
+        request_count: usize,
+    ) {
         let latency = self.tcp_latency();
-        self.push(latency, Event::Asked { from, to, why, request, questions });
+        self.push(latency, Event::Asked { from, to, why, request, request_count });
     }
 
-    fn after(&mut self, host: usize) {
+    fn perform_actions(&mut self, host: usize) {
         let actions = self.hosts[host].core.actions();
         for action in actions {
             match action {
@@ -179,25 +186,25 @@ impl World {
                     if let Some(recorded) = &mut self.recorded {
                         recorded.push((to, packet.clone()));
                     }
-                    if self.no_udp || self.rng.random_bool(self.loss) || self.is_cut(host, to) {
+                    if self.no_udp || self.rng.random_bool(self.loss) || self.is_partitioned(host, to) {
                         continue;
                     }
                     let latency = self.latency();
                     self.push(latency, Event::Packet { to, packet });
                 }
-                Action::Exchange { to, why, request } => self.ask(host, to, why, request, 0),
-                Action::Keep { .. } | Action::Warn(_) => {}
+                Action::Exchange { to, why, request } => self.send_request(host, to, why, request, 0),
+                Action::PersistGeneration { .. } | Action::Warn(_) => {}
             }
         }
         if let Some(next) = self.hosts[host].core.next()
-            && self.hosts[host].ticking.is_none_or(|ticking| next < ticking)
+            && self.hosts[host].next_tick.is_none_or(|next_tick| next < next_tick)
         {
-            self.hosts[host].ticking = Some(next);
+            self.hosts[host].next_tick = Some(next);
             self.push(next.saturating_sub(self.at), Event::Tick(host));
         }
         let revision = self.hosts[host].core.table().revision();
-        if self.seen[host] != revision {
-            self.seen[host] = revision;
+        if self.seen_revisions[host] != revision {
+            self.seen_revisions[host] = revision;
             for member in self.hosts[host].core.table().members() {
                 if member.status == Status::Failed {
                     self.failures.push((self.at, host, member.name.to_string()));
@@ -206,9 +213,9 @@ impl World {
         }
     }
 
-    fn is_cut(&self, from: usize, to: SocketAddr) -> bool {
+    fn is_partitioned(&self, from: usize, to: SocketAddr) -> bool {
         let to = self.hosts.iter().position(|host| host.core.identity().address == to);
-        to.is_some_and(|to| self.cut.contains(&from) != self.cut.contains(&to))
+        to.is_some_and(|to| self.partitioned.contains(&from) != self.partitioned.contains(&to))
     }
 
     fn at_address(&self, to: SocketAddr) -> Option<usize> {
@@ -225,7 +232,7 @@ impl World {
             self.events.pop();
             self.at = at;
             if let Some(event) = self.contents.remove(&count) {
-                self.happen(event);
+                self.dispatch(event);
             }
         }
         self.at = end;
@@ -239,53 +246,55 @@ impl World {
     /// Resumes the process: it reads the buffered packets, then fires the overdue timers.
     fn resume(&mut self, host: usize) {
         for event in self.hosts[host].paused.take().unwrap_or_default() {
-            self.happen(event);
+            self.dispatch(event);
         }
-        self.with(host, |core, now| core.tick(now));
+        self.with_core(host, |core, now| core.tick(now));
     }
 
-    fn happen(&mut self, event: Event) {
+    fn dispatch(&mut self, event: Event) {
         let at = match &event {
             Event::Packet { to, .. } | Event::Asked { to, .. } => self.at_address(*to),
             Event::Answer { to, .. } | Event::Tick(to) => Some(*to),
         };
-        if let Some(held) = at.and_then(|at| self.hosts.get_mut(at)).and_then(|host| host.paused.as_mut()) {
-            held.push(event);
+        if let Some(buffered) = at.and_then(|at| self.hosts.get_mut(at)).and_then(|host| host.paused.as_mut()) {
+            buffered.push(event);
             return;
         }
         match event {
             Event::Packet { to, packet } => {
                 if let Some(host) = self.at_address(to) {
-                    self.with(host, |core, now| core.packet(now, &packet));
+                    self.with_core(host, |core, now| core.packet(now, &packet));
                 }
             }
-            Event::Asked { from, to, why, request, questions } => {
-                if self.is_cut(from, to) {
+            Event::Asked { from, to, why, request, request_count } => {
+                if self.is_partitioned(from, to) {
                     return;
                 }
                 if let Some(host) = self.at_address(to) {
-                    let response = self.with(host, |core, now| core.handle_request(now, request));
+                    let response = self.with_core(host, |core, now| core.handle_request(now, request));
                     let latency = self.tcp_latency();
-                    self.push(latency, Event::Answer { to: from, from: to, why, response, questions });
+                    self.push(latency, Event::Answer { to: from, from: to, why, response, request_count });
                 }
             }
-            Event::Answer { to, from, why, response, questions } => {
-                if !self.hosts[to].alive || self.is_cut(to, from) {
+            Event::Answer { to, from, why, response, request_count } => {
+                if !self.hosts[to].alive || self.is_partitioned(to, from) {
                     return;
                 }
-                match self.with(to, |core, now| core.handle_response(now, why, response)) {
-                    ExchangeOutcome::Ask(request) if questions < 4 => self.ask(to, from, why, request, questions + 1),
+                match self.with_core(to, |core, now| core.handle_response(now, why, response)) {
+                    ExchangeOutcome::Ask(request) if request_count < 4 => {
+                        self.send_request(to, from, why, request, request_count + 1)
+                    }
                     ExchangeOutcome::Conflict { holder } => self.conflicts.push((to, holder)),
                     _ => {}
                 }
             }
             Event::Tick(host) => {
                 let at = self.at;
-                let of = &mut self.hosts[host];
-                if of.ticking == Some(at) || of.ticking.is_some_and(|ticking| ticking <= at) {
-                    of.ticking = None;
-                    if of.alive && of.began <= at {
-                        self.with(host, |core, now| core.tick(now));
+                let state = &mut self.hosts[host];
+                if state.next_tick == Some(at) || state.next_tick.is_some_and(|next_tick| next_tick <= at) {
+                    state.next_tick = None;
+                    if state.alive && state.started_at <= at {
+                        self.with_core(host, |core, now| core.tick(now));
                     }
                 }
             }
@@ -293,13 +302,13 @@ impl World {
     }
 
     /// Lets time pass until `condition` holds; returns how long that took.
-    fn until(&mut self, max: Duration, what: &str, condition: impl Fn(&Self) -> bool) -> Duration {
-        let began = self.at;
+    fn run_until(&mut self, max: Duration, what: &str, condition: impl Fn(&Self) -> bool) -> Duration {
+        let started_at = self.at;
         while !condition(self) {
-            assert!(self.at - began < max, "not within {max:?}: {what}\n{}", self.lists());
+            assert!(self.at - started_at < max, "not within {max:?}: {what}\n{}", self.lists());
             self.run(Duration::from_millis(100));
         }
-        self.at - began
+        self.at - started_at
     }
 
     /// Every host's member list, for failure messages.
@@ -312,15 +321,15 @@ impl World {
         self.hosts.iter().take(20).map(line).collect::<Vec<_>>().join("\n")
     }
 
-    fn status(&self, host: usize, of: &str) -> Option<Status> {
-        self.hosts[host].core.table().get(of).map(|record| record.status)
+    fn status(&self, host: usize, member: &str) -> Option<Status> {
+        self.hosts[host].core.table().get(member).map(|record| record.status)
     }
 
     fn count(&self, host: usize, status: Status) -> usize {
         self.hosts[host].core.table().records().filter(|record| record.status == status).count()
     }
 
-    fn everyone_alive(&self) -> Vec<usize> {
+    fn live_hosts(&self) -> Vec<usize> {
         (0..self.hosts.len()).filter(|host| self.hosts[*host].alive).collect()
     }
 }

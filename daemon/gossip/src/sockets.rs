@@ -18,19 +18,23 @@ pub struct Sockets {
 impl Sockets {
     /// Binds TCP and UDP; port 0 takes a free one.
     pub async fn bind(address: SocketAddr) -> Result<Self, StartError> {
-        let failed = |protocol| move |source| StartError::Bind { address, protocol, source };
+        let bind_error = |protocol| move |source| StartError::Bind { address, protocol, source };
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let listener = nomadd_runtime::listen::bind(address).await.map_err(failed("TCP"))?;
-            let bound = listener.local_addr().map_err(failed("TCP"))?;
+            let listener = nomadd_runtime::listen::bind(address).await.map_err(bind_error("TCP"))?;
+            let bound = listener.local_addr().map_err(bind_error("TCP"))?;
             match UdpSocket::bind(bound) {
                 Ok(socket) => {
-                    socket.set_nonblocking(true).map_err(failed("UDP"))?;
-                    return Ok(Self { listener: listener.into_std().map_err(failed("TCP"))?, socket, address: bound });
+                    socket.set_nonblocking(true).map_err(bind_error("UDP"))?;
+                    return Ok(Self {
+                        listener: listener.into_std().map_err(bind_error("TCP"))?,
+                        socket,
+                        address: bound,
+                    });
                 }
                 Err(_) if address.port() == 0 && attempts < MAX_ATTEMPTS => {}
-                Err(source) => return Err(failed("UDP")(source)),
+                Err(source) => return Err(bind_error("UDP")(source)),
             }
         }
     }
@@ -42,9 +46,10 @@ impl Sockets {
 
     /// Handles for one pool.
     pub(crate) fn open(&self) -> Result<(tokio::net::TcpListener, tokio::net::UdpSocket), StartError> {
-        let failed = |protocol| move |source| StartError::Bind { address: self.address, protocol, source };
-        let listener = self.listener.try_clone().and_then(tokio::net::TcpListener::from_std).map_err(failed("TCP"))?;
-        let socket = self.socket.try_clone().and_then(tokio::net::UdpSocket::from_std).map_err(failed("UDP"))?;
+        let bind_error = |protocol| move |source| StartError::Bind { address: self.address, protocol, source };
+        let listener =
+            self.listener.try_clone().and_then(tokio::net::TcpListener::from_std).map_err(bind_error("TCP"))?;
+        let socket = self.socket.try_clone().and_then(tokio::net::UdpSocket::from_std).map_err(bind_error("UDP"))?;
         Ok((listener, socket))
     }
 }

@@ -36,7 +36,7 @@ impl RejectReason {
             Self::Version => 4,
         }
     }
-    const fn of(code: u8) -> Self {
+    const fn from_code(code: u8) -> Self {
         match code {
             1 => Self::UnknownKey,
             2 => Self::KeyWanted,
@@ -86,7 +86,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
         write_frame(&mut stream, keyring.as_ref(), b"hello", &random).await?;
         let response = read_frame(&mut stream, MAX_HELLO).await?;
         if let [REFUSAL, code, ..] = response[..] {
-            return Err(StreamError::RejectReason(RejectReason::of(code)));
+            return Err(StreamError::RejectReason(RejectReason::from_code(code)));
         }
         let theirs = open(keyring.as_ref(), &[b"welcome", &random[..]].concat(), &response)
             .map_err(StreamError::DecryptError)?;
@@ -104,19 +104,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
             Ok(random) if random.len() == RANDOM => random,
             Ok(_) => return Err(StreamError::DecryptError(DecryptError::Foreign)),
             Err(decrypt_error) => {
-                let reported = match decrypt_error {
+                let reason = match decrypt_error {
                     DecryptError::WrongKey => RejectReason::UnknownKey,
                     DecryptError::Unencrypted => RejectReason::KeyWanted,
                     DecryptError::Encrypted => RejectReason::NoKey,
                     DecryptError::Foreign => RejectReason::Version,
                 };
-                write_bytes(&mut stream, &[REFUSAL, reported.code()]).await?;
+                write_bytes(&mut stream, &[REFUSAL, reason.code()]).await?;
                 return Err(StreamError::DecryptError(decrypt_error));
             }
         };
-        let own = self::random()?;
-        write_frame(&mut stream, keyring.as_ref(), &[b"welcome", &random[..]].concat(), &own).await?;
-        random.extend_from_slice(&own);
+        let local_random = self::random()?;
+        write_frame(&mut stream, keyring.as_ref(), &[b"welcome", &random[..]].concat(), &local_random).await?;
+        random.extend_from_slice(&local_random);
         Ok(Self { stream, keyring, random, side: Side::Accepted, sent: 0, received: 0 })
     }
 
@@ -137,7 +137,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
         Ok(())
     }
 
-    /// Receives a message of at most `most` bytes.
+    /// Receives a message of at most `max` bytes.
     pub async fn receive(&mut self, max: usize) -> Result<Vec<u8>, StreamError> {
         let mut message = Vec::new();
         loop {
@@ -243,13 +243,13 @@ mod tests {
     #[tokio::test]
     async fn both_sides_learn_of_a_key_mismatch() {
         let ring = || Some(Keyring::in_memory(&generate_key().unwrap()).unwrap());
-        for (ours, theirs, reported) in [
+        for (ours, theirs, reason) in [
             (ring(), ring(), RejectReason::UnknownKey),
             (None, ring(), RejectReason::KeyWanted),
             (ring(), None, RejectReason::NoKey),
         ] {
             let (dialled, accepted) = pair(ours, theirs).await;
-            assert!(matches!(dialled, Err(StreamError::RejectReason(output)) if output == reported), "{reported:?}");
+            assert!(matches!(dialled, Err(StreamError::RejectReason(output)) if output == reason), "{reason:?}");
             assert!(matches!(accepted, Err(StreamError::DecryptError(_))));
         }
     }
@@ -258,18 +258,18 @@ mod tests {
     async fn recorded_connection_cannot_be_replayed() {
         let ring = Some(Keyring::in_memory(&generate_key().unwrap()).unwrap());
         // Record what a dialer sends.
-        let (a, mut middle) = tokio::io::duplex(1 << 20);
-        let (mut beyond, b) = tokio::io::duplex(1 << 20);
+        let (a, mut downstream) = tokio::io::duplex(1 << 20);
+        let (mut upstream, b) = tokio::io::duplex(1 << 20);
         let recording = async {
             let mut recorded = vec![0; 4 + OVERHEAD + RANDOM];
-            middle.read_exact(&mut recorded).await.unwrap();
-            beyond.write_all(&recorded).await.unwrap();
+            downstream.read_exact(&mut recorded).await.unwrap();
+            upstream.write_all(&recorded).await.unwrap();
             let mut welcome = vec![0; 4 + OVERHEAD + RANDOM];
-            beyond.read_exact(&mut welcome).await.unwrap();
-            middle.write_all(&welcome).await.unwrap();
+            upstream.read_exact(&mut welcome).await.unwrap();
+            downstream.write_all(&welcome).await.unwrap();
             let mut message = vec![0; 4 + OVERHEAD + 1 + 5];
-            middle.read_exact(&mut message).await.unwrap();
-            beyond.write_all(&message).await.unwrap();
+            downstream.read_exact(&mut message).await.unwrap();
+            upstream.write_all(&message).await.unwrap();
             recorded.extend_from_slice(&message);
             recorded
         };

@@ -13,12 +13,12 @@ use nomadd_gossip::{Config, Gossip, Keyring, Status, Timing, generate_key};
 use nomadd_runtime::Runtime;
 
 /// Resident bytes of this process.
-fn resident() -> u64 {
+fn resident_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap();
     text.split(' ').nth(1).unwrap().parse::<u64>().unwrap() * 4096
 }
 
-async fn until(what: &str, condition: impl Fn() -> bool) {
+async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !condition() {
         assert!(Instant::now() < deadline, "not in time: {what}");
@@ -64,11 +64,11 @@ async fn hostile_peer_leaks_no_memory_and_stops_no_member() {
     let key = generate_key().unwrap();
     let mut members: Vec<Gossip> = Vec::new();
     for name in ["a", "b", "c"] {
-        let free = "127.0.0.1:0".parse().unwrap();
+        let any_port = "127.0.0.1:0".parse().unwrap();
         let config = Config {
             name: name.into(),
-            bind: free,
-            advertise: free,
+            bind: any_port,
+            advertise: any_port,
             tags: BTreeMap::from([("name".into(), name.into())]),
             keyring: Some(Keyring::in_memory(&key).unwrap()),
             directory: None,
@@ -84,10 +84,10 @@ async fn hostile_peer_leaks_no_memory_and_stops_no_member() {
         members.push(member);
     }
     let all_alive = || members.iter().all(|member| member.stats().members == BTreeMap::from([(Status::Alive, 3)]));
-    until("all know all", all_alive).await;
+    wait_until("all members see each other as alive", all_alive).await;
     let address = members[0].local().address;
     tokio::task::spawn_blocking(move || attack(address, 2_000)).await.unwrap();
-    let before = resident();
+    let before = resident_bytes();
     // `make hostile` runs this for minutes.
     let seconds = std::env::var("HOSTILE_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(0);
     let end = Instant::now() + Duration::from_secs(seconds);
@@ -102,9 +102,10 @@ async fn hostile_peer_leaks_no_memory_and_stops_no_member() {
         }
         assert!(Instant::now() < end + Duration::from_secs(60), "{dropped:?}");
     };
-    println!("gossip: {dropped:?}, grown by {} KiB", resident().saturating_sub(before) / 1024);
-    assert!(resident().saturating_sub(before) < 5 << 20);
+    println!("gossip: {dropped:?}, grown by {} KiB", resident_bytes().saturating_sub(before) / 1024);
+    assert!(resident_bytes().saturating_sub(before) < 5 << 20);
     members[0].set_tags(BTreeMap::from([("after".into(), "it".into())])).await.unwrap();
-    let speaks = |member: &Gossip| member.members().iter().any(|other| other.tags.contains_key("after"));
-    until("it speaks to all, and all are alive", || all_alive() && members.iter().all(speaks)).await;
+    let has_new_tags = |member: &Gossip| member.members().iter().any(|other| other.tags.contains_key("after"));
+    wait_until("its new tags reach all members, and all are alive", || all_alive() && members.iter().all(has_new_tags))
+        .await;
 }

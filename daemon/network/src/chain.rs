@@ -75,7 +75,7 @@ impl Plugins {
             true => (runtime_conf.namespace.as_path(), result),
             false => (Path::new(""), &Value::Null),
         };
-        let mut first = Ok(());
+        let mut first_error = Ok(());
         for plugin in configuration.plugins.iter().rev() {
             let outcome = match plugin::find(&self.directories, type_of(plugin)) {
                 Ok(program) => {
@@ -84,9 +84,9 @@ impl Plugins {
                 }
                 Err(error) => Err(error),
             };
-            first = first.and(outcome);
+            first_error = first_error.and(outcome);
         }
-        first
+        first_error
     }
 
     async fn call(
@@ -121,7 +121,9 @@ fn input(
     input.insert("cniVersion".to_owned(), json!(configuration.version));
     input.insert("name".to_owned(), json!(configuration.name));
     let mut runtime = Map::new();
-    if plugin.get("capabilities").is_some_and(|able| able["portMappings"] == true) && !runtime_conf.ports.is_empty() {
+    if plugin.get("capabilities").is_some_and(|capabilities| capabilities["portMappings"] == true)
+        && !runtime_conf.ports.is_empty()
+    {
         runtime.insert("portMappings".to_owned(), json!(runtime_conf.ports));
     }
     if !runtime.is_empty() {
@@ -157,13 +159,13 @@ mod tests {
         let port =
             PortMapping { host_port: 80, container_port: 8080, protocol: "tcp".to_owned(), host_ip: String::new() };
         let runtime_conf = RuntimeConf { id: "a".to_owned(), ports: vec![port], ..RuntimeConf::default() };
-        let reported =
+        let input_for =
             |at: usize| input(&configuration, &configuration.plugins[at], &runtime_conf, &json!({ "ips": [] }));
-        assert!(reported(0)["runtimeConfig"].is_null());
-        let ports = &reported(2)["runtimeConfig"]["portMappings"];
+        assert!(input_for(0)["runtimeConfig"].is_null());
+        let ports = &input_for(2)["runtimeConfig"]["portMappings"];
         assert_eq!(*ports, json!([{ "hostPort": 80, "containerPort": 8080, "protocol": "tcp" }]));
-        assert_eq!((&reported(2)["name"], &reported(2)["cniVersion"]), (&json!("nomad"), &json!("1.0.0")));
-        assert_eq!(reported(1)["prevResult"], json!({ "ips": [] }));
+        assert_eq!((&input_for(2)["name"], &input_for(2)["cniVersion"]), (&json!("nomad"), &json!("1.0.0")));
+        assert_eq!(input_for(1)["prevResult"], json!({ "ips": [] }));
     }
 
     #[test]

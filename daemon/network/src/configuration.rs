@@ -133,13 +133,13 @@ impl Configuration {
 
     /// Excludes these loopback addresses from port mappings that otherwise apply to all host addresses.
     pub fn exclude_loopback(&mut self, loopback: &[IpAddr]) {
-        let four = loopback.iter().filter_map(|address| match address {
+        let ipv4 = loopback.iter().filter_map(|address| match address {
             IpAddr::V4(address) => Some(u32::from(*address)),
             IpAddr::V6(_) => None,
         });
         let mut excluded = Vec::new();
         // A rule can exclude only one range, so use the smallest that covers them all.
-        if let (Some(first), Some(last)) = (four.clone().min(), four.max()) {
+        if let (Some(first), Some(last)) = (ipv4.clone().min(), ipv4.max()) {
             excluded.push(("conditionsV4", format!("{}/{}", Ipv4Addr::from(first), (first ^ last).leading_zeros())));
         }
         if loopback.iter().any(IpAddr::is_ipv6) {
@@ -161,9 +161,9 @@ impl Configuration {
     }
 
     /// Builds a configuration and appends the plugins that `extra_plugins` returns for the network's name.
-    fn assemble(top: Plugin, extra_plugins: impl FnOnce(&str) -> Result<Vec<Plugin>, String>) -> Result<Self, String> {
-        let text = |key: &str| top.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
-        let (name, version) = (text("name"), highest_version(&top).unwrap_or_else(|| text("cniVersion")));
+    fn assemble(root: Plugin, extra_plugins: impl FnOnce(&str) -> Result<Vec<Plugin>, String>) -> Result<Self, String> {
+        let text = |key: &str| root.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
+        let (name, version) = (text("name"), highest_version(&root).unwrap_or_else(|| text("cniVersion")));
         if name.is_empty() {
             return Err("\"name\" is missing".to_owned());
         }
@@ -171,17 +171,17 @@ impl Configuration {
         if matches!(version.as_str(), "" | "0.1.0" | "0.2.0") {
             return Err(format!("cniVersion {version:?} is too old: 0.3.0 or later is expected"));
         }
-        let is_single = top.contains_key("type") && !top.contains_key("plugins");
-        let is_closed = is_single || top.get("loadOnlyInlinedPlugins") == Some(&Value::Bool(true));
-        let mut plugins: Vec<Plugin> = match top.get("plugins") {
+        let is_single = root.contains_key("type") && !root.contains_key("plugins");
+        let is_inline_only = is_single || root.get("loadOnlyInlinedPlugins") == Some(&Value::Bool(true));
+        let mut plugins: Vec<Plugin> = match root.get("plugins") {
             Some(Value::Array(plugins)) => {
                 plugins.iter().map(|plugin| plugin.as_object().cloned().unwrap_or_default()).collect()
             }
             Some(_) => return Err("\"plugins\" is not a list".to_owned()),
-            None if is_single => vec![top],
+            None if is_single => vec![root],
             None => Vec::new(),
         };
-        if !is_closed {
+        if !is_inline_only {
             plugins.extend(extra_plugins(&name)?);
         }
         if plugins.is_empty() || plugins.len() > MAX_PLUGINS {
@@ -201,9 +201,9 @@ impl Configuration {
 }
 
 /// The highest supported version among `cniVersion` and `cniVersions`, as the specification requires.
-fn highest_version(top: &Plugin) -> Option<String> {
-    let listed = top.get("cniVersions").and_then(Value::as_array).into_iter().flatten();
-    let offered: Vec<&str> = listed.chain(top.get("cniVersion")).filter_map(Value::as_str).collect();
+fn highest_version(root: &Plugin) -> Option<String> {
+    let listed = root.get("cniVersions").and_then(Value::as_array).into_iter().flatten();
+    let offered: Vec<&str> = listed.chain(root.get("cniVersion")).filter_map(Value::as_str).collect();
     VERSIONS.into_iter().rfind(|version| offered.contains(version)).map(str::to_owned)
 }
 
@@ -272,8 +272,8 @@ pub fn all(directory: &Path) -> Result<(Vec<Configuration>, Vec<ConfigurationErr
     paths.sort();
     let (mut found, mut problems) = (Vec::<Configuration>::new(), Vec::new());
     for path in paths {
-        let parsed = read_object(&path).and_then(|top| {
-            Configuration::assemble(top, |name| plugins_in_subdirectory(directory, name))
+        let parsed = read_object(&path).and_then(|root| {
+            Configuration::assemble(root, |name| plugins_in_subdirectory(directory, name))
                 .map_err(|reason| ConfigurationError::Malformed { path, reason })
         });
         match parsed {
@@ -293,30 +293,31 @@ mod tests {
     #[test]
     fn the_bridge_has_an_address_a_firewall_and_ports() {
         let mut bridge = Bridge { name: "br9".to_owned(), ..Bridge::default() };
-        let made = Configuration::bridge(&bridge);
-        assert_eq!(made.plugins.iter().map(type_of).collect::<Vec<_>>(), ["bridge", "firewall", "portmap"]);
-        assert_eq!(made.plugins[0]["bridge"], "br9");
-        assert_eq!(made.plugins[0]["ipam"]["ranges"], json!([[{ "subnet": "172.26.64.0/20" }]]));
-        assert_eq!(made.plugins[0]["hairpinMode"], false);
+        let configuration = Configuration::bridge(&bridge);
+        assert_eq!(configuration.plugins.iter().map(type_of).collect::<Vec<_>>(), ["bridge", "firewall", "portmap"]);
+        assert_eq!(configuration.plugins[0]["bridge"], "br9");
+        assert_eq!(configuration.plugins[0]["ipam"]["ranges"], json!([[{ "subnet": "172.26.64.0/20" }]]));
+        assert_eq!(configuration.plugins[0]["hairpinMode"], false);
         bridge.subnet6 = Some("fd00:a::/64".to_owned());
         bridge.hairpin = Hairpin::On;
-        let made = Configuration::bridge(&bridge);
-        assert_eq!(made.plugins[0]["hairpinMode"], true);
-        assert_eq!(made.plugins[0]["ipam"]["ranges"][1], json!([{ "subnet": "fd00:a::/64" }]));
-        assert_eq!(made.plugins[0]["ipam"]["routes"][1], json!({ "dst": "::/0" }));
+        let configuration = Configuration::bridge(&bridge);
+        assert_eq!(configuration.plugins[0]["hairpinMode"], true);
+        assert_eq!(configuration.plugins[0]["ipam"]["ranges"][1], json!([{ "subnet": "fd00:a::/64" }]));
+        assert_eq!(configuration.plugins[0]["ipam"]["routes"][1], json!({ "dst": "::/0" }));
     }
 
     #[test]
     fn loopback_addresses_in_use_are_not_forwarded() {
         let excluded = |addresses: &[&str]| {
-            let mut made = Configuration::bridge(&Bridge::default());
-            made.exclude_loopback(&addresses.iter().map(|address| address.parse().unwrap()).collect::<Vec<IpAddr>>());
-            ["conditionsV4", "conditionsV6"].map(|key| made.plugins[2].get(key).cloned())
+            let mut configuration = Configuration::bridge(&Bridge::default());
+            configuration
+                .exclude_loopback(&addresses.iter().map(|address| address.parse().unwrap()).collect::<Vec<IpAddr>>());
+            ["conditionsV4", "conditionsV6"].map(|key| configuration.plugins[2].get(key).cloned())
         };
-        let but = |range: &str| Some(json!(["-m", "addrtype", "--dst-type", "LOCAL", "!", "-d", range]));
+        let excluding = |range: &str| Some(json!(["-m", "addrtype", "--dst-type", "LOCAL", "!", "-d", range]));
         assert_eq!(excluded(&[]), [None, None]);
-        assert_eq!(excluded(&["::1", "127.0.0.1"]), [but("127.0.0.1/32"), but("::1")]);
-        assert_eq!(excluded(&["127.0.0.54", "127.0.0.53"]), [but("127.0.0.53/30"), None]);
+        assert_eq!(excluded(&["::1", "127.0.0.1"]), [excluding("127.0.0.1/32"), excluding("::1")]);
+        assert_eq!(excluded(&["127.0.0.54", "127.0.0.53"]), [excluding("127.0.0.53/30"), None]);
     }
 
     #[test]

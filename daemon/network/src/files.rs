@@ -25,21 +25,21 @@ pub fn hosts(gateway: Option<IpAddr>, addresses: &[&str], hostname: &str) -> Str
 }
 
 /// Renders `resolv.conf` from the requested values, with the host's as defaults. A separate namespace cannot reach the
-/// host's loopback, so those name servers are dropped; `behind` then supplies the upstream servers of the host's stub.
-pub fn resolv_conf(requested: Option<&DNSConfig>, host: &str, behind: &str, own_namespace: OwnNamespace) -> String {
-    let mut known = read(host);
+/// host's loopback, so those name servers are dropped; `upstream` then supplies the servers behind the host's stub.
+pub fn resolv_conf(requested: Option<&DNSConfig>, host: &str, upstream: &str, own_namespace: OwnNamespace) -> String {
+    let mut defaults = parse_resolv_conf(host);
     if own_namespace == OwnNamespace::Yes {
         let reachable = |servers: &[String]| servers.iter().filter(|server| !is_loopback(server)).cloned().collect();
-        let mut servers: Vec<String> = reachable(&known.0);
+        let mut servers: Vec<String> = reachable(&defaults.0);
         if servers.is_empty() {
-            servers = reachable(&read(behind).0);
+            servers = reachable(&parse_resolv_conf(upstream).0);
         }
-        known.0 = servers;
+        defaults.0 = servers;
     }
-    let (servers, searches, options) = known;
-    let pick = |wish: Option<&Option<Vec<String>>>, known: Vec<String>| match wish {
+    let (servers, searches, options) = defaults;
+    let pick = |requested_list: Option<&Option<Vec<String>>>, defaults: Vec<String>| match requested_list {
         Some(Some(requested)) if !requested.is_empty() => requested.clone(),
-        _ => known,
+        _ => defaults,
     };
     let servers = pick(requested.map(|dns| &dns.servers), servers);
     let searches = pick(requested.map(|dns| &dns.searches), searches);
@@ -59,19 +59,19 @@ pub fn resolv_conf(requested: Option<&DNSConfig>, host: &str, behind: &str, own_
 
 /// [`resolv_conf`] from the files of this host.
 pub fn of_host(requested: Option<&DNSConfig>, own_namespace: OwnNamespace) -> String {
-    let [host, behind] = ["/etc/resolv.conf", SYSTEMD_UPSTREAM_RESOLV_CONF]
+    let [host, upstream] = ["/etc/resolv.conf", SYSTEMD_UPSTREAM_RESOLV_CONF]
         .map(|path| std::fs::read_to_string(path).unwrap_or_default());
-    resolv_conf(requested, &host, &behind, own_namespace)
+    resolv_conf(requested, &host, &upstream, own_namespace)
 }
 
 /// The IPv4 name servers of a `resolv.conf`, in order.
 pub(crate) fn ipv4_servers(text: &str) -> Vec<Ipv4Addr> {
-    read(text).0.iter().filter_map(|server| server.parse().ok()).collect()
+    parse_resolv_conf(text).0.iter().filter_map(|server| server.parse().ok()).collect()
 }
 
 /// A `resolv.conf` whose queries go to `first` before any other server.
 pub(crate) fn with_first_server(text: &str, first: Ipv4Addr) -> String {
-    let (mut servers, searches, mut options) = read(text);
+    let (mut servers, searches, mut options) = parse_resolv_conf(text);
     // Queries over IPv6 are not redirected, and musl would take their NXDOMAIN. Such servers stay only where no other is left.
     if !ipv4_servers(text).is_empty() {
         servers.retain(|server| server.parse::<Ipv4Addr>().is_ok_and(|server| server != first));
@@ -92,7 +92,7 @@ pub enum OwnNamespace {
 }
 
 /// Parses the name servers, search domains and options of a `resolv.conf`.
-fn read(text: &str) -> (Vec<String>, Vec<String>, Vec<String>) {
+fn parse_resolv_conf(text: &str) -> (Vec<String>, Vec<String>, Vec<String>) {
     let (mut servers, mut searches, mut options) = (Vec::new(), Vec::new(), Vec::new());
     for line in text.lines() {
         let mut words = line.split_ascii_whitespace();
@@ -109,8 +109,8 @@ fn read(text: &str) -> (Vec<String>, Vec<String>, Vec<String>) {
 }
 
 fn is_loopback(server: &str) -> bool {
-    let plain = server.split('%').next().unwrap_or_default();
-    plain.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    let without_zone = server.split('%').next().unwrap_or_default();
+    without_zone.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 /// Returns the first value that is empty or would break its line in `resolv.conf`.
@@ -136,18 +136,18 @@ mod tests {
     #[test]
     fn namespace_does_not_use_the_hosts_loopback_resolver() {
         let host = "# stub\nnameserver 127.0.0.53\noptions edns0 trust-ad\nsearch lan\n";
-        let behind = "nameserver 10.0.0.1\nnameserver 10.0.0.2\n";
-        let text = resolv_conf(None, host, behind, OwnNamespace::Yes);
+        let upstream = "nameserver 10.0.0.1\nnameserver 10.0.0.2\n";
+        let text = resolv_conf(None, host, upstream, OwnNamespace::Yes);
         assert_eq!(text, "search lan\nnameserver 10.0.0.1\nnameserver 10.0.0.2\noptions edns0 trust-ad\n");
-        let text = resolv_conf(None, host, behind, OwnNamespace::No);
+        let text = resolv_conf(None, host, upstream, OwnNamespace::No);
         assert_eq!(text, "search lan\nnameserver 127.0.0.53\noptions edns0 trust-ad\n");
         assert_eq!(resolv_conf(None, "nameserver ::1\n", "", OwnNamespace::Yes), "");
     }
 
     #[test]
     fn job_dns_settings_override_the_hosts_per_field() {
-        let wish = DNSConfig { servers: list(&["1.1.1.1"]), searches: None, options: list(&[]) };
-        let text = resolv_conf(Some(&wish), "search lan\nnameserver 9.9.9.9\noptions a\n", "", OwnNamespace::Yes);
+        let requested = DNSConfig { servers: list(&["1.1.1.1"]), searches: None, options: list(&[]) };
+        let text = resolv_conf(Some(&requested), "search lan\nnameserver 9.9.9.9\noptions a\n", "", OwnNamespace::Yes);
         assert_eq!(text, "search lan\nnameserver 1.1.1.1\noptions a\n");
     }
 
@@ -171,8 +171,9 @@ mod tests {
 
     #[test]
     fn a_value_that_would_end_its_line_is_found() {
-        let wish = DNSConfig { servers: list(&["1.1.1.1"]), searches: list(&["a\nnameserver 6.6.6.6"]), options: None };
-        assert_eq!(invalid_value(&wish), Some("a\nnameserver 6.6.6.6"));
+        let requested =
+            DNSConfig { servers: list(&["1.1.1.1"]), searches: list(&["a\nnameserver 6.6.6.6"]), options: None };
+        assert_eq!(invalid_value(&requested), Some("a\nnameserver 6.6.6.6"));
         assert_eq!(invalid_value(&DNSConfig { servers: list(&["1.1.1.1"]), ..DNSConfig::default() }), None);
     }
 }

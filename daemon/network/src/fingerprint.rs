@@ -49,16 +49,16 @@ pub fn programs(directories: &[PathBuf]) -> BTreeMap<String, PathBuf> {
 
 /// Extracts the version from a plugin's output: `CNI bridge plugin v1.1.1`, or else the last protocol version.
 fn version(text: &str) -> Option<String> {
-    let number = |word: &str| {
-        let plain = word.trim_matches(',').trim_start_matches('v');
-        let is_version = plain.starts_with(|first: char| first.is_ascii_digit()) && plain.contains('.');
-        is_version.then(|| plain.to_owned())
+    let parse_version = |word: &str| {
+        let trimmed = word.trim_matches(',').trim_start_matches('v');
+        let is_version = trimmed.starts_with(|first: char| first.is_ascii_digit()) && trimmed.contains('.');
+        is_version.then(|| trimmed.to_owned())
     };
-    let own = text.lines().find(|line| line.starts_with("CNI ") && line.contains(" plugin "));
-    let own = own.and_then(|line| number(line.split_ascii_whitespace().last()?));
-    own.or_else(|| {
+    let plugin_version = text.lines().find(|line| line.starts_with("CNI ") && line.contains(" plugin "));
+    let plugin_version = plugin_version.and_then(|line| parse_version(line.split_ascii_whitespace().last()?));
+    plugin_version.or_else(|| {
         let line = text.lines().find(|line| line.contains("protocol versions supported"))?;
-        number(line.split_ascii_whitespace().last()?)
+        parse_version(line.split_ascii_whitespace().last()?)
     })
 }
 

@@ -57,7 +57,7 @@ pub async fn make(helper: &Path, path: &Path) -> Result<(), NamespaceError> {
 
 /// Whether `path` is a mounted namespace. After a reboot only the empty file remains.
 pub fn is_namespace(path: &Path) -> bool {
-    rustix::fs::statfs(path).is_ok_and(|of| u64::try_from(of.f_type).is_ok_and(|kind| kind == NSFS))
+    rustix::fs::statfs(path).is_ok_and(|stat| u64::try_from(stat.f_type).is_ok_and(|kind| kind == NSFS))
 }
 
 /// Removes a namespace or its leftover file. The kernel deletes its interfaces once no process uses it.

@@ -184,7 +184,7 @@ pub struct Networks {
     /// The networks that this agent has set up or restored.
     current: std::sync::Mutex<BTreeMap<String, Arc<Attachment>>>,
     /// The networks whose teardown is pending or has failed.
-    left: std::sync::Mutex<BTreeSet<String>>,
+    leftovers: std::sync::Mutex<BTreeSet<String>>,
     /// Plugin processes of a previous agent. Scanned on the first teardown that runs plugins.
     orphans: OnceCell<Orphans>,
 }
@@ -194,8 +194,8 @@ impl Networks {
     pub fn new(config: Config, runtime: Runtime) -> Self {
         let plugins = Plugins { directories: config.plugins.clone(), limit: config.limit };
         let (permits, firewall_lock) = (Semaphore::new(MAX_CONCURRENT), Mutex::new(()));
-        let (current, left, orphans) = Default::default();
-        Self { config, plugins, runtime, permits, firewall_lock, current, left, orphans }
+        let (current, leftovers, orphans) = Default::default();
+        Self { config, plugins, runtime, permits, firewall_lock, current, leftovers, orphans }
     }
 
     /// Returns a network that is set up.
@@ -205,13 +205,13 @@ impl Networks {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Attachment>>> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    fn left(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.left.lock().unwrap_or_else(PoisonError::into_inner)
+    fn leftovers(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.leftovers.lock().unwrap_or_else(PoisonError::into_inner)
     }
     fn remember(&self, id: &str, attachment: Attachment) -> Arc<Attachment> {
         let attachment = Arc::new(attachment);
         self.lock().insert(id.to_owned(), Arc::clone(&attachment));
-        self.left().remove(id);
+        self.leftovers().remove(id);
         attachment
     }
 
@@ -236,9 +236,10 @@ impl Networks {
     async fn redirect_dns(&self, record: &Record, directory: &Path) {
         let Some(resolver) = &self.config.discovery.resolver else { return };
         let own_servers = record.dns.as_ref().and_then(|dns| dns.servers.as_ref()).is_some_and(|list| !list.is_empty());
-        let device =
+        let uses_bridge =
             |plugin: &serde_json::Map<_, _>| plugin.get("bridge").is_some_and(|name| *name == *self.config.bridge.name);
-        if own_servers || !record.configuration.iter().flat_map(|configuration| &configuration.plugins).any(device) {
+        if own_servers || !record.configuration.iter().flat_map(|configuration| &configuration.plugins).any(uses_bridge)
+        {
             return;
         }
         let path = directory.join("resolv.conf");
@@ -295,9 +296,9 @@ impl Networks {
                 Ok(self.remember(&request.id, attachment(&record, &directory)))
             }
             Err(mut error) => {
-                let remains = self.tear_down(&record, &directory).await;
+                let cleanup_error = self.tear_down(&record, &directory).await;
                 if let AttachError::Plugin { left, .. } = &mut error {
-                    *left = remains;
+                    *left = cleanup_error;
                 }
                 Err(error)
             }
@@ -307,8 +308,8 @@ impl Networks {
     /// Returns the loopback addresses on which host processes, such as a database, a resolver or the agent, listen on a
     /// port that is mapped from all addresses. Traffic to them must not be forwarded to the allocation.
     async fn loopback_in_use(&self, ports: &[PortMapping]) -> Vec<IpAddr> {
-        let everywhere = ports.iter().filter(|port| port.host_ip.is_empty());
-        let numbers: Vec<u16> = everywhere.map(|port| port.host_port).collect();
+        let wildcard_ports = ports.iter().filter(|port| port.host_ip.is_empty());
+        let numbers: Vec<u16> = wildcard_ports.map(|port| port.host_port).collect();
         if numbers.is_empty() {
             return Vec::new();
         }
@@ -399,7 +400,7 @@ impl Networks {
     /// Allows bridge traffic, except to the host's loopback addresses. Runs for every new network, because reloading
     /// the host's firewall removes the rules.
     async fn allow_bridge_traffic(&self) {
-        let _alone = self.firewall_lock.lock().await;
+        let _guard = self.firewall_lock.lock().await;
         // Not fatal: hosts that forward by default work without the rule, and the plugins report missing tools.
         if let Err(error) = rules::allow_bridge_traffic(&self.config.bridge).await {
             tracing::warn!(%error, "cannot add the firewall rule that accepts traffic to the bridge");
@@ -411,13 +412,13 @@ impl Networks {
 
     /// Returns the networks with an incomplete teardown that still forward one of these host ports.
     pub fn leftovers_with_port(&self, ports: &BTreeSet<u16>) -> Vec<(String, u16)> {
-        let left = self.left().clone();
-        let led = left.into_iter().filter_map(|id| {
+        let left = self.leftovers().clone();
+        let conflicts = left.into_iter().filter_map(|id| {
             let record = Record::read(&self.directory(&id)).ok()??;
             let port = record.runtime_conf.ports.iter().map(|port| port.host_port).find(|port| ports.contains(port))?;
             Some((id, port))
         });
-        led.collect()
+        conflicts.collect()
     }
 
     /// Tears down a network in any state, including one of a previous agent. After an error the caller must retry.
@@ -425,7 +426,7 @@ impl Networks {
         let directory = self.directory(id);
         self.lock().remove(id);
         if !directory.exists() {
-            self.left().remove(id);
+            self.leftovers().remove(id);
             return Ok(());
         }
         let record = Record::read(&directory).map_err(|error| error_chain(&error))?;
@@ -437,14 +438,14 @@ impl Networks {
         let runtime_conf =
             RuntimeConf { id: id.to_owned(), namespace: directory.join(NAMESPACE), ..RuntimeConf::default() };
         let record = record.unwrap_or_else(|| Record::new(None, runtime_conf));
-        let remains = self.tear_down(&record, &directory).await;
-        match remains {
+        let cleanup_error = self.tear_down(&record, &directory).await;
+        match cleanup_error {
             None => {
-                self.left().remove(id);
+                self.leftovers().remove(id);
                 Ok(())
             }
             Some(reason) => {
-                self.left().insert(id.to_owned());
+                self.leftovers().insert(id.to_owned());
                 Err(reason)
             }
         }
@@ -467,8 +468,8 @@ impl Networks {
             && let Err(error) = self.plugins.del(configuration, &record.runtime_conf, &record.result).await
         {
             // Retry once: another process may have held the iptables lock for too long.
-            let again = self.plugins.del(configuration, &record.runtime_conf, &record.result).await;
-            problem = again.err().map(|_| error_chain(&error));
+            let retried = self.plugins.del(configuration, &record.runtime_conf, &record.result).await;
+            problem = retried.err().map(|_| error_chain(&error));
         }
         let (path, directory, complete) = (directory.join(NAMESPACE), directory.to_owned(), problem.is_none());
         let removed = self.runtime.pool.run(move || {
@@ -491,8 +492,8 @@ impl Networks {
         let directory = self.directory(id);
         match Record::read(&directory) {
             Ok(Some(record)) => {
-                let own = record.runtime_conf.namespace.as_os_str();
-                let alive = own.is_empty() || namespace::is_namespace(&record.runtime_conf.namespace);
+                let namespace_path = record.runtime_conf.namespace.as_os_str();
+                let alive = namespace_path.is_empty() || namespace::is_namespace(&record.runtime_conf.namespace);
                 if !record.complete || !alive {
                     return RestoredNetwork::Broken;
                 }
@@ -519,13 +520,13 @@ impl Networks {
     /// Tears down unused networks, retrying until it succeeds: their rules would misroute other allocations' packets.
     pub async fn sweep(&self, ids: Vec<String>) {
         // Mark them all first, so that an allocation that gets one of their ports detects the conflict.
-        self.left().extend(ids.iter().cloned());
+        self.leftovers().extend(ids.iter().cloned());
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         loop {
             let mut is_clean = true;
             for id in &ids {
                 // It may have been torn down or reused in the meantime.
-                if !self.left().contains(id) {
+                if !self.leftovers().contains(id) {
                     continue;
                 }
                 match self.detach(id).await {
@@ -547,9 +548,9 @@ impl Networks {
     async fn write(&self, directory: &Path, record: Record) -> Result<(), AttachError> {
         let directory = directory.to_owned();
         let written = self.runtime.pool.run(move || {
-            let made = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
-            let written = made.and_then(|()| record.write(&directory)).and_then(|()| {
-                let texts = texts(&record);
+            let created = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+            let written = created.and_then(|()| record.write(&directory)).and_then(|()| {
+                let texts = task_files(&record);
                 texts.iter().try_for_each(|(name, text)| fs::write(directory.join(name), text))
             });
             written.map_err(|source| AttachError::Files { path: directory, source })
@@ -559,16 +560,17 @@ impl Networks {
 }
 
 /// The files that tasks see, by name, with their content.
-fn texts(record: &Record) -> BTreeMap<&'static str, String> {
-    let own = if record.runtime_conf.namespace.as_os_str().is_empty() { OwnNamespace::No } else { OwnNamespace::Yes };
+fn task_files(record: &Record) -> BTreeMap<&'static str, String> {
+    let own_namespace =
+        if record.runtime_conf.namespace.as_os_str().is_empty() { OwnNamespace::No } else { OwnNamespace::Yes };
     let mut texts = BTreeMap::new();
-    if own == OwnNamespace::Yes || record.dns.is_some() {
-        texts.insert("resolv.conf", files::of_host(record.dns.as_ref(), own));
+    if own_namespace == OwnNamespace::Yes || record.dns.is_some() {
+        texts.insert("resolv.conf", files::of_host(record.dns.as_ref(), own_namespace));
     }
-    if own == OwnNamespace::Yes {
+    if own_namespace == OwnNamespace::Yes {
         // Without an interface the hostname resolves to loopback.
-        let none = record.address.is_empty() && record.address6.is_empty();
-        let first = if none { "127.0.0.1" } else { &record.address };
+        let has_no_address = record.address.is_empty() && record.address6.is_empty();
+        let first = if has_no_address { "127.0.0.1" } else { &record.address };
         let gateway = outcome::gateway(&record.result);
         texts.insert("hosts", files::hosts(gateway, &[first, &record.address6], &record.hostname));
     }

@@ -29,26 +29,26 @@ pub fn read(result: &Value) -> Result<Outcome, String> {
         return Err(format!("it lists more than {MAX_ENTRIES} interfaces or addresses"));
     }
     // An interface with a `sandbox` is inside the namespace; the others are on the host.
-    let inside = |interface: &Value| interface["sandbox"].as_str().is_some_and(|sandbox| !sandbox.is_empty());
-    let own = |address: &Value| {
-        let at = address["interface"].as_u64().and_then(|at| usize::try_from(at).ok());
+    let is_sandboxed = |interface: &Value| interface["sandbox"].as_str().is_some_and(|sandbox| !sandbox.is_empty());
+    let is_in_namespace = |address: &Value| {
+        let index = address["interface"].as_u64().and_then(|index| usize::try_from(index).ok());
         // If no interfaces are listed, every address belongs to the namespace.
-        at.map_or(interfaces.is_empty(), |at| interfaces.get(at).is_some_and(inside))
+        index.map_or(interfaces.is_empty(), |index| interfaces.get(index).is_some_and(is_sandboxed))
     };
     let mut outcome = Outcome::default();
-    for address in addresses.iter().filter(|address| own(address)) {
+    for address in addresses.iter().filter(|address| is_in_namespace(address)) {
         let text = address["address"].as_str().unwrap_or_default();
-        let plain = text.split('/').next().unwrap_or_default();
-        let family = plain.parse::<IpAddr>().map_err(|_| format!("{text:?} is not an IP address"))?;
-        let place = if family.is_ipv4() { &mut outcome.address } else { &mut outcome.address6 };
-        if place.is_empty() {
-            *place = family.to_string();
+        let without_prefix = text.split('/').next().unwrap_or_default();
+        let ip = without_prefix.parse::<IpAddr>().map_err(|_| format!("{text:?} is not an IP address"))?;
+        let field = if ip.is_ipv4() { &mut outcome.address } else { &mut outcome.address6 };
+        if field.is_empty() {
+            *field = ip.to_string();
         }
         if outcome.interface.is_empty()
-            && let Some(at) = address["interface"].as_u64()
+            && let Some(index) = address["interface"].as_u64()
         {
-            let named = interfaces.get(usize::try_from(at).unwrap_or(usize::MAX));
-            outcome.interface = named.and_then(|named| named["name"].as_str()).unwrap_or_default().to_owned();
+            let entry = interfaces.get(usize::try_from(index).unwrap_or(usize::MAX));
+            outcome.interface = entry.and_then(|entry| entry["name"].as_str()).unwrap_or_default().to_owned();
         }
     }
     if outcome.address.is_empty() && outcome.address6.is_empty() {

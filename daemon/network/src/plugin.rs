@@ -156,12 +156,12 @@ pub async fn run(
     input: &[u8],
     limit: Duration,
 ) -> Result<PluginOutput, PluginError> {
-    let failed = |source| PluginError::System { program: program.to_owned(), source };
-    let own: Vec<_> =
+    let system_error = |source| PluginError::System { program: program.to_owned(), source };
+    let environment: Vec<_> =
         command.as_std().get_envs().filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned()))).collect();
     command
         .env_clear()
-        .envs(own)
+        .envs(environment)
         .env("PATH", SEARCH_PATH)
         .current_dir("/")
         .stdin(Stdio::piped())
@@ -169,13 +169,13 @@ pub async fn run(
         .stderr(Stdio::piped())
         .process_group(0)
         .kill_on_drop(true);
-    let mut child = command.spawn().map_err(failed)?;
+    let mut child = command.spawn().map_err(system_error)?;
     let result = tokio::time::timeout(limit, communicate(&mut child, input)).await;
     let outcome = match result {
         Err(_) => Err(PluginError::TimedOut { program: program.to_owned(), limit }),
         Ok(Ok(Some(output))) => return Ok(output),
         Ok(Ok(None)) => Err(PluginError::OutputTooLarge { program: program.to_owned() }),
-        Ok(Err(source)) => Err(failed(source)),
+        Ok(Err(source)) => Err(system_error(source)),
     };
     // Kill its children too, such as iptables and delegated plugins.
     if let Some(group) = child.id().and_then(|id| rustix::process::Pid::from_raw(id.cast_signed())) {
@@ -211,14 +211,14 @@ async fn communicate(child: &mut Child, input: &[u8]) -> io::Result<Option<Plugi
 
 /// Drains a stream and returns its first bytes.
 async fn read_start(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
-    let (mut kept, mut buffer) = (Vec::new(), [0; 4096]);
+    let (mut prefix, mut buffer) = (Vec::new(), [0; 4096]);
     loop {
         let read = stream.read(&mut buffer).await?;
         if read == 0 {
-            return Ok(kept);
+            return Ok(prefix);
         }
-        let room = MAX_STDERR.saturating_sub(kept.len()).min(read);
-        kept.extend_from_slice(&buffer[..room]);
+        let room = MAX_STDERR.saturating_sub(prefix.len()).min(read);
+        prefix.extend_from_slice(&buffer[..room]);
     }
 }
 
@@ -227,14 +227,18 @@ fn message(stdout_bytes: &[u8], stderr_start: &[u8]) -> String {
     let value: Option<Value> = serde_json::from_slice(stdout_bytes).ok();
     let text = |key: &str| value.as_ref().and_then(|value| value[key].as_str()).unwrap_or_default().trim().to_owned();
     let (message, details) = (text("msg"), text("details"));
-    let whole = match (message.is_empty(), details.is_empty()) {
+    let full_text = match (message.is_empty(), details.is_empty()) {
         (false, false) => format!("{message}: {details}"),
         (false, true) => message,
         _ if stderr_start.is_empty() => String::from_utf8_lossy(stdout_bytes).into_owned(),
         _ => String::from_utf8_lossy(stderr_start).into_owned(),
     };
-    let line: String =
-        whole.trim().chars().map(|letter| if letter.is_control() { ' ' } else { letter }).take(MAX_MESSAGE).collect();
+    let line: String = full_text
+        .trim()
+        .chars()
+        .map(|letter| if letter.is_control() { ' ' } else { letter })
+        .take(MAX_MESSAGE)
+        .collect();
     if line.is_empty() { "it gave no reason".to_owned() } else { line }
 }
 

@@ -69,8 +69,8 @@ impl Listeners {
         let conflicts = |(_, address, _): &&(Protocol, SocketAddr, u64)| {
             let other = address.ip();
             // Assume that a wildcard IPv6 socket also accepts IPv4; `/proc` does not show `IPV6_V6ONLY`.
-            let all = other.is_unspecified() && (other.is_ipv6() || ip.is_ipv4());
-            address.port() == port && (all || other.to_canonical() == ip.to_canonical() || ip.is_unspecified())
+            let is_wildcard = other.is_unspecified() && (other.is_ipv6() || ip.is_ipv4());
+            address.port() == port && (is_wildcard || other.to_canonical() == ip.to_canonical() || ip.is_unspecified())
         };
         let (protocol, address, inode) = self.0.iter().find(conflicts)?;
         let pid = owner(*inode);
@@ -152,8 +152,8 @@ mod tests {
         assert_eq!(tcp(&connected), None);
         let bound = line.replace(" 0A ", " 07 ");
         assert!(tcp(&bound).is_none() && listening(Protocol::Udp, &bound).is_some());
-        let six = line.replace("0100007F:1F90", "00000000000000000000000001000000:0050");
-        assert_eq!(tcp(&six), Some(("[::1]:80".parse().unwrap(), 4711)));
+        let ipv6 = line.replace("0100007F:1F90", "00000000000000000000000001000000:0050");
+        assert_eq!(tcp(&ipv6), Some(("[::1]:80".parse().unwrap(), 4711)));
         assert_eq!(tcp("  sl  local_address rem_address   st"), None);
     }
 

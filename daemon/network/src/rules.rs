@@ -84,8 +84,13 @@ pub fn find(name: &str) -> Result<PathBuf, PluginError> {
     plugin::find(&directories, name)
 }
 
-async fn run_iptables(program: &Path, action: &str, place: TableChain, rule: &[&str]) -> Result<bool, PluginError> {
-    let [table, chain] = place;
+async fn run_iptables(
+    program: &Path,
+    action: &str,
+    table_chain: TableChain,
+    rule: &[&str],
+) -> Result<bool, PluginError> {
+    let [table, chain] = table_chain;
     let mut command = Command::new(program);
     command.args(["-w", "10", "-t", table, action, chain]).args(rule);
     plugin::run(command, program, b"", TIMEOUT).await.map(|output| output.success)

@@ -30,24 +30,24 @@ async fn measure(raft: &Raft, in_flight: u64, size: usize) -> anyhow::Result<()>
     for task in 0..in_flight {
         let raft = raft.clone();
         tasks.spawn(async move {
-            let mut took = Vec::new();
+            let mut latencies = Vec::new();
             let mut number = task;
             while begin.elapsed() < span {
                 let start = Instant::now();
                 raft.propose(upsert(number, size)).await?;
-                took.push(start.elapsed());
+                latencies.push(start.elapsed());
                 number += in_flight;
             }
-            Ok::<_, nomadd_raft::ProposeError>(took)
+            Ok::<_, nomadd_raft::ProposeError>(latencies)
         });
     }
-    let mut took = Vec::new();
-    while let Some(one) = tasks.join_next().await {
-        took.extend(one??);
+    let mut latencies = Vec::new();
+    while let Some(joined) = tasks.join_next().await {
+        latencies.extend(joined??);
     }
-    took.sort();
-    let rate = took.len() as f64 / begin.elapsed().as_secs_f64();
-    let (p50, p99) = (took[took.len() / 2], took[took.len() * 99 / 100]);
+    latencies.sort();
+    let rate = latencies.len() as f64 / begin.elapsed().as_secs_f64();
+    let (p50, p99) = (latencies[latencies.len() / 2], latencies[latencies.len() * 99 / 100]);
     println!("{in_flight:>5} in flight, {size:>5} bytes: {rate:>9.0}/s  p50 {p50:>10.1?}  p99 {p99:>10.1?}");
     Ok(())
 }
@@ -66,11 +66,11 @@ async fn main() -> anyhow::Result<()> {
         }
         let start = Instant::now();
         raft.shutdown().await;
-        let down = start.elapsed();
+        let shutdown_time = start.elapsed();
         let start = Instant::now();
         let (raft, recovered) = Raft::open(config(&directory, durability)).await?;
         println!(
-            "shut down in {down:.1?}, opened again in {:.1?}, {} entries applied",
+            "shut down in {shutdown_time:.1?}, opened again in {:.1?}, {} entries applied",
             start.elapsed(),
             recovered.replayed
         );

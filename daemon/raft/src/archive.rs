@@ -2,7 +2,8 @@
 //!
 //! A file has a header, the state's stream in checksummed chunks, and a trailer with the total length and checksum.
 //! Since format 2 the chunks are LZ4 blocks; field names dominate the stream, so it shrinks to a sixth. Nothing in a
-//! file is trusted until the trailer has been verified.
+//! file is trusted until the trailer has been verified. A snapshot is rejected if it needs a newer command set (the
+//! versioned set of log commands) than this server supports.
 
 use std::io::{self, Read, Write};
 
@@ -84,19 +85,19 @@ struct Chunks<'a, 'b> {
     out: &'a mut ChecksumWriter<'b>,
     chunk: Vec<u8>,
     /// The buffer for a compressed chunk.
-    packed: Vec<u8>,
+    compressed: Vec<u8>,
 }
 
 impl Chunks<'_, '_> {
-    fn cut(&mut self) -> io::Result<()> {
+    fn write_chunk(&mut self) -> io::Result<()> {
         if self.chunk.is_empty() {
             return Ok(());
         }
-        let length = compress_into(&self.chunk, &mut self.packed).map_err(io::Error::other)?;
-        let packed = &self.packed[..length];
+        let length = compress_into(&self.chunk, &mut self.compressed).map_err(io::Error::other)?;
+        let compressed = &self.compressed[..length];
         self.out.put(&(length as u32).to_le_bytes())?;
-        self.out.put(&crc32c::crc32c(packed).to_le_bytes())?;
-        self.out.put(packed)?;
+        self.out.put(&crc32c::crc32c(compressed).to_le_bytes())?;
+        self.out.put(compressed)?;
         self.chunk.clear();
         Ok(())
     }
@@ -107,7 +108,7 @@ impl Write for Chunks<'_, '_> {
         let fits = (CHUNK - self.chunk.len()).min(bytes.len());
         self.chunk.extend_from_slice(&bytes[..fits]);
         if self.chunk.len() == CHUNK {
-            self.cut()?;
+            self.write_chunk()?;
         }
         Ok(fits)
     }
@@ -118,24 +119,24 @@ impl Write for Chunks<'_, '_> {
 
 /// Writes a snapshot; returns its length in bytes.
 pub(crate) fn write(state: &State, header: &SnapshotHeader, out: &mut dyn Write) -> Result<u64, SnapshotError> {
-    let failed = || io_error("write the snapshot");
+    let write_error = || io_error("write the snapshot");
     let mut out = ChecksumWriter { inner: out, length: 0, checksum: 0 };
     let head = rmp_serde::to_vec_named(header).map_err(|error| SnapshotError::Damaged(error.to_string()))?;
-    out.put(&MAGIC).map_err(failed())?;
-    out.put(&[FORMAT]).map_err(failed())?;
-    out.put(&(head.len() as u32).to_le_bytes()).map_err(failed())?;
-    out.put(&crc32c::crc32c(&head).to_le_bytes()).map_err(failed())?;
-    out.put(&head).map_err(failed())?;
-    let packed = vec![0; get_maximum_output_size(CHUNK)];
-    let mut chunks = Chunks { out: &mut out, chunk: Vec::with_capacity(CHUNK), packed };
+    out.put(&MAGIC).map_err(write_error())?;
+    out.put(&[FORMAT]).map_err(write_error())?;
+    out.put(&(head.len() as u32).to_le_bytes()).map_err(write_error())?;
+    out.put(&crc32c::crc32c(&head).to_le_bytes()).map_err(write_error())?;
+    out.put(&head).map_err(write_error())?;
+    let compressed = vec![0; get_maximum_output_size(CHUNK)];
+    let mut chunks = Chunks { out: &mut out, chunk: Vec::with_capacity(CHUNK), compressed };
     snapshot::write(state, &mut chunks).map_err(|error| SnapshotError::State(error.into()))?;
-    chunks.cut().map_err(failed())?;
-    out.put(&[0; 4]).map_err(failed())?;
+    chunks.write_chunk().map_err(write_error())?;
+    out.put(&[0; 4]).map_err(write_error())?;
     let length = out.length.to_le_bytes();
-    out.put(&length).map_err(failed())?;
+    out.put(&length).map_err(write_error())?;
     let checksum = out.checksum.to_le_bytes();
-    out.put(&checksum).map_err(failed())?;
-    out.inner.flush().map_err(failed())?;
+    out.put(&checksum).map_err(write_error())?;
+    out.inner.flush().map_err(write_error())?;
     Ok(out.length)
 }
 
@@ -145,13 +146,13 @@ struct Source<'a> {
     format: u8,
     length: u64,
     checksum: u32,
-    unpacked: u64,
+    decompressed_bytes: u64,
     max: u64,
 }
 
 impl<'a> Source<'a> {
     fn new(inner: &'a mut dyn Read, max: u64) -> Self {
-        Self { inner, format: FORMAT, length: 0, checksum: 0, unpacked: 0, max }
+        Self { inner, format: FORMAT, length: 0, checksum: 0, decompressed_bytes: 0, max }
     }
     fn fill(&mut self, into: &mut [u8]) -> Result<(), SnapshotError> {
         if self.length + into.len() as u64 > self.max {
@@ -167,7 +168,7 @@ impl<'a> Source<'a> {
         self.checksum = crc32c::crc32c_append(self.checksum, into);
         Ok(())
     }
-    fn number(&mut self) -> Result<u32, SnapshotError> {
+    fn read_u32(&mut self) -> Result<u32, SnapshotError> {
         let mut bytes = [0; 4];
         self.fill(&mut bytes)?;
         Ok(u32::from_le_bytes(bytes))
@@ -185,7 +186,7 @@ impl<'a> Source<'a> {
         if ![PLAIN, FORMAT].contains(&self.format) {
             return Err(SnapshotError::Version { found: self.format, known: FORMAT });
         }
-        let (length, crc) = (self.number()? as usize, self.number()?);
+        let (length, crc) = (self.read_u32()? as usize, self.read_u32()?);
         if length > MAX_HEADER {
             return Err(SnapshotError::Damaged(format!("its header claims {length} bytes")));
         }
@@ -198,7 +199,7 @@ impl<'a> Source<'a> {
     }
     /// Reads the next chunk as stored. Returns false at the end.
     fn chunk(&mut self, into: &mut Vec<u8>) -> Result<bool, SnapshotError> {
-        let length = self.number()? as usize;
+        let length = self.read_u32()? as usize;
         into.clear();
         if length == 0 {
             return Ok(false);
@@ -206,7 +207,7 @@ impl<'a> Source<'a> {
         if length > get_maximum_output_size(CHUNK) {
             return Err(SnapshotError::Damaged(format!("a chunk before byte {} claims {length} bytes", self.length)));
         }
-        let crc = self.number()?;
+        let crc = self.read_u32()?;
         into.resize(length, 0);
         self.fill(into)?;
         if crc32c::crc32c(into) != crc {
@@ -215,7 +216,7 @@ impl<'a> Source<'a> {
         Ok(true)
     }
     /// Reads and decompresses the next chunk. `stored` is a scratch buffer.
-    fn unpacked(&mut self, stored: &mut Vec<u8>, into: &mut Vec<u8>) -> Result<bool, SnapshotError> {
+    fn read_decompressed(&mut self, stored: &mut Vec<u8>, into: &mut Vec<u8>) -> Result<bool, SnapshotError> {
         into.clear();
         if !self.chunk(stored)? {
             return Ok(false);
@@ -228,8 +229,8 @@ impl<'a> Source<'a> {
         let length = decompress_into(stored, into)
             .map_err(|error| SnapshotError::Damaged(format!("the chunk before byte {}: {error}", self.length)))?;
         into.truncate(length);
-        self.unpacked += length as u64;
-        if self.unpacked > self.max {
+        self.decompressed_bytes += length as u64;
+        if self.decompressed_bytes > self.max {
             return Err(SnapshotError::TooLarge(Size(self.max)));
         }
         Ok(true)
@@ -239,7 +240,7 @@ impl<'a> Source<'a> {
         let mut bytes = [0; 8];
         self.fill(&mut bytes)?;
         let checksum = self.checksum;
-        if u64::from_le_bytes(bytes) != length || self.number()? != checksum {
+        if u64::from_le_bytes(bytes) != length || self.read_u32()? != checksum {
             return Err(SnapshotError::Damaged("its checksum does not match its content".to_owned()));
         }
         Ok((self.length, checksum))
@@ -251,28 +252,28 @@ struct Body<'a, 'b> {
     source: &'a mut Source<'b>,
     stored: Vec<u8>,
     chunk: Vec<u8>,
-    at: usize,
+    position: usize,
     ended: bool,
-    failed: &'a mut Option<SnapshotError>,
+    failure: &'a mut Option<SnapshotError>,
 }
 
 impl Read for Body<'_, '_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.at == self.chunk.len() && !self.ended {
-            self.at = 0;
-            match self.source.unpacked(&mut self.stored, &mut self.chunk) {
+        if self.position == self.chunk.len() && !self.ended {
+            self.position = 0;
+            match self.source.read_decompressed(&mut self.stored, &mut self.chunk) {
                 Ok(more) => self.ended = !more,
                 Err(error) => {
                     let text = error.to_string();
-                    *self.failed = Some(error);
+                    *self.failure = Some(error);
                     self.ended = true;
                     return Err(io::Error::other(text));
                 }
             }
         }
-        let count = into.len().min(self.chunk.len() - self.at);
-        into[..count].copy_from_slice(&self.chunk[self.at..self.at + count]);
-        self.at += count;
+        let count = into.len().min(self.chunk.len() - self.position);
+        into[..count].copy_from_slice(&self.chunk[self.position..self.position + count]);
+        self.position += count;
         Ok(count)
     }
 }
@@ -281,13 +282,13 @@ impl Read for Body<'_, '_> {
 pub(crate) fn read(from: &mut dyn Read, max: u64, known: CommandSet) -> Result<(SnapshotHeader, State), SnapshotError> {
     let mut source = Source::new(from, max);
     let header = source.header()?;
-    let mut failed = None;
+    let mut failure = None;
     let (stored, chunk) = (Vec::new(), Vec::new());
-    let mut body = Body { source: &mut source, stored, chunk, at: 0, ended: false, failed: &mut failed };
+    let mut body = Body { source: &mut source, stored, chunk, position: 0, ended: false, failure: &mut failure };
     let state = snapshot::read(&mut body);
     // Verify any remaining chunks too.
     let rest = io::copy(&mut body, &mut io::sink());
-    match (failed, state, rest) {
+    match (failure, state, rest) {
         (Some(error), ..) => Err(error),
         (None, Err(error), _) => Err(SnapshotError::State(error.into())),
         (None, Ok(_), Err(error)) => Err(SnapshotError::Io { what: "read the snapshot", source: error }),

@@ -40,7 +40,7 @@ pub(crate) enum LockMode {
     /// With a file lock.
     Lock,
     /// By the caller. The simulation's disk may not be a real one.
-    Known,
+    Unlocked,
 }
 
 /// An open data directory. Dropping it releases the lock.
@@ -55,20 +55,20 @@ pub(crate) struct DataDir {
     _lock: Option<File>,
 }
 
-fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
     move |source| OpenError::Io { what, path: path.to_owned(), source }
 }
 
 impl DataDir {
     /// Opens a data directory, or creates one with the server id `fresh`.
     pub(crate) fn open(disk: &dyn Disk, path: &Path, fresh: ServerId, lock_mode: LockMode) -> Result<Self, OpenError> {
-        disk.create_directory(path).map_err(failed("create data directory", path))?;
+        disk.create_directory(path).map_err(io_error("create data directory", path))?;
         let lock = (lock_mode == LockMode::Lock).then(|| lock(path)).transpose()?;
         let version = path.join("version.json");
-        let names = disk.list(path).map_err(failed("read data directory", path))?;
+        let names = disk.list(path).map_err(io_error("read data directory", path))?;
         let server = if names.iter().any(|name| name == "version.json") {
-            let file = disk.open(&version, Open::Read).map_err(failed("open", &version))?;
-            let bytes = read_all(&*file).map_err(failed("read", &version))?;
+            let file = disk.open(&version, Open::Read).map_err(io_error("open", &version))?;
+            let bytes = read_all(&*file).map_err(io_error("read", &version))?;
             let damaged = |reason: String| OpenError::DataDir { path: version.clone(), reason };
             let content: serde_json::Value =
                 serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
@@ -88,7 +88,7 @@ impl DataDir {
             let content = VersionFile { format: FORMAT, server: fresh };
             let bytes = serde_json::to_vec(&content)
                 .map_err(|error| OpenError::DataDir { path: version.clone(), reason: error.to_string() })?;
-            write_atomic(disk, &version, &bytes).map_err(failed("write", &version))?;
+            write_atomic(disk, &version, &bytes).map_err(io_error("write", &version))?;
             fresh
         };
         let member = names.iter().any(|name| name == MEMBER);
@@ -114,12 +114,12 @@ impl DataDir {
     }
 }
 
-/// The advice for a server whose Raft data is unusable. `inside` is its log or snapshot directory, or a file in one.
+/// The advice for a server whose Raft data is unusable. `path` is its log or snapshot directory, or a file in one.
 ///
 /// It warns against restoring a snapshot while other servers have the state, because that would roll all of them back.
-pub(crate) fn recovery_advice(inside: &Path) -> String {
-    let is_part = |directory: &&Path| directory.ends_with("log") || directory.ends_with("snapshots");
-    let raft = inside.ancestors().find(is_part).and_then(Path::parent).unwrap_or(inside);
+pub(crate) fn recovery_advice(path: &Path) -> String {
+    let is_raft_subdirectory = |directory: &&Path| directory.ends_with("log") || directory.ends_with("snapshots");
+    let raft = path.ancestors().find(is_raft_subdirectory).and_then(Path::parent).unwrap_or(path);
     format!(
         "if the other servers have a leader, stop this agent, move {} away and start it again with the address of \
          one of them in server_join: it joins as a new server and replicates their state; restore a snapshot only if \
@@ -133,7 +133,7 @@ fn lock(directory: &Path) -> Result<File, OpenError> {
     let path = directory.join("lock");
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
-    let mut file = options.open(&path).map_err(failed("open", &path))?;
+    let mut file = options.open(&path).map_err(io_error("open", &path))?;
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}
         Err(rustix::io::Errno::WOULDBLOCK) => {
@@ -143,10 +143,10 @@ fn lock(directory: &Path) -> Result<File, OpenError> {
             let pid = if pid.trim().is_empty() { "unknown".to_owned() } else { pid.trim().to_owned() };
             return Err(OpenError::InUse { path: directory.to_owned(), pid });
         }
-        Err(error) => return Err(failed("lock", &path)(error.into())),
+        Err(error) => return Err(io_error("lock", &path)(error.into())),
     }
     let result = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
-    result.map_err(failed("write", &path))?;
+    result.map_err(io_error("write", &path))?;
     Ok(file)
 }
 

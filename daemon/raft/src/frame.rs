@@ -192,15 +192,15 @@ mod tests {
 
     fn two_batches() -> (Vec<u8>, usize) {
         let mut file = Vec::new();
-        let mut created = Batch::default();
-        created.clear();
-        created.push(7, 1, &[b"first", b" record"]);
-        created.push(7, 2, &[b""]);
-        file.extend_from_slice(created.seal(7, 1));
+        let mut builder = Batch::default();
+        builder.clear();
+        builder.push(7, 1, &[b"first", b" record"]);
+        builder.push(7, 2, &[b""]);
+        file.extend_from_slice(builder.seal(7, 1));
         let second = file.len();
-        created.clear();
-        created.push(7, 1, &[b"second batch"]);
-        file.extend_from_slice(created.seal(7, 2));
+        builder.clear();
+        builder.push(7, 1, &[b"second batch"]);
+        file.extend_from_slice(builder.seal(7, 2));
         (file, second)
     }
 
@@ -218,14 +218,14 @@ mod tests {
     fn bit_flips_are_detected_and_distinguished_from_a_torn_write() {
         let (file, second) = two_batches();
         for bit in 0..file.len() * 8 {
-            let mut bent = file.clone();
-            bent[bit / 8] ^= 1 << (bit % 8);
+            let mut corrupted = file.clone();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
             if bit / 8 < second {
-                assert!(batch(&bent, 0, 7).is_none(), "bit {bit}");
-                assert_eq!(batch_after(&bent, 1, 7), Some(second));
+                assert!(batch(&corrupted, 0, 7).is_none(), "bit {bit}");
+                assert_eq!(batch_after(&corrupted, 1, 7), Some(second));
             } else {
-                assert!(batch(&bent, second, 7).is_none(), "bit {bit}");
-                assert_eq!(batch_after(&bent, second + 1, 7), None);
+                assert!(batch(&corrupted, second, 7).is_none(), "bit {bit}");
+                assert_eq!(batch_after(&corrupted, second + 1, 7), None);
             }
         }
     }
@@ -236,9 +236,9 @@ mod tests {
         let bytes = header.encode();
         assert_eq!(Header::decode(&bytes), Some(header));
         for bit in 0..bytes.len() * 8 {
-            let mut bent = bytes;
-            bent[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Header::decode(&bent), None, "bit {bit}");
+            let mut corrupted = bytes;
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(Header::decode(&corrupted), None, "bit {bit}");
         }
         assert_eq!(Header::decode(&bytes[..63]), None);
     }

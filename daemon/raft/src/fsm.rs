@@ -98,7 +98,7 @@ impl Published {
     /// Takes the decoded state of a restore, if this server has it.
     fn prepared(&self, restore: u64) -> Option<State> {
         let mut prepared = self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
-        prepared.take_if(|(of, _)| *of == restore).map(|(_, state)| state)
+        prepared.take_if(|(id, _)| *id == restore).map(|(_, state)| state)
     }
     /// Converts a Raft index into the state index that other crates use.
     pub(crate) fn index_of(&self, entry: u64) -> u64 {
@@ -137,7 +137,7 @@ pub(crate) struct Fsm {
     pub(crate) inline: bool,
     work: Worker,
     /// The receiver of this channel learns when openraft has dropped all its handles.
-    _lent: Option<tokio::sync::mpsc::Sender<()>>,
+    _drop_guard: Option<tokio::sync::mpsc::Sender<()>>,
 }
 
 /// Where entries are applied.
@@ -179,37 +179,37 @@ impl Fsm {
             std::thread::Builder::new().name("raft-apply".into()).spawn(move || thread.run(&queue))?;
             Worker::Queue(work)
         };
-        Ok(Self { published, snapshots, clock, inline, work, _lent: None })
+        Ok(Self { published, snapshots, clock, inline, work, _drop_guard: None })
     }
-    /// A handle for openraft. It and its clones hold `lent`.
-    pub(crate) fn lend(&self, lent: tokio::sync::mpsc::Sender<()>) -> Self {
-        Self { _lent: Some(lent), ..self.clone() }
+    /// A handle for openraft. It and its clones hold `drop_guard`.
+    pub(crate) fn with_drop_guard(&self, drop_guard: tokio::sync::mpsc::Sender<()>) -> Self {
+        Self { _drop_guard: Some(drop_guard), ..self.clone() }
     }
 
-    async fn ask(&self, work: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Work) -> io::Result<()> {
-        let (done, reported) = oneshot::channel();
-        let gone = || io::Error::other("the apply thread has exited");
+    async fn submit(&self, work: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Work) -> io::Result<()> {
+        let (done, result) = oneshot::channel();
+        let exited_error = || io::Error::other("the apply thread has exited");
         match &self.work {
-            Worker::Queue(queue) => queue.send(work(done)).map_err(|_| gone())?,
-            Worker::Inline(thread) => thread.lock().unwrap_or_else(PoisonError::into_inner).one(work(done)),
+            Worker::Queue(queue) => queue.send(work(done)).map_err(|_| exited_error())?,
+            Worker::Inline(applier) => applier.lock().unwrap_or_else(PoisonError::into_inner).process(work(done)),
         }
-        reported.await.map_err(|_| {
+        result.await.map_err(|_| {
             let _first = self.published.halted.set(
                 "applying a log entry failed unexpectedly: this is a bug in nomadd; keep the data directory and \
                  report it"
                     .into(),
             );
-            gone()
+            exited_error()
         })?
     }
     /// Applies entries that have no waiting proposer.
     pub(crate) async fn replay(&self, entries: Vec<Entry>, subscribers: Subscribers) -> io::Result<()> {
         let entries = entries.into_iter().map(|entry| (entry, None)).collect();
-        self.ask(|done| Work::Apply { entries, subscribers, done }).await
+        self.submit(|done| Work::Apply { entries, subscribers, done }).await
     }
     /// Replaces the whole state.
     pub(crate) async fn install(&self, applied: Applied) -> io::Result<()> {
-        self.ask(|done| Work::Install { applied: Box::new(applied), done }).await
+        self.submit(|done| Work::Install { applied: Box::new(applied), done }).await
     }
 }
 
@@ -238,11 +238,11 @@ struct Applier {
 impl Applier {
     fn run(mut self, queue: &mpsc::Receiver<Work>) {
         while let Ok(work) = queue.recv() {
-            self.one(work);
+            self.process(work);
         }
     }
 
-    fn one(&mut self, work: Work) {
+    fn process(&mut self, work: Work) {
         match work {
             Work::Apply { entries, subscribers, done } => {
                 let started = Instant::now();
@@ -275,12 +275,12 @@ impl Applier {
         let (mut last, mut membership) = (before.last, before.membership.clone());
         let mut changes: Vec<WatchKey> = Vec::new();
         let mut responses = Vec::with_capacity(entries.len());
-        let mut happened = Vec::new();
+        let mut notifications = Vec::new();
         let mut result = Ok(());
-        let mut everything = false;
+        let mut is_state_replaced = false;
         for (entry, responder) in entries {
-            let number = entry.log_id.index;
-            let mut index = self.state.index_of(number);
+            let raft_index = entry.log_id.index;
+            let mut index = self.state.index_of(raft_index);
             let response = match entry.payload {
                 EntryPayload::Blank => {
                     // Every term starts with a blank entry, which aborts the previous leader's unfinished restore.
@@ -291,12 +291,12 @@ impl Applier {
                     membership = StoredMembership::new(Some(entry.log_id), new);
                     Response::Ok { index }
                 }
-                EntryPayload::Normal(proposal) => match self.read(number, &proposal) {
+                EntryPayload::Normal(proposal) => match self.read(raft_index, &proposal) {
                     Ok(Some(DecodedEntry::RestoreChunk)) => Response::Ok { index },
                     Ok(Some(DecodedEntry::Restored)) => {
-                        everything = true;
+                        is_state_replaced = true;
                         index = self.state.index();
-                        happened.push(AppliedEntry::replaced(index));
+                        notifications.push(AppliedEntry::replaced(index));
                         Response::Ok { index }
                     }
                     Ok(Some(DecodedEntry::Command(now, command))) => {
@@ -305,20 +305,22 @@ impl Applier {
                             changes.extend(applied.changes);
                             if !applied.events.is_empty() || !applied.assigned.is_empty() {
                                 let (events, assigned) = (applied.events.into(), applied.assigned.into());
-                                happened.push(AppliedEntry { index, events, assigned, replaced: false });
+                                notifications.push(AppliedEntry { index, events, assigned, replaced: false });
                             }
                         }
                         applied.response
                     }
                     Ok(None) => Response::Ok { index },
                     Err(ApplyFault::Disk(reason)) => {
-                        result = Err(io::Error::other(format!("log entry {number} cannot be applied yet: {reason}")));
+                        result =
+                            Err(io::Error::other(format!("log entry {raft_index} cannot be applied yet: {reason}")));
                         break;
                     }
                     Err(ApplyFault::Unreadable(reason)) => {
                         let reason: Arc<str> = format!(
-                            "log entry {number} cannot be applied: {reason}; this server stops at entry {}: run the release that wrote it",
-                            number.saturating_sub(1)
+                            "log entry {raft_index} cannot be applied: {reason}; this server stops at entry {}: run \
+                             the release that wrote it",
+                            raft_index.saturating_sub(1)
                         )
                         .into();
                         let _first = self.published.halted.set(Arc::clone(&reason));
@@ -330,25 +332,25 @@ impl Applier {
             last = Some(entry.log_id);
             responses.extend(responder.map(|responder| (responder, response)));
         }
-        let restoring = self.restore.has_begun();
+        let restoring = self.restore.is_in_progress();
         self.publish(Applied { state: Arc::new(self.state.clone()), last, membership, restoring });
         for (responder, response) in responses {
             responder.send(response);
         }
-        if everything {
+        if is_state_replaced {
             self.published.watchers.wake_all();
             drop_in_background(before);
         }
         self.published.watchers.wake(changes);
-        for one in happened {
+        for notification in notifications {
             // It is fine if there are no subscribers.
-            let _listeners = self.published.events.send(one);
+            let _listeners = self.published.events.send(notification);
         }
         result
     }
 
     /// Decodes an entry, and applies a restore chunk at once. Returns `None` for a chunk of a restore that has ended.
-    fn read(&mut self, number: u64, proposal: &Proposal) -> Result<Option<DecodedEntry>, ApplyFault> {
+    fn read(&mut self, raft_index: u64, proposal: &Proposal) -> Result<Option<DecodedEntry>, ApplyFault> {
         let Some(chunk) = RestoreChunk::of(&proposal.stored).map_err(ApplyFault::Unreadable)? else {
             let (now, command) = read(proposal, self.commands).map_err(ApplyFault::Unreadable)?;
             return Ok(Some(DecodedEntry::Command(now, command)));
@@ -356,9 +358,9 @@ impl Applier {
         Ok(match self.restore.take(chunk, |restore| self.published.prepared(restore))? {
             ChunkOutcome::Ended => None,
             ChunkOutcome::More => Some(DecodedEntry::RestoreChunk),
-            ChunkOutcome::All { restore, mut state } => {
+            ChunkOutcome::Complete { restore, mut state } => {
                 self.published.restored.store(restore, Ordering::SeqCst);
-                state.restore_at(number, &self.state);
+                state.restore_at(raft_index, &self.state);
                 self.state = *state;
                 Some(DecodedEntry::Restored)
             }
@@ -382,8 +384,8 @@ pub(crate) fn encode(now: Time, command: &Command) -> Result<Vec<u8>, rmp_serde:
 
 /// Decodes a stored command. Fails if this server cannot apply it.
 pub(crate) fn read(proposal: &Proposal, known: CommandSet) -> Result<(Time, Command), String> {
-    if let Some(fresh) = proposal.take() {
-        return Ok(fresh);
+    if let Some(decoded) = proposal.take() {
+        return Ok(decoded);
     }
     let (now, command) = proposal.stored.split_first_chunk::<8>().ok_or("it is too short")?;
     let command = Command::decode(command).map_err(|error| nomadd_text::error_chain(&error))?;
@@ -449,7 +451,7 @@ mod tests {
         let disk = Arc::new(RealDisk::default());
         let (snapshots, _) = Snapshots::open(disk, &directory.0, CommandSet::CURRENT).unwrap();
         let published = Arc::new(Published::new(Applied::default()));
-        let mut thread = Applier {
+        let mut applier = Applier {
             state: State::new(),
             published: Arc::clone(&published),
             restore: Spool::new(&snapshots),
@@ -465,13 +467,13 @@ mod tests {
         let pieces: Vec<RestoreChunk> = restore::split_into_chunks(7, &saved).collect();
         let mut take = |chunk: &RestoreChunk| {
             let stored = chunk.stored(Time(1)).unwrap();
-            let is_taken = thread.read(1, &Proposal::stored(stored.into())).unwrap().is_some();
-            (is_taken, thread.restore.has_begun())
+            let is_taken = applier.read(1, &Proposal::stored(stored.into())).unwrap().is_some();
+            (is_taken, applier.restore.is_in_progress())
         };
         assert_eq!(take(&pieces[0]), (true, true));
         assert_eq!(take(&RestoreChunk::abort_marker(7)), (false, false));
-        assert_eq!(take(&pieces[1]), (false, false), "it is over");
+        assert_eq!(take(&pieces[1]), (false, false), "the restore was aborted");
         assert!(pieces.iter().all(|chunk| take(chunk).0));
-        assert_eq!((thread.restore.has_begun(), thread.state.node_count()), (false, 1));
+        assert_eq!((applier.restore.is_in_progress(), applier.state.node_count()), (false, 1));
     }
 }

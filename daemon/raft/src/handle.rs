@@ -133,7 +133,7 @@ impl Raft {
             let (limits, runtime) = (config.limits.clone(), config.runtime.clone());
             let commands = config.commands;
             let space = Space::new(Arc::clone(&config.disk), config.directory.clone(), limits.free);
-            let (requests, taken) = mpsc::channel(8);
+            let (requests, request_receiver) = mpsc::channel(8);
             let (ready, started) = oneshot::channel();
             let (created, opened) = oneshot::channel();
             let (ended, end) = oneshot::channel();
@@ -141,7 +141,7 @@ impl Raft {
             let in_flight = Arc::new(Semaphore::new((limits.waiting / PERMIT_BYTES).max(1)));
             if runtime.pool.is_inline() {
                 let (shared, node) = {
-                    let (shared, build) = open(&config, taken)?;
+                    let (shared, build) = open(&config, request_receiver)?;
                     (shared, build(config))
                 };
                 let node = async_runtime::seeded(runtime.seeds.clone(), node.run(ready));
@@ -153,14 +153,14 @@ impl Raft {
             }
             let directory = config.directory.clone();
             let thread = std::thread::Builder::new().name("raft".into()).spawn(move || {
-                run(config, taken, created, ready);
-                let _nobody = ended.send(());
+                run(config, request_receiver, created, ready);
+                let _ignored = ended.send(());
             });
-            let failed = |what: &'static str, source| OpenError::Io { what, path: directory.clone(), source };
-            drop(thread.map_err(|source| failed("start the raft thread for", source))?);
-            let gone = || failed("open", std::io::Error::other("the raft thread exited unexpectedly"));
-            let shared = opened.await.map_err(|_| gone())??;
-            let recovered = started.await.map_err(|_| gone())??;
+            let io_error = |what: &'static str, source| OpenError::Io { what, path: directory.clone(), source };
+            drop(thread.map_err(|source| io_error("start the raft thread for", source))?);
+            let exited_error = || io_error("open", std::io::Error::other("the raft thread exited unexpectedly"));
+            let shared = opened.await.map_err(|_| exited_error())??;
+            let recovered = started.await.map_err(|_| exited_error())??;
             // A panic of the Raft thread is fatal to the agent. An orderly exit is not.
             runtime.tasks.spawn(TaskKind::Raft, async move {
                 if end.await.is_ok() {
@@ -189,7 +189,7 @@ impl Raft {
     pub async fn propose(&self, command: Command) -> Result<Committed, ProposeError> {
         let proposal = self.proposal(command)?;
         metrics::counter!("nomad.raft.apply").increment(1);
-        let (begun, time) = (std::time::Instant::now(), metrics::histogram!("nomad.raft.commitTime"));
+        let (started, histogram) = (std::time::Instant::now(), metrics::histogram!("nomad.raft.commitTime"));
         for _ in 0..MAX_ATTEMPTS {
             match self.submit(proposal.clone()).await?.await {
                 // On a busy host the quorum lease occasionally expires. Nothing was written, so retry once a quorum has
@@ -198,7 +198,7 @@ impl Raft {
                     self.read_barrier().await?;
                 }
                 Err(ProposeError::NoQuorum) => break,
-                other => return other.inspect(|_| time.record(begun.elapsed().as_secs_f64() * 1e3)),
+                other => return other.inspect(|_| histogram.record(started.elapsed().as_secs_f64() * 1e3)),
             }
         }
         Err(ProposeError::NotLeader { leader: None })
@@ -208,12 +208,12 @@ impl Raft {
     fn proposal(&self, command: Command) -> Result<Proposal, ProposeError> {
         let inner = &self.0;
         let now = inner.runtime.clock.now();
-        let used = inner.shared.published.applied.load().state.command_set();
+        let enabled = inner.shared.published.applied.load().state.command_set();
         // A raise of the command set is logged before the set is used. Servers that cannot apply it halt at that entry.
         let raises = matches!(command, Command::CommandSetRaise(_));
         let needed = command.since();
-        if needed > used && !raises || needed > inner.commands {
-            return Err(ProposeError::CommandSetNotEnabled { needed, used });
+        if needed > enabled && !raises || needed > inner.commands {
+            return Err(ProposeError::CommandSetNotEnabled { needed, used: enabled });
         }
         inner.space.require_space(Purpose::of(&command), now)?;
         let stored =
@@ -232,8 +232,8 @@ impl Raft {
     ) -> Result<impl Future<Output = Result<Committed, ProposeError>> + use<>, ProposeError> {
         let inner = &self.0;
         let units = (1 + proposal.stored.len() / PERMIT_BYTES).min(inner.limits.waiting / PERMIT_BYTES).max(1) as u32;
-        let place = match Arc::clone(&inner.in_flight).try_acquire_many_owned(units) {
-            Ok(place) => place,
+        let permit = match Arc::clone(&inner.in_flight).try_acquire_many_owned(units) {
+            Ok(permit) => permit,
             Err(_) => {
                 let wait = Arc::clone(&inner.in_flight).acquire_many_owned(units);
                 let waited = tokio::time::timeout(inner.limits.queue_timeout, wait).await;
@@ -241,14 +241,14 @@ impl Raft {
             }
         };
         let core = self.core()?;
-        let (responder, answer) = OneshotResponder::new_pair();
+        let (responder, response) = OneshotResponder::new_pair();
         let sent = core.raft.client_write_ff(proposal, Some(responder)).await;
         let shared = Arc::clone(&inner.shared);
         Ok(async move {
-            let _place = place;
+            let _permit = permit;
             sent.map_err(|_| ended(&shared))?;
-            let answer = shared.while_leading(answer).await.ok_or(ProposeError::Uncertain)?;
-            match answer {
+            let response = shared.while_leading(response).await.ok_or(ProposeError::Uncertain)?;
+            match response {
                 Ok(Ok(ClientWriteResponse { log_id, data, .. })) => {
                     Ok(Committed { index: shared.published.index_of(log_id.index), response: data })
                 }
@@ -323,8 +323,8 @@ impl Raft {
     pub fn read_barrier(&self) -> BoxFuture<'_, Result<u64, ProposeError>> {
         Box::pin(async move {
             let core = self.core()?;
-            let patient = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(CONTACT_TIMEOUT);
-            match core.raft.ensure_linearizable(patient).await {
+            let options = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(CONTACT_TIMEOUT);
+            match core.raft.ensure_linearizable(options).await {
                 Ok(id) => Ok(self.0.shared.published.index_of(id.index())),
                 Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => Err(not_leader(forward)),
                 Err(RaftError::APIError(_)) => Err(ProposeError::NotLeader { leader: None }),
@@ -463,15 +463,15 @@ fn run(
 type Build = Box<dyn FnOnce(Config) -> RaftNode>;
 
 fn open(config: &Config, requests: mpsc::Receiver<NodeRequest>) -> Result<(Arc<NodeShared>, Build), OpenError> {
-    let failed = |what| move |source| OpenError::Io { what, path: config.directory.clone(), source };
-    let lock_mode = if config.runtime.pool.is_inline() { LockMode::Known } else { LockMode::Lock };
+    let io_error = |what| move |source| OpenError::Io { what, path: config.directory.clone(), source };
+    let lock_mode = if config.runtime.pool.is_inline() { LockMode::Unlocked } else { LockMode::Lock };
     let directory = DataDir::open(&*config.disk, &config.directory, config.fresh_id, lock_mode)?;
     let (snapshots, newest) = Snapshots::open(Arc::clone(&config.disk), &directory.snapshots, config.commands)?;
     let (snapshots, published) = (Arc::new(snapshots), Arc::new(Published::new(newest.unwrap_or_default())));
     let clock = config.runtime.clock.clone();
     let inline = config.runtime.pool.is_inline();
     let fsm = Fsm::start(Arc::clone(&published), Arc::clone(&snapshots), clock, inline)
-        .map_err(failed("start the apply thread for"))?;
+        .map_err(io_error("start the apply thread for"))?;
     let shared = Arc::new(NodeShared::new(config, directory.server, published, snapshots));
     let for_node = Arc::clone(&shared);
     let build = move |config| RaftNode::new(config, directory, for_node, fsm, requests);

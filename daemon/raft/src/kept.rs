@@ -43,26 +43,26 @@ fn membership() -> Membership {
 
 /// The content of an entry, in comparable form.
 #[derive(Debug, PartialEq)]
-enum Said {
+enum Content {
     Blank,
     Command(Time, Box<Command>),
     RestoreChunk(Vec<u8>),
     Servers(StoredServers),
 }
 
-fn said(entry: &Entry) -> (LogId, Said) {
-    let said = match &entry.payload {
-        EntryPayload::Blank => Said::Blank,
-        EntryPayload::Membership(membership) => Said::Servers(membership.into()),
+fn entry_content(entry: &Entry) -> (LogId, Content) {
+    let entry_content = match &entry.payload {
+        EntryPayload::Blank => Content::Blank,
+        EntryPayload::Membership(membership) => Content::Servers(membership.into()),
         EntryPayload::Normal(proposal) => match RestoreChunk::of(&proposal.stored).unwrap() {
-            Some(chunk) => Said::RestoreChunk(chunk.stored(Time(11)).unwrap()),
+            Some(chunk) => Content::RestoreChunk(chunk.stored(Time(11)).unwrap()),
             None => {
                 let (now, command) = fsm::read(proposal, CommandSet::CURRENT).unwrap();
-                Said::Command(now, Box::new(command))
+                Content::Command(now, Box::new(command))
             }
         },
     };
-    (entry.log_id, said)
+    (entry.log_id, entry_content)
 }
 
 fn entries() -> Vec<Entry> {
@@ -81,10 +81,10 @@ fn entries() -> Vec<Entry> {
 }
 
 /// The content of a log: its vote, commit index and entries.
-type Log = (Vote, Option<LogId>, Vec<(LogId, Said)>);
+type Log = (Vote, Option<LogId>, Vec<(LogId, Content)>);
 
 fn log() -> Log {
-    (Vote::new_committed(2, server(1)), Some(log_id(2, 1)), entries().iter().map(said).collect())
+    (Vote::new_committed(2, server(1)), Some(log_id(2, 1)), entries().iter().map(entry_content).collect())
 }
 
 fn open(directory: &Path) -> (Segments, crate::log::segments::Found) {
@@ -101,7 +101,7 @@ fn write_log(_: &Log) -> Vec<u8> {
     changes.extend(entries().iter().map(change));
     changes.push(Change::Vote(Vote::new_committed(2, server(1))));
     segments.write(&changes).unwrap();
-    let mut changes = vec![Change::Truncate { stay: 2, last: Some(log_id(2, 1)) }];
+    let mut changes = vec![Change::Truncate { retained_count: 2, last: Some(log_id(2, 1)) }];
     changes.extend(entries()[2..].iter().map(change));
     changes.push(Change::Committed(log_id(2, 1)));
     segments.write(&changes).unwrap();
@@ -123,13 +123,13 @@ fn read_log(bytes: &[u8]) -> Log {
     assert_eq!(found.torn, 0);
     let entry = |at: &crate::log::segments::Position| {
         let record = &bytes[at.offset as usize..(at.offset + at.length) as usize];
-        said(&record::read_entry(&record[frame::RECORD..]).unwrap())
+        entry_content(&record::read_entry(&record[frame::RECORD..]).unwrap())
     };
     (found.vote.unwrap(), found.committed, found.positions.iter().map(entry).collect())
 }
 
 /// Messages are compared in encoded form, which proves that no field was dropped.
-fn spoken<T: Serialize + DeserializeOwned>(kept: &mut Kept, name: &str, samples: &[T]) {
+fn check_encoded<T: Serialize + DeserializeOwned>(kept: &mut Kept, name: &str, samples: &[T]) {
     let samples: Vec<Vec<u8>> = samples.iter().map(|sample| nomadd_rpc::encode(sample).unwrap()).collect();
     let read = |bytes: &[u8]| nomadd_rpc::encode(&nomadd_rpc::decode::<T>(bytes).unwrap()).unwrap();
     kept.check(name, &samples, Clone::clone, read);
@@ -153,30 +153,34 @@ fn messages(kept: &mut Kept) {
         let (head, entries) = read_append(bytes).unwrap();
         write_append(&head, &entries).unwrap()
     });
-    spoken(kept, "append-answers", &[AppendResponse::Done, AppendResponse::Conflict, AppendResponse::Newer(vote)]);
-    spoken(kept, "vote", &[WireVoteRequest { head: head.clone(), vote, last, transfer: true }]);
-    spoken(kept, "vote-answer", &[WireVoteResponse { vote, granted: true, last }]);
+    check_encoded(
+        kept,
+        "append-answers",
+        &[AppendResponse::Done, AppendResponse::Conflict, AppendResponse::Newer(vote)],
+    );
+    check_encoded(kept, "vote", &[WireVoteRequest { head: head.clone(), vote, last, transfer: true }]);
+    check_encoded(kept, "vote-answer", &[WireVoteResponse { vote, granted: true, last }]);
     let data = nomadd_model::Bytes(vec![1, 2, 3]);
-    let ask = SnapshotChunk { head: head.clone(), vote, last, size: 9, checksum: 8, offset: 7, data, crc: 6 };
-    spoken(kept, "snapshot-piece", &[ask]);
-    spoken(
+    let chunk = SnapshotChunk { head: head.clone(), vote, last, size: 9, checksum: 8, offset: 7, data, crc: 6 };
+    check_encoded(kept, "snapshot-piece", &[chunk]);
+    check_encoded(
         kept,
         "snapshot-answer",
         &[SnapshotChunkResponse { vote, want: 4, installed: true, failed: Some("e".into()) }],
     );
-    let whys = [
+    let reasons = [
         RejectReason::Removed,
         RejectReason::Lost,
         RejectReason::Cloned,
         RejectReason::WrongServer,
         RejectReason::Unavailable,
     ];
-    let mut words = vec![
+    let mut control_messages = vec![
         ControlMessage::TransferLeader { head: head.clone(), vote, to: server(2), last },
         ControlMessage::Identify { head: head.clone() },
     ];
-    words.extend(whys.map(|why| ControlMessage::Exclude { head: head.clone(), refusal: refusal(why) }));
-    spoken(kept, "words", &words);
+    control_messages.extend(reasons.map(|why| ControlMessage::Exclude { head: head.clone(), refusal: refusal(why) }));
+    check_encoded(kept, "words", &control_messages);
     let response = ControlResponse {
         id: server(2),
         name: "s2.global".into(),
@@ -185,7 +189,7 @@ fn messages(kept: &mut Kept) {
         refused: Some("r".into()),
         reason: Some("w".into()),
     };
-    spoken(kept, "replies", &[Reply::Yes(response), Reply::No(refusal(RejectReason::Lost))]);
+    check_encoded(kept, "replies", &[Reply::Yes(response), Reply::No(refusal(RejectReason::Lost))]);
 }
 
 #[test]
@@ -220,13 +224,13 @@ fn files_and_messages_of_every_release_decode() {
         &[server(1)],
         |id| {
             let scratch = Scratch::new("kept");
-            drop(DataDir::open(&disk, &scratch.0, *id, LockMode::Known).unwrap());
+            drop(DataDir::open(&disk, &scratch.0, *id, LockMode::Unlocked).unwrap());
             std::fs::read(scratch.0.join("version.json")).unwrap()
         },
         |bytes| {
             let scratch = Scratch::new("kept");
             std::fs::write(scratch.0.join("version.json"), bytes).unwrap();
-            DataDir::open(&disk, &scratch.0, server(2), LockMode::Known).unwrap().server
+            DataDir::open(&disk, &scratch.0, server(2), LockMode::Unlocked).unwrap().server
         },
     );
     messages(&mut kept);

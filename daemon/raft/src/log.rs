@@ -48,7 +48,7 @@ struct LogShared {
     /// The applied state. Applied entries can be dropped from memory.
     published: Arc<Published>,
     /// Notified each time this many more bytes of entries have been appended.
-    grown: (Arc<Notify>, u64),
+    growth_notify: (Arc<Notify>, u64),
     /// Only entries at or below this index may be removed from disk.
     removable: AtomicU64,
     /// Bytes of entries appended since the log was opened, plus those that no snapshot covered then.
@@ -65,9 +65,9 @@ struct LogShared {
 /// What readers see: everything appended, durable or not.
 #[derive(Debug)]
 struct View {
-    /// The entries from index `held_from` on: those that are not yet durable or not yet applied.
-    held: VecDeque<Entry>,
-    held_from: u64,
+    /// The entries from index `cached_from` on: those that are not yet durable or not yet applied.
+    cached: VecDeque<Entry>,
+    cached_from: u64,
     /// The file positions of the durable entries, starting at `first`.
     positions: VecDeque<Position>,
     first: u64,
@@ -90,7 +90,7 @@ struct Queue {
 enum Request {
     Append { entries: Vec<StoredEntry>, done: IOFlushed<Types> },
     Vote { vote: Vote, done: oneshot::Sender<io::Result<()>> },
-    Truncate { stay: u64, last: Option<LogId>, done: oneshot::Sender<io::Result<()>> },
+    Truncate { retained_count: u64, last: Option<LogId>, done: oneshot::Sender<io::Result<()>> },
     Purge { upto: u64 },
     Reset { previous: LogId, done: oneshot::Sender<io::Result<()>> },
 }
@@ -149,13 +149,14 @@ impl Drop for Writer {
 
 impl Log {
     /// Opens the log in a directory and starts its writer. Entries that `published` shows as applied are dropped from
-    /// memory, `grown` is notified after each given number of bytes, and `synced` tracks the durable end of the log.
+    /// memory, `growth_notify` is notified after each given number of bytes, and `synced` tracks the durable end of
+    /// the log.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         directory: &Path,
         (salt, segment): (u32, u64),
         published: Arc<Published>,
-        grown: (Arc<Notify>, u64),
+        growth_notify: (Arc<Notify>, u64),
         inline: bool,
         synced: Synced,
     ) -> Result<(Self, Writer, Opened), LogError> {
@@ -165,8 +166,8 @@ impl Log {
         let Found { vote, committed, previous, positions, memberships, torn } = found;
         let opened = Opened { previous, last, memberships, torn, fresh: last.is_none() && vote.is_none() };
         let view = View {
-            held: VecDeque::new(),
-            held_from: first + positions.len() as u64,
+            cached: VecDeque::new(),
+            cached_from: first + positions.len() as u64,
             positions,
             first,
             previous,
@@ -181,7 +182,7 @@ impl Log {
             queue: Mutex::default(),
             wake: Condvar::new(),
             published,
-            grown,
+            growth_notify,
             removable: AtomicU64::new(0),
             appended: AtomicU64::new(0),
             failed: watch::Sender::new(None),
@@ -263,9 +264,9 @@ impl Log {
         &self,
         request: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Request,
     ) -> io::Result<()> {
-        let (done, completions) = oneshot::channel();
+        let (done, result) = oneshot::channel();
         self.enqueue(request(done));
-        completions.await.unwrap_or_else(|_| Err(io::Error::other("the log writer has exited")))
+        result.await.unwrap_or_else(|_| Err(io::Error::other("the log writer has exited")))
     }
 
     /// Reads the entries of a range that exist.
@@ -276,17 +277,17 @@ impl Log {
             let view = locked(&self.0.view);
             let end = range.end.min(view.last.map_or(0, |id| id.index + 1));
             let start = range.start.max(view.first);
-            for index in start..end.min(view.held_from) {
-                let place = usize::try_from(index - view.first).unwrap_or(usize::MAX);
+            for index in start..end.min(view.cached_from) {
+                let offset = usize::try_from(index - view.first).unwrap_or(usize::MAX);
                 let position = view
                     .positions
-                    .get(place)
+                    .get(offset)
                     .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("log entry {index} is missing")))?;
                 wanted.push((index, *position));
             }
-            for index in start.max(view.held_from)..end {
-                let place = usize::try_from(index - view.held_from).unwrap_or(usize::MAX);
-                entries.extend(view.held.get(place).cloned());
+            for index in start.max(view.cached_from)..end {
+                let offset = usize::try_from(index - view.cached_from).unwrap_or(usize::MAX);
+                entries.extend(view.cached.get(offset).cloned());
             }
             if wanted.is_empty() { BTreeMap::new() } else { view.files.clone() }
         };
@@ -295,15 +296,15 @@ impl Log {
         }
         let mut read = Vec::with_capacity(wanted.len() + entries.len());
         // Read neighboring entries together.
-        let near = |a: &(u64, Position), b: &(u64, Position)| {
+        let is_adjacent = |a: &(u64, Position), b: &(u64, Position)| {
             a.1.segment == b.1.segment && b.1.offset - a.1.offset < MAX_READ_GAP && b.1.length < MAX_READ_GAP
         };
-        for run in wanted.chunk_by(near).flat_map(|run| run.chunks(256)) {
+        for run in wanted.chunk_by(is_adjacent).flat_map(|run| run.chunks(256)) {
             let (Some((_, first)), Some((_, last))) = (run.first(), run.last()) else { continue };
             let file = files.get(&first.segment).ok_or(io::ErrorKind::NotFound)?;
             let mut bytes = vec![0; (last.offset + last.length - first.offset) as usize];
-            let there = file.file.read_at(&mut bytes, first.offset.into())?;
-            bytes.truncate(there);
+            let bytes_read = file.file.read_at(&mut bytes, first.offset.into())?;
+            bytes.truncate(bytes_read);
             for (index, position) in run {
                 let start = (position.offset - first.offset) as usize;
                 let record = bytes.get(start..).unwrap_or_default();
@@ -338,8 +339,8 @@ impl View {
     /// Drops the entries that are durable and applied from memory.
     fn release(&mut self, applied: u64) {
         let durable = self.first + self.positions.len() as u64;
-        while self.held_from < applied.min(durable) && self.held.pop_front().is_some() {
-            self.held_from += 1;
+        while self.cached_from < applied.min(durable) && self.cached.pop_front().is_some() {
+            self.cached_from += 1;
         }
     }
 }
@@ -374,7 +375,7 @@ impl LogShared {
                 }
                 (std::mem::take(&mut queue.requests), queue.committed.take())
             };
-            self.serve(&mut segments, requests, committed);
+            self.process_requests(&mut segments, requests, committed);
             if segments.newest() != newest {
                 newest = segments.newest();
                 locked(&self.view).files = segments.readable();
@@ -391,7 +392,7 @@ impl LogShared {
         };
         if let Some(segments) = inline_segments.as_mut() {
             let newest = segments.newest();
-            self.serve(segments, requests, committed);
+            self.process_requests(segments, requests, committed);
             if segments.newest() != newest {
                 locked(&self.view).files = segments.readable();
             }
@@ -399,7 +400,7 @@ impl LogShared {
     }
 
     /// Writes requests in order, batching as many as possible.
-    fn serve(&self, segments: &mut Segments, requests: Vec<Request>, committed: Option<LogId>) {
+    fn process_requests(&self, segments: &mut Segments, requests: Vec<Request>, committed: Option<LogId>) {
         let mut changes = Vec::new();
         let mut completions = Vec::new();
         changes.extend(committed.map(Change::Committed));
@@ -413,15 +414,15 @@ impl LogShared {
                     changes.push(Change::Vote(vote));
                     completions.push(Completion::Sender(done));
                 }
-                Request::Truncate { stay, last, done } => {
+                Request::Truncate { retained_count, last, done } => {
                     // Truncation changes positions, so flush the earlier requests first.
                     self.write(segments, &mut changes, &mut completions);
                     self.synced.lower(last);
-                    changes.push(Change::Truncate { stay, last });
+                    changes.push(Change::Truncate { retained_count, last });
                     completions.push(Completion::Sender(done));
                     self.write(segments, &mut changes, &mut completions);
                     let mut view = locked(&self.view);
-                    let keep = usize::try_from(stay.saturating_sub(view.first)).unwrap_or(usize::MAX);
+                    let keep = usize::try_from(retained_count.saturating_sub(view.first)).unwrap_or(usize::MAX);
                     view.positions.truncate(keep);
                 }
                 Request::Purge { upto } => {
@@ -448,7 +449,7 @@ impl LogShared {
         io::Error::new(error.kind(), error.to_string())
     }
     /// The first write failure, if any. After it the files are not touched.
-    fn broken(&self) -> Option<io::Error> {
+    fn write_failure(&self) -> Option<io::Error> {
         self.failed.borrow().as_ref().map(|reason| io::Error::other(reason.to_string()))
     }
 
@@ -457,7 +458,7 @@ impl LogShared {
             return;
         }
         let newest = segments.newest();
-        let written = match self.broken() {
+        let written = match self.write_failure() {
             Some(error) => Err(error),
             None => segments.write(changes),
         };
@@ -472,18 +473,18 @@ impl LogShared {
                 view.positions.extend(positions);
                 view.release(self.published.count());
                 drop(view);
-                completions.drain(..).for_each(|one| one.complete(Ok(())));
+                completions.drain(..).for_each(|completion| completion.complete(Ok(())));
             }
             Err(error) => {
                 tracing::error!(%error, "cannot write the log");
-                completions.drain(..).for_each(|one| one.complete(Err(self.fail(&error))));
+                completions.drain(..).for_each(|completion| completion.complete(Err(self.fail(&error))));
                 self.fail(&error);
             }
         }
     }
 
     fn purge(&self, segments: &mut Segments, upto: u64) {
-        if self.broken().is_some() {
+        if self.write_failure().is_some() {
             return;
         }
         match segments.drop_through(upto) {
@@ -504,7 +505,7 @@ impl LogShared {
     }
 
     fn reset(&self, segments: &mut Segments, previous: LogId, done: oneshot::Sender<io::Result<()>>) {
-        let result = match self.broken() {
+        let result = match self.write_failure() {
             Some(error) => Err(error),
             None => segments.reset(previous).map_err(|error| self.fail(&error)),
         };
@@ -512,8 +513,8 @@ impl LogShared {
             self.synced.set(Some(previous));
             let mut view = locked(&self.view);
             view.positions.clear();
-            view.held.clear();
-            (view.first, view.held_from) = (previous.index + 1, previous.index + 1);
+            view.cached.clear();
+            (view.first, view.cached_from) = (previous.index + 1, previous.index + 1);
             (view.previous, view.last) = (Some(previous), Some(previous));
             view.files = segments.readable();
         }

@@ -50,12 +50,12 @@ pub struct PeerHealth {
 
 /// The most up-to-date voter to take over. Ties go to the next id, so that repeated transfers reach every server.
 pub(crate) fn successor(metrics: &RaftMetrics<Types>, me: ServerId) -> Option<ServerId> {
-    let received = |id: &ServerId| {
+    let is_in_contact = |id: &ServerId| {
         let contact = metrics.heartbeat.as_ref().and_then(|all| all.get(id).copied().flatten());
         contact.is_some_and(|at| at.into_inner().elapsed() < MAX_CONTACT_AGE)
     };
     let matched = |id: &ServerId| metrics.replication.as_ref().and_then(|all| all.get(id).copied().flatten());
-    let voters = metrics.membership_config.voter_ids().filter(|id| *id != me && received(id));
+    let voters = metrics.membership_config.voter_ids().filter(|id| *id != me && is_in_contact(id));
     voters.max_by_key(|id| (matched(id), *id > me, Reverse(*id)))
 }
 
@@ -64,20 +64,20 @@ impl Raft {
     /// same list. Repeating it with the same servers does nothing.
     pub fn bootstrap(&self, servers: Vec<(ServerId, Server)>) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
-            let list = |reason: String| MembershipError::List { reason };
+            let list_error = |reason: String| MembershipError::List { reason };
             let mut members = BTreeMap::new();
             for (id, server) in servers {
                 for (other, known) in &members {
                     let known: &Server = known;
                     if *other == id || known.name == server.name || known.address == server.address {
                         let (first, second) = (&known.name, &server.name);
-                        return Err(list(format!("{first} and {second} have the same name, address or id")));
+                        return Err(list_error(format!("{first} and {second} have the same name, address or id")));
                     }
                 }
                 members.insert(id, server);
             }
             if !members.contains_key(&self.id()) {
-                return Err(list(format!("this server ({}) is not among them", self.id())));
+                return Err(list_error(format!("this server ({}) is not among them", self.id())));
             }
             let core = self.core()?;
             for (id, server) in members.iter().filter(|(id, _)| **id != self.id()) {
@@ -93,9 +93,9 @@ impl Raft {
                     if same { Ok(()) } else { Err(MembershipError::Bootstrapped { servers: names() }) }
                 }
                 Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
-                    Err(list("this server is missing".into()))
+                    Err(list_error("this server is missing".into()))
                 }
-                Err(RaftError::Fatal(_)) => Err(self.gone()),
+                Err(RaftError::Fatal(_)) => Err(self.stopped_error()),
             }
         })
     }
@@ -110,9 +110,9 @@ impl Raft {
             }
             return self.update_address(id, server).await;
         }
-        let taken =
+        let conflicting =
             members.iter().find(|known| known.server.name == server.name || known.server.address == server.address);
-        if let Some(known) = taken {
+        if let Some(known) = conflicting {
             let (newcomer, member) = (Box::new(server.clone()), Box::new(known.server.clone()));
             let error = MembershipError::Known { newcomer, found: id, member, known: known.id };
             self.peer(id, &server)
@@ -185,7 +185,7 @@ impl Raft {
         }
         if id != self.id()
             && member.server.address != server.address
-            && let Err(error) = self.is_at(id, &member.server, &server).await
+            && let Err(error) = self.responds_at_new_address(id, &member.server, &server).await
         {
             self.peer(id, &server)
                 .notify_excluded(Refusal { why: RejectReason::Cloned, text: error.to_string() })
@@ -203,7 +203,7 @@ impl Raft {
         let shared = self.shared();
         let known = shared.servers.load().get(&id).cloned().ok_or(MembershipError::Unknown { id })?;
         let is_known = shared.server(id).is_some_and(|found| found.address == server.address);
-        if !is_known && self.is_at(id, &known, &server).await? {
+        if !is_known && self.responds_at_new_address(id, &known, &server).await? {
             tracing::info!(name = %server.name, before = %known.address, now = %server.address, "a server has moved");
             let mut moved = BTreeMap::clone(&shared.moved.load());
             moved.insert(id, (known, server));
@@ -213,15 +213,24 @@ impl Raft {
     }
 
     /// Whether a member responds at its new address. Fails if another process responds with its id at the old one.
-    async fn is_at(&self, id: ServerId, before: &Server, now: &Server) -> Result<bool, MembershipError> {
+    async fn responds_at_new_address(
+        &self,
+        id: ServerId,
+        previous: &Server,
+        current: &Server,
+    ) -> Result<bool, MembershipError> {
         let message = || ControlMessage::Identify { head: self.shared().head(id) };
         let request = async |server: &Server| {
             Peer::fixed(Arc::clone(self.shared()), id, server).send_control(&message(), IDENTIFY_TIMEOUT).await
         };
-        let (old, new) = tokio::join!(request(before), request(now));
+        let (old, new) = tokio::join!(request(previous), request(current));
         let Some(new) = new.ok().filter(|response| response.id == id) else { return Ok(false) };
         if old.is_ok_and(|old| old.id == id && old.instance != new.instance) {
-            return Err(MembershipError::Cloned { id, first: before.address.clone(), second: now.address.clone() });
+            return Err(MembershipError::Cloned {
+                id,
+                first: previous.address.clone(),
+                second: current.address.clone(),
+            });
         }
         Ok(true)
     }
@@ -247,7 +256,7 @@ impl Raft {
             if to == self.id() {
                 return Ok(());
             }
-            self.shared().hand_over_leadership(&core, to).await.map_err(|_| self.gone())?;
+            self.shared().hand_over_leadership(&core, to).await.map_err(|_| self.stopped_error())?;
             let wait = core.raft.wait(Some(TRANSFER_TIMEOUT));
             let moved = wait.metrics(
                 |metrics| metrics.current_leader == Some(to) && metrics.state != ServerState::Leader,
@@ -269,9 +278,9 @@ impl Raft {
         let me = self.id();
         let health = configuration.members.into_iter().map(|member| {
             let id = member.id;
-            let known = metrics.as_ref().filter(|_| leads);
-            let contact = known.and_then(|metrics| metrics.heartbeat.as_ref()?.get(&id).copied().flatten());
-            let matched = known.and_then(|metrics| metrics.replication.as_ref()?.get(&id).copied().flatten());
+            let leader_metrics = metrics.as_ref().filter(|_| leads);
+            let contact = leader_metrics.and_then(|metrics| metrics.heartbeat.as_ref()?.get(&id).copied().flatten());
+            let matched = leader_metrics.and_then(|metrics| metrics.replication.as_ref()?.get(&id).copied().flatten());
             let (last_contact, matched) = if leads && id == me {
                 (Some(Duration::ZERO), last)
             } else {
@@ -350,7 +359,7 @@ impl Raft {
                 let changed = self.shared().while_leading(changing).await.ok_or(MembershipError::Uncertain)?;
                 let error = match changed {
                     Ok(_) => return Ok(()),
-                    Err(RaftError::Fatal(_)) => return Err(self.gone()),
+                    Err(RaftError::Fatal(_)) => return Err(self.stopped_error()),
                     Err(RaftError::APIError(error)) => error,
                 };
                 match error {
@@ -405,29 +414,29 @@ impl Raft {
             None => Err(MembershipError::LastVoter { id: ids.first().copied().unwrap_or_default() }),
         }
     }
-    /// Fails unless the reachable voters have a quorum without `going`. Waits briefly, because a new leader has not yet
-    /// heard from everyone.
-    async fn require_remaining_quorum(&self, going: &Member) -> Result<(), MembershipError> {
+    /// Fails unless the reachable voters have a quorum without `removed`. Waits briefly, because a new leader has not
+    /// yet heard from everyone.
+    async fn require_remaining_quorum(&self, removed: &Member) -> Result<(), MembershipError> {
         let deadline = tokio::time::Instant::now() + MAX_CONTACT_AGE;
         loop {
             self.require_leader()?;
-            let others = self.health().into_iter().filter(|peer| peer.voter && peer.id != going.id);
-            let is_heard = |peer: &PeerHealth| peer.last_contact.is_some_and(|since| since <= MAX_CONTACT_AGE);
-            let (received, silent): (Vec<_>, Vec<_>) = others.partition(is_heard);
-            if received.len() > silent.len() {
+            let others = self.health().into_iter().filter(|peer| peer.voter && peer.id != removed.id);
+            let is_reachable = |peer: &PeerHealth| peer.last_contact.is_some_and(|since| since <= MAX_CONTACT_AGE);
+            let (reachable, silent): (Vec<_>, Vec<_>) = others.partition(is_reachable);
+            if reachable.len() > silent.len() {
                 return Ok(());
             }
             if tokio::time::Instant::now() >= deadline {
                 let silent: Vec<_> = silent.into_iter().map(|peer| peer.server.name).collect();
                 return Err(MembershipError::QuorumRequired {
-                    name: going.server.name.clone(),
+                    name: removed.server.name.clone(),
                     silent: silent.join(", "),
                 });
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
-    fn gone(&self) -> MembershipError {
+    fn stopped_error(&self) -> MembershipError {
         let reason: Arc<str> = "Raft has stopped".into();
         MembershipError::Refuse(self.core().err().unwrap_or(ProposeError::Storage { reason }))
     }

@@ -108,7 +108,7 @@ pub(crate) enum PeerError {
 }
 
 impl PeerError {
-    fn rpc(&self) -> RPCError<Types> {
+    fn to_openraft_error(&self) -> RPCError<Types> {
         match self {
             Self::Rpc { source, .. } if source.may_have_happened() => RPCError::Network(NetworkError::new(self)),
             Self::TimedOut { .. } => RPCError::Network(NetworkError::new(self)),
@@ -150,11 +150,11 @@ impl Peer {
     ) -> Result<A, PeerError> {
         let (id, name) = (self.id, || self.server().name);
         let connection = self.connection(method == Method::RaftSnapshot)?;
-        let answer = tokio::time::timeout(limit, connection.call(method, request)).await;
-        let failed = |source| PeerError::Rpc { id, name: name(), source };
-        let answer = answer.map_err(|_| PeerError::TimedOut { id, name: name() })?.map_err(failed)?;
-        match nomadd_rpc::decode::<Reply<A>>(&answer).map_err(|error| failed(error.into()))? {
-            Reply::Yes(answer) => Ok(answer),
+        let response = tokio::time::timeout(limit, connection.call(method, request)).await;
+        let rpc_error = |source| PeerError::Rpc { id, name: name(), source };
+        let response = response.map_err(|_| PeerError::TimedOut { id, name: name() })?.map_err(rpc_error)?;
+        match nomadd_rpc::decode::<Reply<A>>(&response).map_err(|error| rpc_error(error.into()))? {
+            Reply::Yes(response) => Ok(response),
             Reply::No(Refusal { why, text }) => {
                 if matches!(why, RejectReason::Removed | RejectReason::Lost | RejectReason::Cloned) {
                     self.shared.exclude(why, &text);
@@ -167,28 +167,28 @@ impl Peer {
     /// Sends one append request.
     async fn append(
         &self,
-        (stream, place): (u64, u64),
+        (stream, sequence): (u64, u64),
         request: AppendEntriesRequest<Types>,
     ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
         let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
         let term = vote.leader_id.term;
-        let had = self.shared.acknowledged(self.id, term);
+        let acknowledged = self.shared.acknowledged(self.id, term);
         let last = entries.last().map_or(prev_log_id, |entry| Some(entry.log_id));
         let head = AppendHead {
             head: self.shared.head(self.id),
             stream,
-            place,
+            place: sequence,
             vote: (&vote).into(),
             previous: wire::wire_id(prev_log_id),
             committed: wire::wire_id(leader_commit),
         };
         let request = wire::write_append(&head, &entries);
         drop(entries);
-        let failed = |source| PeerError::Rpc { id: self.id, name: self.server().name, source }.rpc();
-        let request = request.map_err(failed)?;
+        let rpc_error = |source| PeerError::Rpc { id: self.id, name: self.server().name, source }.to_openraft_error();
+        let request = request.map_err(rpc_error)?;
         let limit = APPEND_TIMEOUT + APPEND_TIMEOUT_PER_MIB * (request.len() >> 20) as u32;
-        let answer = self.request(Method::RaftAppend, request, limit).await;
-        match answer.map_err(|error| error.rpc())? {
+        let response = self.request(Method::RaftAppend, request, limit).await;
+        match response.map_err(|error| error.to_openraft_error())? {
             AppendResponse::Done => {
                 self.shared.acknowledge(self.id, term, last);
                 Ok(Ok(last))
@@ -196,9 +196,9 @@ impl Peer {
             AppendResponse::Conflict => {
                 let Some(previous) = prev_log_id else {
                     // Nothing comes before the first entry, so nothing can conflict with it.
-                    return Err(failed(RpcError::Refused("it reported a conflict before the first entry".into())));
+                    return Err(rpc_error(RpcError::Refused("it reported a conflict before the first entry".into())));
                 };
-                if Some(previous) <= had {
+                if Some(previous) <= acknowledged {
                     let error = PeerError::Reverted { id: self.id, name: self.server().name };
                     tracing::error!(%error, "excluding a server from Raft");
                     let text = "this server's log has lost entries that it had acknowledged: its disk was lost, or its \
@@ -206,13 +206,13 @@ impl Peer {
                          remove-peer), stop its agent, move DATA_DIR/server/raft away, and start it with the address \
                          of another server in server_join: it joins as a new server";
                     self.notify_excluded(Refusal { why: RejectReason::Lost, text: text.to_owned() }).await;
-                    return Err(error.rpc());
+                    return Err(error.to_openraft_error());
                 }
-                if place > 0 || Some(previous) <= self.shared.acknowledged(self.id, term) {
+                if sequence > 0 || Some(previous) <= self.shared.acknowledged(self.id, term) {
                     // This append overtook its predecessors. Reporting a conflict would resend large entries that are
                     // still in flight. A real conflict shows up in the first append of the next stream.
-                    let late = PeerError::TimedOut { id: self.id, name: self.server().name };
-                    return Err(late.rpc());
+                    let timed_out = PeerError::TimedOut { id: self.id, name: self.server().name };
+                    return Err(timed_out.to_openraft_error());
                 }
                 Ok(Err(StreamAppendError::Conflict(previous)))
             }
@@ -226,17 +226,18 @@ impl Peer {
         request: VoteRequest<Types>,
         limit: Duration,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let ask = WireVoteRequest {
+        let wire_request = WireVoteRequest {
             head: self.shared.head(self.id),
             vote: (&request.vote).into(),
             last: wire::wire_id(request.last_log_id),
             transfer: request.leadership_transfer,
         };
-        let failed = |source| PeerError::Rpc { id: self.id, name: self.server().name, source }.rpc();
-        let request = encode(&ask).map_err(|error| failed(error.into()))?;
-        let answer: WireVoteResponse = self.request(method, request, limit).await.map_err(|error| error.rpc())?;
-        let vote: Vote = answer.vote.into();
-        Ok(VoteResponse::new(vote, wire::plain_id(answer.last), answer.granted))
+        let rpc_error = |source| PeerError::Rpc { id: self.id, name: self.server().name, source }.to_openraft_error();
+        let request = encode(&wire_request).map_err(|error| rpc_error(error.into()))?;
+        let response: WireVoteResponse =
+            self.request(method, request, limit).await.map_err(|error| error.to_openraft_error())?;
+        let vote: Vote = response.vote.into();
+        Ok(VoteResponse::new(vote, wire::from_wire_id(response.last), response.granted))
     }
 
     /// Sends a control message and returns the response.
@@ -245,8 +246,8 @@ impl Peer {
         message: &ControlMessage,
         limit: Duration,
     ) -> Result<ControlResponse, PeerError> {
-        let failed = |source| PeerError::Rpc { id: self.id, name: self.server().name, source };
-        let request = encode(message).map_err(|error| failed(error.into()))?;
+        let rpc_error = |source| PeerError::Rpc { id: self.id, name: self.server().name, source };
+        let request = encode(message).map_err(|error| rpc_error(error.into()))?;
         self.request(Method::RaftTransfer, request, limit).await
     }
 
@@ -289,7 +290,7 @@ impl RaftNetworkV2<Types> for Peer {
         let peer = &*self;
         let responses = input
             .enumerate()
-            .map(move |(place, request)| peer.append((stream, place as u64), request))
+            .map(move |(sequence, request)| peer.append((stream, sequence as u64), request))
             .buffered(WINDOW);
         let responses: BoxStream<'s, _> = Box::pin(responses);
         Box::pin(std::future::ready(Ok(responses)))
@@ -334,12 +335,13 @@ impl RaftNetworkV2<Types> for Peer {
             to: *request.to_node_id(),
             last: wire::wire_id(request.last_log_id().copied()),
         };
-        let answer = self.send_control(&message, option.hard_ttl()).await.map_err(|error| error.rpc())?;
-        Ok(match answer.reason {
+        let response =
+            self.send_control(&message, option.hard_ttl()).await.map_err(|error| error.to_openraft_error())?;
+        Ok(match response.reason {
             None => Ok(()),
             Some(reason) => {
-                tracing::warn!(%reason, server = %answer.name, "the leadership transfer failed");
-                let actual: Option<LogId> = wire::plain_id(answer.last);
+                tracing::warn!(%reason, server = %response.name, "the leadership transfer failed");
+                let actual: Option<LogId> = wire::from_wire_id(response.last);
                 Err(TransferLeaderError::LogNotFlushed { expected: request.last_log_id().copied(), actual })
             }
         })
@@ -351,7 +353,7 @@ impl RaftNetworkV2<Types> for Peer {
 }
 
 /// The approximate size of an entry on the wire, in bytes.
-pub(crate) fn weight(payload: &EntryPayload<crate::types::Proposal, ServerId, Server>) -> u64 {
+pub(crate) fn wire_size(payload: &EntryPayload<crate::types::Proposal, ServerId, Server>) -> u64 {
     match payload {
         EntryPayload::Normal(proposal) => proposal.stored.len() as u64 + 32,
         _ => 512,

@@ -57,7 +57,7 @@ pub(crate) struct RaftNode {
     pub(crate) fsm: Fsm,
     pub(crate) requests: mpsc::Receiver<NodeRequest>,
     /// The log's appended bytes when the last snapshot started.
-    marked: u64,
+    appended_at_snapshot: u64,
     compacting: Arc<AtomicBool>,
     /// The durable end of the log.
     synced: Synced,
@@ -94,7 +94,7 @@ impl RaftNode {
             shared,
             fsm,
             requests,
-            marked: 0,
+            appended_at_snapshot: 0,
             compacting: Arc::default(),
             synced: Synced::default(),
             member: false,
@@ -124,7 +124,7 @@ impl RaftNode {
             Backoff::new(MIN_RESTART_BACKOFF, MAX_RESTART_BACKOFF).with_jitter(&self.config.runtime.seeds, 0.25);
         loop {
             let request = match &running {
-                Some(up) => self.supervise(up).await,
+                Some(active) => self.supervise(active).await,
                 None => match tokio::time::timeout(backoff.next_delay(), self.requests.recv()).await {
                     Ok(request) => Event::NodeRequest(request),
                     Err(_) => Event::Retry,
@@ -132,18 +132,18 @@ impl RaftNode {
             };
             match request {
                 Event::NodeRequest(None) => {
-                    if let Some(up) = running.take() {
-                        self.stop(up).await;
+                    if let Some(active) = running.take() {
+                        self.stop(active).await;
                     }
                     return;
                 }
                 Event::NodeRequest(Some(NodeRequest::Stop { done })) => {
-                    if let Some(up) = &running {
-                        self.hand_over_leadership(&up.core).await;
+                    if let Some(active) = &running {
+                        self.hand_over_leadership(&active.core).await;
                     }
                     self.shared.unavailable_reason.store(Arc::new(ProposeError::Stopped));
-                    if let Some(up) = running.take() {
-                        self.stop(up).await;
+                    if let Some(active) = running.take() {
+                        self.stop(active).await;
                     }
                     self.shared.published.watchers.wake_all();
                     drop(self);
@@ -151,19 +151,19 @@ impl RaftNode {
                     return;
                 }
                 Event::NodeRequest(Some(NodeRequest::Snapshot { done })) => {
-                    let started = running.as_ref().map_or(0, |up| up.core.log.appended());
+                    let started = running.as_ref().map_or(0, |active| active.core.log.appended());
                     let created = self.snapshot().await;
-                    if let (Ok(_), Some(up)) = (&created, &running) {
-                        self.marked = started;
-                        self.compacted(&up.core).await;
+                    if let (Ok(_), Some(active)) = (&created, &running) {
+                        self.appended_at_snapshot = started;
+                        self.after_snapshot(&active.core).await;
                     }
                     let _gone = done.send(created);
                 }
                 Event::NodeRequest(Some(NodeRequest::Restore { state, done })) => {
                     let _gone = match running.take() {
-                        Some(up) => {
-                            let (result, up) = self.restore(up, *state).await;
-                            running = up;
+                        Some(active) => {
+                            let (result, active) = self.restore(active, *state).await;
+                            running = active;
                             done.send(result)
                         }
                         None => done.send(Err(SnapshotError::Refused(ProposeError::clone(
@@ -173,9 +173,9 @@ impl RaftNode {
                 }
                 Event::Failed(reason) => {
                     tracing::error!(%reason, "the log cannot be written: reopening it");
-                    if let Some(up) = running.take() {
+                    if let Some(active) = running.take() {
                         self.fail(reason);
-                        self.stop(up).await;
+                        self.stop(active).await;
                     }
                     backoff.reset();
                 }
@@ -184,10 +184,10 @@ impl RaftNode {
                         continue;
                     }
                     match self.start(false).await {
-                        Ok((up, _)) => {
+                        Ok((active, _)) => {
                             tracing::info!("the log can be written again");
                             self.shared.restarts.fetch_add(1, Ordering::Relaxed);
-                            running = Some(up);
+                            running = Some(active);
                             backoff.reset();
                         }
                         Err(error) => {
@@ -207,19 +207,20 @@ impl RaftNode {
     }
 
     /// Waits for a request or a failure, handling leadership changes and snapshots meanwhile.
-    async fn supervise(&mut self, up: &Running) -> Event {
-        let mut failed = up.core.log.failed();
-        let mut metrics = up.core.raft.server_metrics();
+    async fn supervise(&mut self, active: &Running) -> Event {
+        let mut failed = active.core.log.failed();
+        let mut metrics = active.core.raft.server_metrics();
         let mut applied = self.shared.published.index.subscribe();
         let mut refused = self.shared.refused.subscribe();
-        let mut check = Instant::now() + self.interval();
-        let (mut rest, mut appended, mut tried) = (Instant::now() + IDLE_INTERVAL, up.core.log.appended(), 0);
+        let mut snapshot_check = Instant::now() + self.interval();
+        let (mut idle_check, mut appended, mut attempted_at) =
+            (Instant::now() + IDLE_INTERVAL, active.core.log.appended(), 0);
         loop {
             // Leadership is published only once all entries of earlier terms are applied.
-            let (waits, several) = self.lead(&up.core);
+            let (awaits_apply, leads_other_voters) = self.publish_leadership(&active.core);
             tokio::select! {
                 request = self.requests.recv() => return Event::NodeRequest(request),
-                reason = broken(&mut failed) => return Event::Failed(reason),
+                reason = wait_for_log_failure(&mut failed) => return Event::Failed(reason),
                 changed = metrics.changed() => if changed.is_err() {
                     let reason = match self.shared.published.halted.get() {
                         Some(reason) => Arc::clone(reason),
@@ -227,34 +228,34 @@ impl RaftNode {
                     };
                     return Event::Failed(reason);
                 },
-                _ = applied.changed(), if waits => {}
+                _ = applied.changed(), if awaits_apply => {}
                 _ = refused.changed() => {}
-                () = tokio::time::sleep(POLL_INTERVAL), if several => {}
-                () = tokio::time::sleep_until(check) => {
-                    check = Instant::now() + self.interval();
+                () = tokio::time::sleep(POLL_INTERVAL), if leads_other_voters => {}
+                () = tokio::time::sleep_until(snapshot_check) => {
+                    snapshot_check = Instant::now() + self.interval();
                     if self.is_due(0) {
-                        self.compact(&up.core);
+                        self.compact(&active.core);
                     }
                 }
-                () = tokio::time::sleep_until(rest) => {
-                    let before = std::mem::replace(&mut appended, up.core.log.appended());
-                    rest = Instant::now() + IDLE_INTERVAL;
+                () = tokio::time::sleep_until(idle_check) => {
+                    let before = std::mem::replace(&mut appended, active.core.log.appended());
+                    idle_check = Instant::now() + IDLE_INTERVAL;
                     // A few large entries take as long to replay as many small ones.
-                    let is_much = appended.saturating_sub(self.marked) >= self.config.limits.snapshot_bytes;
+                    let exceeds_byte_limit = appended.saturating_sub(self.appended_at_snapshot) >= self.config.limits.snapshot_bytes;
                     // A failed snapshot is retried at the regular interval.
-                    if appended - before < IDLE_BYTES && (is_much || self.is_due(tried)) {
-                        tried = self.shared.published.count();
-                        self.compact(&up.core);
+                    if appended - before < IDLE_BYTES && (exceeds_byte_limit || self.is_due(attempted_at)) {
+                        attempted_at = self.shared.published.count();
+                        self.compact(&active.core);
                     }
-                    if several {
-                        self.transfer_if_disk_full(&up.core).await;
+                    if leads_other_voters {
+                        self.transfer_if_disk_full(&active.core).await;
                     }
                 }
-                () = self.shared.grown.notified() => {
+                () = self.shared.growth_notify.notified() => {
                     let size = self.shared.snapshots.newest().map_or(0, |file| file.size);
                     let limit = self.config.limits.snapshot_bytes.max(size.saturating_mul(8));
-                    if up.core.log.appended().saturating_sub(self.marked) >= limit {
-                        self.compact(&up.core);
+                    if active.core.log.appended().saturating_sub(self.appended_at_snapshot) >= limit {
+                        self.compact(&active.core);
                     }
                 }
             }
@@ -274,7 +275,7 @@ impl RaftNode {
 }
 
 /// Resolves with the reason once the log has failed, even if it failed earlier.
-async fn broken(failed: &mut watch::Receiver<Option<Arc<str>>>) -> Arc<str> {
+async fn wait_for_log_failure(failed: &mut watch::Receiver<Option<Arc<str>>>) -> Arc<str> {
     let reason = failed.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
     reason.unwrap_or_else(|| "the log writer has exited".into())
 }

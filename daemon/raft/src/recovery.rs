@@ -103,13 +103,13 @@ struct RecoveredFile {
     servers: StoredServers,
 }
 
-fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
     move |source| OpenError::Io { what, path: path.to_owned(), source }
 }
 
 fn content(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, OpenError> {
-    let file = disk.open(path, Open::Read).map_err(failed("open", path))?;
-    read_all(&*file).map_err(failed("read", path))
+    let file = disk.open(path, Open::Read).map_err(io_error("open", path))?;
+    read_all(&*file).map_err(io_error("read", path))
 }
 
 /// Loads the override from `peers.json` or from an earlier recovery, if there is one. `last` is the last entry of the
@@ -120,16 +120,16 @@ pub(crate) fn recover(
     last: Option<LogId>,
     known: &Membership,
 ) -> Result<Option<(Override, Origin)>, OpenError> {
-    let names = disk.list(directory.path()).map_err(failed("read data directory", directory.path()))?;
-    let is_there = |name: &str| names.iter().any(|found| found == name);
-    let kept = directory.path().join(RECOVERED_FILE);
-    if !is_there(FILE) {
-        if !is_there(RECOVERED_FILE) {
+    let names = disk.list(directory.path()).map_err(io_error("read data directory", directory.path()))?;
+    let exists = |name: &str| names.iter().any(|found| found == name);
+    let recovered_path = directory.path().join(RECOVERED_FILE);
+    if !exists(FILE) {
+        if !exists(RECOVERED_FILE) {
             return Ok(None);
         }
-        let unusable = |reason| OpenError::Peers { path: kept.clone(), reason };
+        let unusable = |reason| OpenError::Peers { path: recovered_path.clone(), reason };
         let read: RecoveredFile =
-            serde_json::from_slice(&content(disk, &kept)?).map_err(|error| unusable(error.to_string()))?;
+            serde_json::from_slice(&content(disk, &recovered_path)?).map_err(|error| unusable(error.to_string()))?;
         let servers = read.servers.membership().map_err(unusable)?;
         let through = log_id(read.term.unwrap_or(u64::MAX), read.through);
         return Ok(Some((Override { through, servers }, Origin::Old)));
@@ -150,7 +150,8 @@ pub(crate) fn recover(
     let servers = Membership::new(vec![voters], nodes).map_err(|error| unusable(error.to_string()))?;
     let (index, term) = (through.index, Some(through.leader_id.term));
     let bytes = serde_json::to_vec(&RecoveredFile { through: index, term, servers: StoredServers::from(&servers) });
-    write_atomic(disk, &kept, &bytes.map_err(|error| unusable(error.to_string()))?).map_err(failed("write", &kept))?;
+    write_atomic(disk, &recovered_path, &bytes.map_err(|error| unusable(error.to_string()))?)
+        .map_err(io_error("write", &recovered_path))?;
     Ok(Some((Override { through, servers }, Origin::New)))
 }
 
@@ -162,10 +163,10 @@ pub(crate) enum Origin {
 }
 
 /// Completes a recovery by renaming `peers.json`.
-pub(crate) fn done(disk: &dyn Disk, directory: &DataDir) -> Result<(), OpenError> {
+pub(crate) fn finish(disk: &dyn Disk, directory: &DataDir) -> Result<(), OpenError> {
     let path = directory.path().join(FILE);
-    disk.rename(&path, &directory.path().join(APPLIED)).map_err(failed("rename", &path))?;
-    disk.sync_directory(directory.path()).map_err(failed("write", directory.path()))
+    disk.rename(&path, &directory.path().join(APPLIED)).map_err(io_error("rename", &path))?;
+    disk.sync_directory(directory.path()).map_err(io_error("write", directory.path()))
 }
 
 #[cfg(test)]

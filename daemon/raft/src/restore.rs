@@ -66,7 +66,7 @@ pub(crate) enum ChunkOutcome {
     /// More chunks are needed.
     More,
     /// The restore is complete.
-    All { restore: u64, state: Box<State> },
+    Complete { restore: u64, state: Box<State> },
 }
 
 /// An error applying an entry.
@@ -102,7 +102,7 @@ impl Spool {
     }
 
     /// Whether a restore is in progress.
-    pub(crate) const fn has_begun(&self) -> bool {
+    pub(crate) const fn is_in_progress(&self) -> bool {
         self.in_flight.is_some()
     }
 
@@ -113,11 +113,11 @@ impl Spool {
         chunk: RestoreChunk,
         prepared: impl FnOnce(u64) -> Option<State>,
     ) -> Result<ChunkOutcome, ApplyFault> {
-        let taken = self.add(chunk, prepared)?;
-        if !matches!(taken, ChunkOutcome::More) {
+        let outcome = self.add(chunk, prepared)?;
+        if !matches!(outcome, ChunkOutcome::More) {
             self.clear();
         }
-        Ok(taken)
+        Ok(outcome)
     }
 
     fn add(
@@ -125,52 +125,54 @@ impl Spool {
         chunk: RestoreChunk,
         prepared: impl FnOnce(u64) -> Option<State>,
     ) -> Result<ChunkOutcome, ApplyFault> {
-        let failed = |error: io::Error| {
+        let disk_fault = |error: io::Error| {
             let path = self.path.display();
             ApplyFault::Disk(format!(
                 "cannot write the snapshot being restored to {path}: {error}; free some space on that file system"
             ))
         };
         if chunk.offset == 0 && !chunk.data.0.is_empty() {
-            let file = self.disk.open(&self.path, Open::Create).map_err(failed)?;
+            let file = self.disk.open(&self.path, Open::Create).map_err(disk_fault)?;
             self.in_flight = Some((chunk.restore, 0, file));
         }
-        let Some((restore, have, file)) = &mut self.in_flight else { return Ok(ChunkOutcome::Ended) };
-        if *restore != chunk.restore || *have != chunk.offset {
+        let Some((restore, next_offset, file)) = &mut self.in_flight else { return Ok(ChunkOutcome::Ended) };
+        if *restore != chunk.restore || *next_offset != chunk.offset {
             return Ok(ChunkOutcome::Ended);
         }
-        file.write_at(&chunk.data.0, chunk.offset).map_err(failed)?;
+        file.write_at(&chunk.data.0, chunk.offset).map_err(disk_fault)?;
         let end = chunk.offset + chunk.data.0.len() as u64;
         match chunk.whole {
             None => {
-                *have = end;
+                *next_offset = end;
                 Ok(ChunkOutcome::More)
             }
-            // Do not advance `have` here, so that this chunk can be applied again after a disk failure.
-            Some(whole) if whole == end => {
+            // Do not advance `next_offset` here, so that this chunk can be applied again after a disk failure.
+            Some(total_size) if total_size == end => {
                 let state = match prepared(chunk.restore) {
                     Some(state) => state,
                     None => {
                         let read = archive::read(&mut FileReader::new(Arc::clone(file)), u64::MAX, self.commands);
-                        let kind = |error| match error {
-                            SnapshotError::Io { source, .. } => failed(source),
+                        let to_fault = |error| match error {
+                            SnapshotError::Io { source, .. } => disk_fault(source),
                             error => ApplyFault::Unreadable(nomadd_text::error_chain(&error)),
                         };
-                        read.map_err(kind)?.1
+                        read.map_err(to_fault)?.1
                     }
                 };
-                Ok(ChunkOutcome::All { restore: chunk.restore, state: Box::new(state) })
+                Ok(ChunkOutcome::Complete { restore: chunk.restore, state: Box::new(state) })
             }
-            Some(whole) => Err(ApplyFault::Unreadable(format!("a restore ends after {end} of {whole} bytes"))),
+            Some(total_size) => {
+                Err(ApplyFault::Unreadable(format!("a restore ends after {end} of {total_size} bytes")))
+            }
         }
     }
 }
 
 /// Splits a snapshot file into chunks. Encoding its state again would take a third longer.
 pub(crate) fn split_into_chunks(restore: u64, snapshot: &[u8]) -> impl Iterator<Item = RestoreChunk> {
-    snapshot.chunks(CHUNK_SIZE).enumerate().map(move |(place, data)| {
-        let offset = place * CHUNK_SIZE;
-        let whole = (offset + data.len() == snapshot.len()).then_some(snapshot.len() as u64);
-        RestoreChunk { restore, offset: offset as u64, data: nomadd_model::Bytes(data.to_vec()), whole }
+    snapshot.chunks(CHUNK_SIZE).enumerate().map(move |(index, data)| {
+        let offset = index * CHUNK_SIZE;
+        let total_size = (offset + data.len() == snapshot.len()).then_some(snapshot.len() as u64);
+        RestoreChunk { restore, offset: offset as u64, data: nomadd_model::Bytes(data.to_vec()), whole: total_size }
     })
 }

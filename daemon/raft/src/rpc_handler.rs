@@ -89,35 +89,35 @@ impl Raft {
                 };
                 let request = AppendEntriesRequest {
                     vote: head.vote.into(),
-                    prev_log_id: wire::plain_id(head.previous),
+                    prev_log_id: wire::from_wire_id(head.previous),
                     entries,
-                    leader_commit: wire::plain_id(head.committed),
+                    leader_commit: wire::from_wire_id(head.committed),
                 };
                 let arrived = Instant::now();
                 let turn = shared.order.turn(head.head.instance, head.stream, head.place).await;
-                let mut answer = std::pin::pin!(core.raft.append_entries(request));
+                let mut response = std::pin::pin!(core.raft.append_entries(request));
                 // The first poll submits the append, so the next one may follow before this one is durable.
-                let at_once = std::future::poll_fn(|context| {
-                    Poll::Ready(match answer.as_mut().poll(context) {
-                        Poll::Ready(answer) => Some(answer),
+                let immediate = std::future::poll_fn(|context| {
+                    Poll::Ready(match response.as_mut().poll(context) {
+                        Poll::Ready(response) => Some(response),
                         Poll::Pending => None,
                     })
                 });
-                let at_once = at_once.await;
+                let immediate = immediate.await;
                 drop(turn);
-                let answer = match at_once {
-                    Some(answer) => answer,
-                    None => answer.await,
+                let response = match immediate {
+                    Some(response) => response,
+                    None => response.await,
                 };
                 if let Ok(
                     AppendEntriesResponse::Success
                     | AppendEntriesResponse::PartialSuccess(_)
                     | AppendEntriesResponse::Conflict,
-                ) = answer
+                ) = response
                 {
                     shared.note_contact(arrived);
                 }
-                encode_reply(&match answer {
+                encode_reply(&match response {
                     Ok(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) => {
                         Reply::Yes(AppendResponse::Done)
                     }
@@ -211,11 +211,11 @@ fn id_conflict(shared: &NodeShared, core: &Core, head: &Head) -> Option<Refusal>
     let is_other = |last: &&Sender| {
         last.instance != head.instance && last.address != head.address && last.address == known.address
     };
-    let spoke = claimants.last.as_ref().filter(is_other).map(|last| last.at.elapsed());
+    let since_request = claimants.last.as_ref().filter(is_other).map(|last| last.at.elapsed());
     // A leader also hears from followers through their responses, at the membership's address or the one discovered
     // since.
-    let is_found = || shared.server(head.from).is_some_and(|found| found.address == head.address);
-    let answered = if known.address == head.address || is_found() {
+    let is_discovered = || shared.server(head.from).is_some_and(|found| found.address == head.address);
+    let since_response = if known.address == head.address || is_discovered() {
         None
     } else {
         let metrics = core.raft.metrics();
@@ -223,26 +223,29 @@ fn id_conflict(shared: &NodeShared, core: &Core, head: &Head) -> Option<Refusal>
         let contact = metrics.heartbeat.as_ref().and_then(|all| all.get(&head.from).copied().flatten());
         contact.map(|at| at.into_inner().elapsed())
     };
-    let Some(silent) = spoke.into_iter().chain(answered).min().filter(|silent| *silent < LIVENESS_WINDOW) else {
+    let Some(since_contact) =
+        since_request.into_iter().chain(since_response).min().filter(|since_contact| *since_contact < LIVENESS_WINDOW)
+    else {
         claimants.last = Some(Sender { instance: head.instance, address: head.address.clone(), at: Instant::now() });
         return None;
     };
-    let first = match claimants.rival {
-        Some((instance, first)) if instance == head.instance => first,
+    let rival_first_seen = match claimants.rival {
+        Some((instance, rival_first_seen)) if instance == head.instance => rival_first_seen,
         _ => claimants.rival.insert((head.instance, Instant::now())).1,
     };
-    let (id, here, there) = (head.from, &head.address, &known.address);
-    let (why, text) = if silent < first.elapsed() {
+    let (id, sender_address, known_address) = (head.from, &head.address, &known.address);
+    let (why, text) = if since_contact < rival_first_seen.elapsed() {
         let text = format!(
-            "this server at {here} has the same id {id} as a server at {there}: its data directory was copied; stop \
-             one of the two, clear the raft directory of the copy, and let it join as a new server"
+            "this server at {sender_address} has the same id {id} as a server at {known_address}: its data directory \
+             was copied; stop one of the two, clear the raft directory of the copy, and let it join as a new server"
         );
         (RejectReason::Cloned, text)
     } else {
         (
             RejectReason::Unavailable,
             format!(
-                "server {id} was at {there} a moment ago: it is accepted at {here} once the old address stops responding"
+                "server {id} was at {known_address} a moment ago: it is accepted at {sender_address} once the old \
+                 address stops responding"
             ),
         )
     };
@@ -250,7 +253,7 @@ fn id_conflict(shared: &NodeShared, core: &Core, head: &Head) -> Option<Refusal>
 }
 
 /// Returns an explanation if the sender was removed by a membership newer than the one it knows.
-fn removed(shared: &NodeShared, core: &Core, head: &Head) -> Option<String> {
+fn removal_reason(shared: &NodeShared, core: &Core, head: &Head) -> Option<String> {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow_watched();
     let committed = &metrics.committed_membership_config;
@@ -272,10 +275,10 @@ async fn vote(shared: &NodeShared, method: Method, wire_request: WireVoteRequest
         Ok(core) => core,
         Err(refusal) => return refusal,
     };
-    if let Some(text) = removed(shared, &core, &wire_request.head) {
+    if let Some(text) = removal_reason(shared, &core, &wire_request.head) {
         return reject(RejectReason::Removed, text);
     }
-    let last = wire::plain_id(wire_request.last);
+    let last = wire::from_wire_id(wire_request.last);
     // In a cluster's first election every log but the candidate's is empty. Later, an empty log was lost or belongs to
     // a new server, and neither may decide what was committed.
     if core.log.is_empty() && last.is_some_and(|last| last.index > 1) {
@@ -286,13 +289,13 @@ async fn vote(shared: &NodeShared, method: Method, wire_request: WireVoteRequest
     }
     let request =
         VoteRequest { vote: wire_request.vote.into(), last_log_id: last, leadership_transfer: wire_request.transfer };
-    let answer =
+    let response =
         if method == Method::RaftVote { core.raft.vote(request).await } else { core.raft.pre_vote(request).await };
-    match answer {
-        Ok(answer) => Reply::Yes(WireVoteResponse {
-            vote: (&answer.vote).into(),
-            granted: answer.vote_granted,
-            last: wire::wire_id(answer.last_log_id),
+    match response {
+        Ok(response) => Reply::Yes(WireVoteResponse {
+            vote: (&response.vote).into(),
+            granted: response.vote_granted,
+            last: wire::wire_id(response.last_log_id),
         }),
         Err(error) => stopped(error),
     }
@@ -300,7 +303,7 @@ async fn vote(shared: &NodeShared, method: Method, wire_request: WireVoteRequest
 
 async fn handle_control(shared: &NodeShared, message: ControlMessage) -> Reply<ControlResponse> {
     let core = shared.core.load_full();
-    let mut answer = ControlResponse {
+    let mut response = ControlResponse {
         id: shared.id,
         name: shared.me.name.clone(),
         instance: shared.instance,
@@ -314,7 +317,7 @@ async fn handle_control(shared: &NodeShared, message: ControlMessage) -> Reply<C
             if core.is_some_and(|core| has_old_copy(&core, &head)) {
                 let old =
                     || format!("{} has an old copy of its data directory, from before other servers joined", head.name);
-                answer.refused.get_or_insert_with(old);
+                response.refused.get_or_insert_with(old);
             }
         }
         ControlMessage::Exclude { head, refusal } => {
@@ -331,16 +334,16 @@ async fn handle_control(shared: &NodeShared, message: ControlMessage) -> Reply<C
                 Err(refusal) => return refusal,
             };
             let vote: Vote = vote.into();
-            let request: TransferLeaderRequest<Types> = TransferLeaderRequest::new(vote, to, wire::plain_id(last));
+            let request: TransferLeaderRequest<Types> = TransferLeaderRequest::new(vote, to, wire::from_wire_id(last));
             let handled: Result<_, Fatal<Types>> = core.raft.handle_transfer_leader(request).await;
             match handled {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => answer.reason = Some(error.to_string()),
+                Ok(Err(error)) => response.reason = Some(error.to_string()),
                 Err(error) => return stopped(error),
             }
         }
     }
-    Reply::Yes(answer)
+    Reply::Yes(response)
 }
 
 /// Whether openraft currently considers this server the leader.

@@ -58,7 +58,7 @@ pub(crate) struct NodeShared {
     /// The last contact with the leader. For a former leader, its last contact with a quorum.
     contact: Mutex<Option<Instant>>,
     /// Wakes the compaction.
-    pub(crate) grown: Arc<Notify>,
+    pub(crate) growth_notify: Arc<Notify>,
     /// How often Raft was restarted after a failure.
     pub(crate) restarts: AtomicU64,
     /// Why this server is excluded, if it is.
@@ -109,7 +109,7 @@ impl NodeShared {
             leadership: watch::Sender::default(),
             handing_over: Mutex::default(),
             contact: Mutex::default(),
-            grown: Arc::default(),
+            growth_notify: Arc::default(),
             restarts: AtomicU64::new(0),
             refused: watch::Sender::default(),
             servers: ArcSwap::default(),
@@ -146,33 +146,33 @@ impl NodeShared {
 
     /// Excludes this server from Raft. The first reason is kept, except that any other reason replaces a removal.
     pub(crate) fn exclude(&self, why: RejectReason, text: &str) {
-        let news = self.refused.send_if_modified(|refused| {
-            let weaker = refused
+        let changed = self.refused.send_if_modified(|refused| {
+            let should_replace = refused
                 .as_ref()
                 .is_none_or(|(before, _)| *before == RejectReason::Removed && why != RejectReason::Removed);
-            if weaker {
+            if should_replace {
                 *refused = Some((why, text.into()));
             }
-            weaker
+            should_replace
         });
-        if news && why == RejectReason::Removed {
+        if changed && why == RejectReason::Removed {
             // Not an error: a server that leaves gracefully is removed too.
             tracing::info!(reason = text, "this server is excluded from Raft");
-        } else if news {
+        } else if changed {
             tracing::error!(reason = text, "this server is excluded from Raft");
         }
         self.update_election_flag();
     }
     /// Clears a removal, because this server is a member again.
     pub(crate) fn clear_removal(&self) {
-        let news = self.refused.send_if_modified(|refused| {
+        let changed = self.refused.send_if_modified(|refused| {
             let removed = refused.as_ref().is_some_and(|(why, _)| *why == RejectReason::Removed);
             if removed {
                 *refused = None;
             }
             removed
         });
-        if news {
+        if changed {
             tracing::info!("this server is now a member of the Raft cluster");
             self.update_election_flag();
         }
@@ -214,8 +214,8 @@ impl NodeShared {
     pub(crate) fn leads(&self) -> bool {
         let leadership = self.leadership.borrow();
         let handing_over = *self.handing_over.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_past = |(term, since): (u64, Instant)| term != leadership.term || since.elapsed() >= TRANSFER_EXPIRY;
-        leadership.leading && handing_over.is_none_or(is_past)
+        let is_over = |(term, since): (u64, Instant)| term != leadership.term || since.elapsed() >= TRANSFER_EXPIRY;
+        leadership.leading && handing_over.is_none_or(is_over)
     }
 
     /// Awaits work that needs a quorum. Without one it would never finish, so this returns `None` once this server is
@@ -234,7 +234,7 @@ impl NodeShared {
     /// The newest entry that a server acknowledged in a term of this leader.
     pub(crate) fn acknowledged(&self, server: ServerId, term: u64) -> Option<LogId> {
         let all = self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner);
-        all.get(&server).filter(|(of, _)| *of == term).and_then(|(_, last)| *last)
+        all.get(&server).filter(|(entry_term, _)| *entry_term == term).and_then(|(_, last)| *last)
     }
     pub(crate) fn acknowledge(&self, server: ServerId, term: u64, last: Option<LogId>) {
         let mut all = self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner);

@@ -65,7 +65,7 @@ fn meta(header: &SnapshotHeader) -> Result<SnapshotMeta, SnapshotError> {
     })
 }
 
-fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
     move |source| OpenError::Io { what, path: path.to_owned(), source }
 }
 
@@ -76,12 +76,12 @@ impl Snapshots {
         directory: &Path,
         commands: CommandSet,
     ) -> Result<(Self, Option<Applied>), OpenError> {
-        disk.create_directory(directory).map_err(failed("create", directory))?;
+        disk.create_directory(directory).map_err(io_error("create", directory))?;
         let mut names = Vec::new();
-        for name in disk.list(directory).map_err(failed("read", directory))? {
+        for name in disk.list(directory).map_err(io_error("read", directory))? {
             let path = directory.join(&name);
             if name.ends_with(".tmp") {
-                disk.remove(&path).map_err(failed("remove", &path))?;
+                disk.remove(&path).map_err(io_error("remove", &path))?;
             } else if name.ends_with(".snapshot") {
                 names.push(name);
             }
@@ -90,7 +90,7 @@ impl Snapshots {
         let mut retained = Vec::new();
         let (mut intact, mut newest) = (None, None);
         let count = names.len();
-        for (place, name) in names.iter().enumerate() {
+        for (index, name) in names.iter().enumerate() {
             let path = directory.join(name);
             let unusable = |source| {
                 let next = match intact {
@@ -99,10 +99,10 @@ impl Snapshots {
                 };
                 OpenError::Snapshot { path: path.clone(), next, source }
             };
-            let file = disk.open(&path, Open::Read).map_err(failed("open", &path))?;
-            let size = file.length().map_err(failed("read", &path))?;
+            let file = disk.open(&path, Open::Read).map_err(io_error("open", &path))?;
+            let size = file.length().map_err(io_error("read", &path))?;
             let mut reader = FileReader::new(file);
-            if place + 1 == count {
+            if index + 1 == count {
                 let (header, state) = archive::read(&mut reader, u64::MAX, commands).map_err(unusable)?;
                 let meta = meta(&header).map_err(unusable)?;
                 newest = Some(Applied {
@@ -185,8 +185,8 @@ impl Snapshots {
                 return Err(error);
             }
         };
-        let placed = self.disk.rename(&temporary, &path).and_then(|()| self.disk.sync_directory(&self.directory));
-        if let Err(source) = placed {
+        let renamed = self.disk.rename(&temporary, &path).and_then(|()| self.disk.sync_directory(&self.directory));
+        if let Err(source) = renamed {
             // The caller gets an error, so the next start must not use this file: it may hold a restored state.
             if !self.retained().iter().any(|known| known.path == path) {
                 let _leftover = self.disk.remove(&path).and_then(|()| self.disk.sync_directory(&self.directory));
@@ -210,8 +210,8 @@ impl Snapshots {
 
     /// Reads the state of a snapshot.
     pub(crate) fn read(&self, file: &SnapshotFile) -> Result<State, SnapshotError> {
-        let failed = |source| SnapshotError::Io { what: "open the snapshot", source };
-        let mut reader = FileReader::new(self.disk.open(&file.path, Open::Read).map_err(failed)?);
+        let io_error = |source| SnapshotError::Io { what: "open the snapshot", source };
+        let mut reader = FileReader::new(self.disk.open(&file.path, Open::Read).map_err(io_error)?);
         archive::read(&mut reader, u64::MAX, self.commands).map(|(_, state)| state)
     }
 
@@ -223,9 +223,9 @@ impl Snapshots {
         }
         let term = file.meta.last_log_id.map_or(0, |id| id.leader_id.term);
         let path = self.directory.join(format!("{:020}-{term}.snapshot", file.index()));
-        let failed = |source| SnapshotError::Io { what: "put the leader's snapshot in its place", source };
-        self.disk.rename(&file.path, &path).map_err(failed)?;
-        self.disk.sync_directory(&self.directory).map_err(failed)?;
+        let io_error = |source| SnapshotError::Io { what: "put the leader's snapshot in its place", source };
+        self.disk.rename(&file.path, &path).map_err(io_error)?;
+        self.disk.sync_directory(&self.directory).map_err(io_error)?;
         let adopted = SnapshotFile { path, ..file.clone() };
         let mut retained = self.retained();
         retained.retain(|known| known.path != adopted.path);
@@ -238,8 +238,8 @@ impl Snapshots {
     /// Deletes all snapshots but the newest, because the log no longer connects to them.
     pub(crate) fn keep_only_newest(&self) {
         let mut retained = self.retained();
-        let spare = retained.len().saturating_sub(1);
-        for old in retained.drain(..spare) {
+        let excess = retained.len().saturating_sub(1);
+        for old in retained.drain(..excess) {
             if let Err(error) = self.disk.remove(&old.path) {
                 tracing::warn!(%error, path = %old.path.display(), "cannot remove an old snapshot");
             }
@@ -247,12 +247,12 @@ impl Snapshots {
     }
 
     fn write_temporary(&self, path: &Path, state: &State, header: &SnapshotHeader) -> Result<u64, SnapshotError> {
-        let failed = |source| SnapshotError::Io { what: "write the snapshot", source };
-        let file = self.disk.open(path, Open::Create).map_err(failed)?;
+        let io_error = |source| SnapshotError::Io { what: "write the snapshot", source };
+        let file = self.disk.open(path, Open::Create).map_err(io_error)?;
         let mut writer = io::BufWriter::with_capacity(1 << 20, FileWriter { file: Arc::clone(&file), at: 0 });
         let size = archive::write(state, header, &mut writer)?;
-        writer.flush().map_err(failed)?;
-        file.sync().map_err(failed)?;
+        writer.flush().map_err(io_error)?;
+        file.sync().map_err(io_error)?;
         Ok(size)
     }
 }

@@ -64,15 +64,15 @@ pub(crate) struct Space {
     /// The bytes that must be free for any write but upkeep.
     needed: u64,
     free: AtomicU64,
-    asked: AtomicI64,
+    checked_at: AtomicI64,
     /// Whether the last write for each purpose was refused.
-    refuses: [AtomicBool; 2],
+    is_rejecting: [AtomicBool; 2],
 }
 
 impl Space {
     pub(crate) const fn new(disk: Arc<dyn Disk>, path: PathBuf, needed: u64) -> Self {
-        let refuses = [AtomicBool::new(false), AtomicBool::new(false)];
-        Self { disk, path, needed, free: AtomicU64::new(0), asked: AtomicI64::new(0), refuses }
+        let is_rejecting = [AtomicBool::new(false), AtomicBool::new(false)];
+        Self { disk, path, needed, free: AtomicU64::new(0), checked_at: AtomicI64::new(0), is_rejecting }
     }
 
     /// Fails if there is too little free space for a write with this purpose.
@@ -82,12 +82,12 @@ impl Space {
             Purpose::Other => self.needed,
         };
         let free = self.free(now);
-        let is_news = self.begins_to_refuse(purpose, free < needed);
+        let is_first_rejection = self.record_rejection(purpose, free < needed);
         if free >= needed {
             return Ok(());
         }
         let error = ProposeError::DiskFull { path: self.path.clone(), free: Size(free), needed: Size(needed) };
-        if is_news {
+        if is_first_rejection {
             // Log it here, because nodes retry forever and see only that the server is not ready.
             tracing::error!(%error, "writes are refused");
         }
@@ -96,14 +96,14 @@ impl Space {
 
     /// Records whether a write is rejected. Returns true for the first rejection after an accepted write with that
     /// purpose.
-    fn begins_to_refuse(&self, purpose: Purpose, refuses: bool) -> bool {
-        !self.refuses[purpose as usize].swap(refuses, Ordering::Relaxed) && refuses
+    fn record_rejection(&self, purpose: Purpose, is_rejecting: bool) -> bool {
+        !self.is_rejecting[purpose as usize].swap(is_rejecting, Ordering::Relaxed) && is_rejecting
     }
 
     /// The free bytes. Cached for 50 ms, except while space is low.
     fn free(&self, now: Time) -> u64 {
         let mut free = self.free.load(Ordering::Relaxed);
-        let age = now.0.saturating_sub(self.asked.load(Ordering::Relaxed));
+        let age = now.0.saturating_sub(self.checked_at.load(Ordering::Relaxed));
         if free < self.needed || !(0..CACHE_NANOS).contains(&age) {
             match self.disk.free(&self.path) {
                 Ok(found) => free = found,
@@ -114,7 +114,7 @@ impl Space {
                 }
             }
             self.free.store(free, Ordering::Relaxed);
-            self.asked.store(now.0, Ordering::Relaxed);
+            self.checked_at.store(now.0, Ordering::Relaxed);
         }
         free
     }
@@ -141,19 +141,19 @@ mod tests {
         faults.free.store(1000, Ordering::SeqCst);
         assert_eq!(write(1), Ok(()));
         faults.free.store(999, Ordering::SeqCst);
-        assert_eq!(write(2), Ok(()), "the answer is still fresh");
+        assert_eq!(write(2), Ok(()), "the cached value is still used");
         let refused = write(CACHE_NANOS + 1).unwrap_err();
         assert!(refused.contains("999 bytes free, 1000 bytes needed"), "{refused}");
         faults.free.store(2000, Ordering::SeqCst);
-        assert_eq!(write(CACHE_NANOS + 2), Ok(()), "asked again at once while short");
+        assert_eq!(write(CACHE_NANOS + 2), Ok(()), "the cache is bypassed while space is low");
     }
 
     #[test]
     fn rejection_is_logged_once_until_a_write_succeeds() {
         let (space, _) = space(1000);
-        let is_news = |refuses| space.begins_to_refuse(Purpose::Other, refuses);
-        assert_eq!([false, true, true, false, true].map(is_news), [false, true, false, false, true]);
-        assert!(space.begins_to_refuse(Purpose::Upkeep, true), "what else is refused says nothing of upkeep");
+        let is_first_rejection = |is_rejecting| space.record_rejection(Purpose::Other, is_rejecting);
+        assert_eq!([false, true, true, false, true].map(is_first_rejection), [false, true, false, false, true]);
+        assert!(space.record_rejection(Purpose::Upkeep, true), "each purpose is tracked separately");
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub(crate) type Membership = openraft::Membership<ServerId, Server>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 
 /// A command that waits for the apply thread.
-type Fresh = Mutex<Option<(Time, Command)>>;
+type DecodedCommand = Mutex<Option<(Time, Command)>>;
 
 /// A command in the log. The proposer encodes it once and also keeps the decoded value for its own apply thread.
 /// Entries read from disk have only the encoding.
@@ -55,19 +55,19 @@ type Fresh = Mutex<Option<(Time, Command)>>;
 pub(crate) struct Proposal {
     /// `{now, command}` in the stored encoding.
     pub(crate) stored: Bytes,
-    fresh: Option<Arc<Fresh>>,
+    decoded: Option<Arc<DecodedCommand>>,
 }
 
 impl Proposal {
     pub(crate) fn new(stored: Bytes, now: Time, command: Command) -> Self {
-        Self { stored, fresh: Some(Arc::new(Mutex::new(Some((now, command))))) }
+        Self { stored, decoded: Some(Arc::new(Mutex::new(Some((now, command))))) }
     }
     pub(crate) const fn stored(stored: Bytes) -> Self {
-        Self { stored, fresh: None }
+        Self { stored, decoded: None }
     }
     /// Takes the decoded command. It is available only once, and only in the proposing process.
     pub(crate) fn take(&self) -> Option<(Time, Command)> {
-        self.fresh.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.decoded.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 const SHARDS: usize = 4096;
 
 #[derive(Debug)]
-struct Waiting {
+struct Waiter {
     key: WatchKey,
     wake: Arc<Notify>,
 }
@@ -22,7 +22,7 @@ struct Waiting {
 /// The watchers of this server's state.
 #[derive(Debug)]
 pub(crate) struct Watchers {
-    shards: Box<[Mutex<BTreeMap<u64, Waiting>>]>,
+    shards: Box<[Mutex<BTreeMap<u64, Waiter>>]>,
     next: AtomicU64,
     /// The number of watchers of single objects; the leader always watches some tables. The lock guarantees that a
     /// watcher added after a read of this count sees the state published before that read.
@@ -47,7 +47,7 @@ impl Default for Watchers {
 }
 
 impl Watchers {
-    fn shard(&self, index: usize) -> MutexGuard<'_, BTreeMap<u64, Waiting>> {
+    fn shard(&self, index: usize) -> MutexGuard<'_, BTreeMap<u64, Waiter>> {
         self.shards[index % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
     }
     fn count(&self) -> MutexGuard<'_, usize> {
@@ -59,13 +59,13 @@ impl Watchers {
         let is_counted = !keys.iter().all(is_table);
         *self.count() += usize::from(is_counted);
         let wake = Arc::new(Notify::new());
-        let mut places = Vec::new();
+        let mut registrations = Vec::new();
         for key in keys {
-            let (id, place) = (self.next.fetch_add(1, Ordering::Relaxed), shard(&key));
-            self.shard(place).insert(id, Waiting { key, wake: Arc::clone(&wake) });
-            places.push((place, id));
+            let (id, shard_index) = (self.next.fetch_add(1, Ordering::Relaxed), shard(&key));
+            self.shard(shard_index).insert(id, Waiter { key, wake: Arc::clone(&wake) });
+            registrations.push((shard_index, id));
         }
-        Watcher { watchers: Arc::clone(self), places, wake, is_counted }
+        Watcher { watchers: Arc::clone(self), registrations, wake, is_counted }
     }
 
     /// Wakes the watchers of the changed keys. Usually no single object is watched, and thousands of keys can be
@@ -77,8 +77,8 @@ impl Watchers {
         keys.sort_unstable();
         keys.dedup();
         for key in &keys {
-            for waiting in self.shard(shard(key)).values().filter(|waiting| waiting.key == *key) {
-                waiting.wake.notify_one();
+            for waiter in self.shard(shard(key)).values().filter(|waiter| waiter.key == *key) {
+                waiter.wake.notify_one();
             }
         }
     }
@@ -86,7 +86,7 @@ impl Watchers {
     /// Wakes all watchers, after the state was replaced or on shutdown.
     pub(crate) fn wake_all(&self) {
         for index in 0..SHARDS {
-            self.shard(index).values().for_each(|waiting| waiting.wake.notify_one());
+            self.shard(index).values().for_each(|waiter| waiter.wake.notify_one());
         }
     }
 }
@@ -96,7 +96,7 @@ impl Watchers {
 #[derive(Debug)]
 pub struct Watcher {
     watchers: Arc<Watchers>,
-    places: Vec<(usize, u64)>,
+    registrations: Vec<(usize, u64)>,
     is_counted: bool,
     wake: Arc<Notify>,
 }
@@ -111,8 +111,8 @@ impl Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        for (place, id) in &self.places {
-            self.watchers.shard(*place).remove(id);
+        for (shard_index, id) in &self.registrations {
+            self.watchers.shard(*shard_index).remove(id);
         }
         *self.watchers.count() -= usize::from(self.is_counted);
     }

@@ -73,7 +73,7 @@ impl From<WireId> for LogId {
 pub(crate) fn wire_id(id: Option<LogId>) -> Option<WireId> {
     id.map(WireId::from)
 }
-pub(crate) fn plain_id(id: Option<WireId>) -> Option<LogId> {
+pub(crate) fn from_wire_id(id: Option<WireId>) -> Option<LogId> {
     id.map(LogId::from)
 }
 
@@ -215,40 +215,40 @@ pub(crate) enum Reply<T> {
 
 /// Encodes an append: the length-prefixed header, then each entry with a length prefix.
 pub(crate) fn write_append(head: &AppendHead, entries: &[Entry]) -> Result<Vec<u8>, RpcError> {
-    let failed = |error| RpcError::Codec(CodecError::Encode(error));
+    let codec_error = |error| RpcError::Codec(CodecError::Encode(error));
     let head = encode(head)?;
     let mut stored = Vec::with_capacity(entries.len());
     let mut size = 4 + head.len();
     for entry in entries {
-        let one = record::entry(entry).map_err(failed)?;
-        size += 4 + one.head.len() + one.payload.len();
-        stored.push(one);
+        let encoded = record::entry(entry).map_err(codec_error)?;
+        size += 4 + encoded.head.len() + encoded.payload.len();
+        stored.push(encoded);
     }
     let mut bytes = Vec::with_capacity(size);
     bytes.extend_from_slice(&(head.len() as u32).to_le_bytes());
     bytes.extend_from_slice(&head);
-    for one in stored {
-        bytes.extend_from_slice(&((one.head.len() + one.payload.len()) as u32).to_le_bytes());
-        bytes.extend_from_slice(&one.head);
-        bytes.extend_from_slice(&one.payload);
+    for encoded in stored {
+        bytes.extend_from_slice(&((encoded.head.len() + encoded.payload.len()) as u32).to_le_bytes());
+        bytes.extend_from_slice(&encoded.head);
+        bytes.extend_from_slice(&encoded.payload);
     }
     Ok(bytes)
 }
 
 /// Decodes an append.
 pub(crate) fn read_append(request: &[u8]) -> Result<(AppendHead, Vec<Entry>), String> {
-    let cut = || "the append request is truncated".to_owned();
-    let (length, rest) = request.split_first_chunk::<4>().ok_or_else(cut)?;
-    let (head, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or_else(cut)?;
+    let truncated = || "the append request is truncated".to_owned();
+    let (length, rest) = request.split_first_chunk::<4>().ok_or_else(truncated)?;
+    let (head, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or_else(truncated)?;
     let head: AppendHead = decode(head).map_err(|error| error.to_string())?;
     // One copy for all entries, which then share it.
     let mut rest = Bytes::copy_from_slice(rest);
     let mut entries: Vec<Entry> = Vec::new();
     while !rest.is_empty() {
-        let length = rest.split_first_chunk::<4>().ok_or_else(cut)?.0;
+        let length = rest.split_first_chunk::<4>().ok_or_else(truncated)?.0;
         let length = u32::from_le_bytes(*length) as usize;
         if rest.len() - 4 < length {
-            return Err(cut());
+            return Err(truncated());
         }
         let mut body = rest.split_to(4 + length);
         let entry = record::read_shared(&body.split_off(4))?;
@@ -283,7 +283,7 @@ mod tests {
         let entries: Vec<Entry> = (10..20).map(entry).collect();
         let bytes = write_append(&head, &entries).unwrap();
         let (found, read) = read_append(&bytes).unwrap();
-        assert_eq!((found.stream, found.place, plain_id(found.previous)), (4, 2, Some(log_id(2, 9))));
+        assert_eq!((found.stream, found.place, from_wire_id(found.previous)), (4, 2, Some(log_id(2, 9))));
         assert_eq!(
             read.iter().map(|entry| entry.log_id).collect::<Vec<_>>(),
             (10..20).map(|i| log_id(3, i)).collect::<Vec<_>>()

@@ -178,13 +178,13 @@ mod tests {
 
     #[test]
     fn message_that_expands_in_memory_is_rejected() {
-        let updates = |one: crate::message::AllocationUpdate| {
-            encode(&NodeAllocationUpdateRequest { updates: vec![one; 100_000], ..Default::default() }).unwrap()
+        let updates = |update: crate::message::AllocationUpdate| {
+            encode(&NodeAllocationUpdateRequest { updates: vec![update; 100_000], ..Default::default() }).unwrap()
         };
         let error = decode::<NodeAllocationUpdateRequest>(&updates(Default::default())).unwrap_err();
         assert!(error.to_string().contains("too many empty objects"), "{error}");
         let id = nomadd_model::AllocationId::from_random([7; 16]);
-        let sound = updates(crate::message::AllocationUpdate { id, ..Default::default() });
-        assert_eq!(decode::<NodeAllocationUpdateRequest>(&sound).unwrap().updates.len(), 100_000);
+        let valid = updates(crate::message::AllocationUpdate { id, ..Default::default() });
+        assert_eq!(decode::<NodeAllocationUpdateRequest>(&valid).unwrap().updates.len(), 100_000);
     }
 }

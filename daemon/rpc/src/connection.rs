@@ -34,14 +34,14 @@ impl Updates {
     pub fn new(receiver: mpsc::Receiver<Vec<u8>>) -> Self {
         Self { source: Source::Channel(receiver), ended: None }
     }
-    pub(crate) fn network(pushed: SubscriptionStream) -> Self {
-        Self { source: Source::Network(Box::new(pushed)), ended: None }
+    pub(crate) fn network(stream: SubscriptionStream) -> Self {
+        Self { source: Source::Network(Box::new(stream)), ended: None }
     }
     /// The next message, or `None` when the subscription has ended: subscribe again.
     pub async fn next<T: serde::de::DeserializeOwned>(&mut self) -> Option<Result<T, CodecError>> {
         match &mut self.source {
             Source::Channel(receiver) => receiver.recv().await.map(|bytes| decode(&bytes)),
-            Source::Network(pushed) => match pushed.next().await? {
+            Source::Network(stream) => match stream.next().await? {
                 Ok(bytes) => Some(decode(&bytes)),
                 Err(error) => {
                     self.ended = Some(error);
@@ -58,7 +58,7 @@ impl Updates {
     pub async fn next_encoded(&mut self) -> Option<Vec<u8>> {
         match &mut self.source {
             Source::Channel(receiver) => receiver.recv().await,
-            Source::Network(pushed) => match pushed.next().await? {
+            Source::Network(stream) => match stream.next().await? {
                 Ok(bytes) => Some(bytes.to_vec()),
                 Err(error) => {
                     self.ended = Some(error);
@@ -118,8 +118,8 @@ where
     Q: serde::Serialize + Sync,
     A: serde::de::DeserializeOwned,
 {
-    let answer = connection.call(method, encode(request)?).await?;
-    Ok(decode(&answer)?)
+    let response = connection.call(method, encode(request)?).await?;
+    Ok(decode(&response)?)
 }
 
 /// A connection within one process.

@@ -175,8 +175,8 @@ impl Network {
     /// Reads the certificates; dials nothing yet.
     pub fn new(config: NetworkConfig, runtime: Runtime) -> Result<Self, TlsError> {
         let identity = Identity { role: config.role, region: config.region.clone() };
-        let own = LocalIdentity { identity, check_name: config.verify_server_hostname };
-        let tls = Tls::new(config.tls.as_ref(), own)?;
+        let local = LocalIdentity { identity, check_name: config.verify_server_hostname };
+        let tls = Tls::new(config.tls.as_ref(), local)?;
         if config.tls.is_some() {
             dial::server_name(&config.region).ok_or_else(|| TlsError::Region { region: config.region.to_string() })?;
         }

@@ -92,13 +92,13 @@ impl LinkCloser {
 
 impl Link {
     pub(crate) fn new() -> (LinkCloser, Self) {
-        Self::joined(None)
+        Self::with_stats(None)
     }
     /// Creates the link of a monitored network connection.
-    pub(crate) fn of(stats: Arc<ConnectionStats>) -> (LinkCloser, Self) {
-        Self::joined(Some(stats))
+    pub(crate) fn for_connection(stats: Arc<ConnectionStats>) -> (LinkCloser, Self) {
+        Self::with_stats(Some(stats))
     }
-    fn joined(stats: Option<Arc<ConnectionStats>>) -> (LinkCloser, Self) {
+    fn with_stats(stats: Option<Arc<ConnectionStats>>) -> (LinkCloser, Self) {
         let (sender, end) = watch::channel(None);
         (LinkCloser(sender), Self { end, stats })
     }

@@ -19,10 +19,10 @@ use rustls::pki_types::UnixTime;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
-pub(crate) use diagnosis::{not_tls, refused_by_dialer, refused_by_listener};
+pub(crate) use diagnosis::{explain_dialer_error, explain_listener_error, not_tls};
 pub use files::{MinTlsVersion, TlsError, TlsFiles, TlsRules};
 pub(crate) use local_identity::LocalIdentity;
-pub(crate) use names::{CertificateRole, named, names};
+pub(crate) use names::{CertificateRole, certificate_role, names};
 pub use rules::cipher_suites;
 pub use trust::Trust;
 
@@ -85,16 +85,16 @@ impl Tls {
 fn load(files: &TlsFiles, material: Material, check_name: bool) -> Result<(Loaded, Arc<RootCertStore>), TlsError> {
     let provider = || rules::provider(&files.rules);
     let Material { roots, chain, key } = material;
-    let wrong = |source| TlsError::Unusable { file: files.cert.clone(), source };
+    let unusable = |source| TlsError::Unusable { file: files.cert.clone(), source };
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider())
         .build()
         .map_err(|source| TlsError::Roots { file: files.ca.clone(), source })?;
     let mut server = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(wrong)?
+        .map_err(unusable)?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain.clone(), key.clone_key())
-        .map_err(wrong)?;
+        .map_err(unusable)?;
     server.alpn_protocols = vec![b"h2".to_vec()];
     // Disable session resumption, so that every connection is authenticated in full.
     server.send_tls13_tickets = 0;
@@ -102,11 +102,11 @@ fn load(files: &TlsFiles, material: Material, check_name: bool) -> Result<(Loade
         .map_err(|source| TlsError::Roots { file: files.ca.clone(), source })?;
     let mut client = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(wrong)?
+        .map_err(unusable)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_client_auth_cert(chain, key)
-        .map_err(wrong)?;
+        .map_err(unusable)?;
     client.alpn_protocols = vec![b"h2".to_vec()];
     client.resumption = rustls::client::Resumption::disabled();
     Ok((Loaded { client: Arc::new(client), server: Arc::new(server) }, roots))
@@ -132,9 +132,9 @@ pub struct Https {
 impl Https {
     /// Reads the files.
     pub fn new(files: &TlsFiles, clients: HttpsClients) -> Result<Self, TlsError> {
-        let (config, counting) = https(files, clients)?;
+        let (config, trusted_roots) = https(files, clients)?;
         let roots = Roots::default();
-        roots.replace(counting);
+        roots.replace(trusted_roots);
         Ok(Self { current: ArcSwap::new(config), clients, roots })
     }
     /// The configuration and trust handle for a new connection.
@@ -158,10 +158,11 @@ impl Https {
 fn https(files: &TlsFiles, clients: HttpsClients) -> Result<(Arc<ServerConfig>, Arc<RootCertStore>), TlsError> {
     let Material { roots, chain, key } = files.load()?;
     let provider = || rules::provider(&files.rules);
-    let wrong = |source| TlsError::Unusable { file: files.cert.clone(), source };
-    rules::check(files, &key).map_err(wrong)??;
+    let unusable = |source| TlsError::Unusable { file: files.cert.clone(), source };
+    rules::check(files, &key).map_err(unusable)??;
     let versions = rules::versions(files.rules.min_version);
-    let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&versions).map_err(wrong)?;
+    let builder =
+        ServerConfig::builder_with_provider(provider()).with_protocol_versions(&versions).map_err(unusable)?;
     let builder = match clients {
         HttpsClients::Anyone => builder.with_no_client_auth(),
         HttpsClients::Verified => builder.with_client_cert_verifier(
@@ -170,7 +171,7 @@ fn https(files: &TlsFiles, clients: HttpsClients) -> Result<(Arc<ServerConfig>, 
                 .map_err(|source| TlsError::Roots { file: files.ca.clone(), source })?,
         ),
     };
-    let mut config = builder.with_single_cert(chain, key).map_err(wrong)?;
+    let mut config = builder.with_single_cert(chain, key).map_err(unusable)?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok((Arc::new(config), roots))
 }

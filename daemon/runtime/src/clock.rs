@@ -17,7 +17,7 @@ pub struct Clock(Option<Arc<Manual>>);
 struct Manual {
     steady: AtomicI64,
     /// The offset of the wall clock from `steady`.
-    ahead: AtomicI64,
+    wall_offset: AtomicI64,
 }
 
 impl Clock {
@@ -27,13 +27,13 @@ impl Clock {
     }
     /// A clock that moves only by `set` and `advance`; it starts at 1 s after 1970.
     pub fn manual() -> Self {
-        Self(Some(Arc::new(Manual { steady: AtomicI64::new(1_000_000_000), ahead: AtomicI64::new(0) })))
+        Self(Some(Arc::new(Manual { steady: AtomicI64::new(1_000_000_000), wall_offset: AtomicI64::new(0) })))
     }
     /// The current wall-clock time.
     pub fn now(&self) -> Time {
         match &self.0 {
             Some(manual) => {
-                Time(manual.steady.load(Ordering::SeqCst).saturating_add(manual.ahead.load(Ordering::SeqCst)))
+                Time(manual.steady.load(Ordering::SeqCst).saturating_add(manual.wall_offset.load(Ordering::SeqCst)))
             }
             None => {
                 let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -52,7 +52,7 @@ impl Clock {
     /// Steps the wall time of a manual clock without advancing its monotonic time. Does nothing on the system clock.
     pub fn set(&self, time: Time) {
         if let Some(manual) = &self.0 {
-            manual.ahead.store(time.0.saturating_sub(manual.steady.load(Ordering::SeqCst)), Ordering::SeqCst);
+            manual.wall_offset.store(time.0.saturating_sub(manual.steady.load(Ordering::SeqCst)), Ordering::SeqCst);
         }
     }
     /// Advances a manual clock. Does nothing on the system clock.

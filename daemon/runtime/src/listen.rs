@@ -8,12 +8,12 @@ use tokio::net::TcpListener;
 /// Binds a listener to a configured address.
 pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     // `thread-self`, because each test thread runs in its own network namespace.
-    let [of_ipv6, only] = ["/proc/thread-self/net/if_inet6", "/proc/sys/net/ipv6/bindv6only"]
+    let [ipv6_interfaces, bindv6only] = ["/proc/thread-self/net/if_inet6", "/proc/sys/net/ipv6/bindv6only"]
         .map(|path| fs::read_to_string(path).unwrap_or_default());
-    let wide = dual_stack_address(address, !of_ipv6.is_empty() && only.trim() == "0");
-    match TcpListener::bind(wide).await {
+    let preferred = dual_stack_address(address, !ipv6_interfaces.is_empty() && bindv6only.trim() == "0");
+    match TcpListener::bind(preferred).await {
         // Another process may hold the port on one IPv6 address. Fall back to IPv4 only.
-        Err(_) if wide != address => TcpListener::bind(address).await,
+        Err(_) if preferred != address => TcpListener::bind(address).await,
         bound => bound,
     }
 }
@@ -46,14 +46,14 @@ mod tests {
 
     #[tokio::test]
     async fn wildcard_bind_falls_back_to_ipv4_when_the_ipv6_port_is_taken() {
-        let everywhere = |port: u16| bind((Ipv4Addr::UNSPECIFIED, port).into());
-        let first = everywhere(0).await.unwrap();
+        let bind_wildcard = |port: u16| bind((Ipv4Addr::UNSPECIFIED, port).into());
+        let first = bind_wildcard(0).await.unwrap();
         let port = first.local_addr().unwrap().port();
         TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
         drop(first);
         // Without IPv6 there can be no conflict.
         let _other = TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await;
-        let _second = everywhere(port).await.unwrap();
+        let _second = bind_wildcard(port).await.unwrap();
         TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
     }
 }

@@ -38,7 +38,7 @@ impl Level {
             _ => None,
         }
     }
-    fn of(level: tracing::Level) -> Self {
+    fn from_tracing(level: tracing::Level) -> Self {
         match level {
             tracing::Level::ERROR => Self::Error,
             tracing::Level::WARN => Self::Warn,
@@ -128,7 +128,8 @@ impl LogLayer {
     /// Whether this call site can ever produce a line. Spans never do, and dependencies log only warnings and errors.
     /// Disabled call sites cost nothing, which matters because openraft traces every message.
     fn is_loggable(metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && (is_ours(metadata) || Level::of(*metadata.level()) <= dependency_level(metadata))
+        metadata.is_event()
+            && (is_ours(metadata) || Level::from_tracing(*metadata.level()) <= dependency_level(metadata))
     }
 }
 
@@ -150,10 +151,10 @@ impl<S: Subscriber> Layer<S> for LogLayer {
         Self::is_loggable(metadata)
     }
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let level = Level::of(*event.metadata().level());
-        let wanted = level as u8 <= self.log.level.load(Ordering::Relaxed);
+        let level = Level::from_tracing(*event.metadata().level());
+        let is_enabled = level as u8 <= self.log.level.load(Ordering::Relaxed);
         let target = event.metadata().target();
-        if !wanted && self.log.lines.receiver_count() == 0 {
+        if !is_enabled && self.log.lines.receiver_count() == 0 {
             return;
         }
         let mut fields = Fields::default();
@@ -170,7 +171,7 @@ impl<S: Subscriber> Layer<S> for LogLayer {
             json.insert(name.into(), value.into());
         }
         let line = Line { level, text: text.into(), json: serde_json::Value::Object(json).to_string().into() };
-        if wanted {
+        if is_enabled {
             let out = match self.format {
                 Format::Text => &line.text,
                 Format::Json => &line.json,

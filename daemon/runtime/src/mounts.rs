@@ -19,18 +19,18 @@ pub fn missing(directory: &Path) -> Option<String> {
 
 /// Resolves the symlinks in the longest existing prefix of `path` and appends the rest.
 fn canonicalize_existing(path: &Path) -> PathBuf {
-    let found = path.ancestors().find_map(|above| {
-        let mut real = above.canonicalize().ok()?;
-        real.extend(path.strip_prefix(above).ok()?);
+    let found = path.ancestors().find_map(|ancestor| {
+        let mut real = ancestor.canonicalize().ok()?;
+        real.extend(path.strip_prefix(ancestor).ok()?);
         Some(real)
     });
     found.unwrap_or_else(|| path.to_owned())
 }
 
-fn first_missing(directory: &Path, wanted: &str, mounted: &str) -> Option<PathBuf> {
+fn first_missing(directory: &Path, fstab: &str, mounted: &str) -> Option<PathBuf> {
     let path = |word: &str| PathBuf::from(word.replace("\\040", " "));
     let mounted: Vec<PathBuf> = mounted.lines().filter_map(|line| line.split(' ').nth(4)).map(path).collect();
-    let mount_points = wanted.lines().filter(|line| !line.trim_start().starts_with('#')).filter_map(|line| {
+    let mount_points = fstab.lines().filter(|line| !line.trim_start().starts_with('#')).filter_map(|line| {
         let mut words = line.split_ascii_whitespace().skip(1);
         let (mount_point, options) = (words.next()?, words.nth(1).unwrap_or_default());
         options.split(',').all(|option| option != "noauto").then(|| path(mount_point))
@@ -53,37 +53,37 @@ mod tests {
 
     #[test]
     fn directory_waits_for_automatic_mounts_above_it() {
-        let wanted = "# /dev/vde /old ext4\nUUID=1 / ext4 errors=remount-ro 0 1\nUUID=2 none swap sw 0 0\n\
+        let fstab = "# /dev/vde /old ext4\nUUID=1 / ext4 errors=remount-ro 0 1\nUUID=2 none swap sw 0 0\n\
             UUID=3 /srv/ ext4 defaults 0 2\nUUID=4\t/srv/my\\040data\txfs\tdefaults,nofail 0 2\n\
             /dev/sr0 /media udf noauto 0 0\n";
         let mounted = "30 1 8:3 / /srv rw,relatime shared:1 - ext4 /dev/vdc rw\n";
-        let found = |directory: &str| first_missing(Path::new(directory), wanted, mounted);
+        let found = |directory: &str| first_missing(Path::new(directory), fstab, mounted);
         let late = Some(PathBuf::from("/srv/my data"));
         assert_eq!((found("/srv/my data"), found("/srv/my data/mysql")), (late.clone(), late));
         for directory in ["/", "/srv", "/srv/my", "/old/x", "/media/x", "/home"] {
             assert_eq!(found(directory), None, "{directory}");
         }
         let mounted = format!("{mounted}31 30 8:4 / /srv/my\\040data rw - xfs /dev/vdd rw\n");
-        assert_eq!(first_missing(Path::new("/srv/my data/mysql"), wanted, &mounted), None);
+        assert_eq!(first_missing(Path::new("/srv/my data/mysql"), fstab, &mounted), None);
     }
 
     #[test]
     fn symlinks_are_followed_and_a_mount_point_need_not_exist() {
         // A symlink that every host has: `/proc/self`.
-        let wanted = "UUID=5 /proc/self/late ext4 nofail 0 2\n";
+        let fstab = "UUID=5 /proc/self/late ext4 nofail 0 2\n";
         let late = Path::new("/proc").join(std::process::id().to_string()).join("late");
         let directory = Path::new("/proc/self/late/mysql");
         assert_eq!(canonicalize_existing(directory), late.join("mysql"));
-        assert_eq!(first_missing(directory, wanted, ""), Some(late.clone()));
+        assert_eq!(first_missing(directory, fstab, ""), Some(late.clone()));
         let mounted = format!("40 30 8:5 / {} rw - ext4 /dev/vde rw\n", late.display());
-        assert_eq!(first_missing(directory, wanted, &mounted), None);
+        assert_eq!(first_missing(directory, fstab, &mounted), None);
     }
 
     #[test]
     fn directory_on_its_own_mount_ignores_mounts_above_it() {
-        let wanted = "/dev/vdb /srv auto nofail 0 2\n";
+        let fstab = "/dev/vdb /srv auto nofail 0 2\n";
         let mounted = "31 30 8:4 / /srv/mysql rw - xfs /dev/vdd rw\n";
-        let found = |directory: &str| first_missing(Path::new(directory), wanted, mounted);
+        let found = |directory: &str| first_missing(Path::new(directory), fstab, mounted);
         assert_eq!((found("/srv/mysql/data"), found("/srv/mysql")), (None, None));
         assert_eq!(found("/srv/mysql2"), Some("/srv".into()));
     }

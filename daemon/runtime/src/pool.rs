@@ -31,9 +31,9 @@ impl Pool {
         let Some(semaphore) = &self.0 else { return Ok(work()) };
         let permit = Arc::clone(semaphore).acquire_owned().await.map_err(|_| Unfinished)?;
         let joined = tokio::task::spawn_blocking(move || {
-            let made = work();
+            let output = work();
             drop(permit);
-            made
+            output
         });
         joined.await.map_err(|_| Unfinished)
     }

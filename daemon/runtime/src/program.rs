@@ -6,10 +6,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-/// Finds a helper at the path `named`, or else near the running binary. The error lists the paths searched.
-pub fn find(name: &str, named: Option<PathBuf>) -> Result<PathBuf, Vec<PathBuf>> {
-    let candidates = match named {
-        Some(named) => vec![named],
+/// Finds a helper at the path `configured`, or else near the running binary. The error lists the paths searched.
+pub fn find(name: &str, configured: Option<PathBuf>) -> Result<PathBuf, Vec<PathBuf>> {
+    let candidates = match configured {
+        Some(configured) => vec![configured],
         None => search_paths(&env::current_exe().unwrap_or_default(), name),
     };
     match candidates.iter().find(|path| path.is_file() && writable_by_others(path).is_none()) {
@@ -18,16 +18,18 @@ pub fn find(name: &str, named: Option<PathBuf>) -> Result<PathBuf, Vec<PathBuf>>
     }
 }
 
-/// The error message for a helper that [`find`] did not find in `places`, with installation advice.
-pub fn missing(name: &str, places: &[PathBuf]) -> String {
-    let describe = |place: &PathBuf| match writable_by_others(place).filter(|_| place.is_file()) {
-        Some(open) => format!("{} (ignored, because other users can write to {})", place.display(), open.display()),
-        None => place.display().to_string(),
+/// The error message for a helper that [`find`] did not find in `paths`, with installation advice.
+pub fn missing(name: &str, paths: &[PathBuf]) -> String {
+    let describe = |candidate: &PathBuf| match writable_by_others(candidate).filter(|_| candidate.is_file()) {
+        Some(writable) => {
+            format!("{} (ignored, because other users can write to {})", candidate.display(), writable.display())
+        }
+        None => candidate.display().to_string(),
     };
     format!(
         "the binary {name} is missing; looked for {}; reinstall the nomadd package, or run `cargo install --locked --git {} \
          nomadd nomadctl nomadd-executor nomadd-launcher nomadd-image`",
-        places.iter().map(describe).collect::<Vec<_>>().join(", "),
+        paths.iter().map(describe).collect::<Vec<_>>().join(", "),
         env!("CARGO_PKG_REPOSITORY"),
     )
 }
@@ -35,9 +37,9 @@ pub fn missing(name: &str, places: &[PathBuf]) -> String {
 /// The candidate paths: next to the binary, above cargo's `deps/` for test binaries only, and the package directories.
 fn search_paths(program: &Path, name: &str) -> Vec<PathBuf> {
     let directory = program.parent().unwrap_or(Path::new("/"));
-    let up = directory.parent().unwrap_or(Path::new("/"));
-    let build_tree = directory.ends_with("deps").then(|| up.join(name));
-    let packaged = ["libexec/nomadd", "lib/nomadd"].map(|place| up.join(place).join(name));
+    let parent_directory = directory.parent().unwrap_or(Path::new("/"));
+    let build_tree = directory.ends_with("deps").then(|| parent_directory.join(name));
+    let packaged = ["libexec/nomadd", "lib/nomadd"].map(|candidate| parent_directory.join(candidate).join(name));
     [directory.join(name)].into_iter().chain(build_tree).chain(packaged).collect()
 }
 
@@ -46,7 +48,7 @@ fn writable_by_others(path: &Path) -> Option<PathBuf> {
     // The owner of the agent's own binary already decides what the agent runs, as after `sudo ~/.cargo/bin/nomadd`.
     let owner = |path: &str| fs::metadata(path).map_or(0, |found| found.uid());
     let trusted = [0, owner("/proc/self"), owner("/proc/self/exe")];
-    let is_open = |path: &Path, sticky_protects: bool| {
+    let is_writable_by_others = |path: &Path, sticky_protects: bool| {
         let Ok(found) = fs::metadata(path) else { return false };
         // A group with its owner's number is that user's private group.
         let others = if found.gid() == found.uid() { 0o002 } else { 0o022 };
@@ -58,10 +60,11 @@ fn writable_by_others(path: &Path) -> Option<PathBuf> {
     // The sticky bit of /tmp protects a directory in it, but anyone may have put a file there first.
     // Above the helper's own directory, one that holds the agent too is no new risk: its writers can replace the agent.
     let agent = env::current_exe().unwrap_or_default();
-    let is_risk =
-        |(depth, path): &(usize, &Path)| !(*depth > 1 && agent.starts_with(path)) && is_open(path, *depth > 1);
-    let open = |path: PathBuf| path.ancestors().enumerate().find(is_risk).map(|(_, path)| path.to_owned());
-    paths.filter_map(open).next()
+    let is_risk = |(depth, path): &(usize, &Path)| {
+        !(*depth > 1 && agent.starts_with(path)) && is_writable_by_others(path, *depth > 1)
+    };
+    let first_writable = |path: PathBuf| path.ancestors().enumerate().find(is_risk).map(|(_, path)| path.to_owned());
+    paths.filter_map(first_writable).next()
 }
 
 #[cfg(test)]
@@ -72,10 +75,10 @@ mod tests {
 
     #[test]
     fn a_package_and_a_build_tree_are_both_searched() {
-        let places = search_paths(Path::new("/usr/bin/nomadd"), "nomadd-executor");
-        assert!(places.contains(&"/usr/bin/nomadd-executor".into()));
-        assert!(places.contains(&"/usr/libexec/nomadd/nomadd-executor".into()));
-        assert!(!places.contains(&"/usr/nomadd-executor".into()));
+        let paths = search_paths(Path::new("/usr/bin/nomadd"), "nomadd-executor");
+        assert!(paths.contains(&"/usr/bin/nomadd-executor".into()));
+        assert!(paths.contains(&"/usr/libexec/nomadd/nomadd-executor".into()));
+        assert!(!paths.contains(&"/usr/nomadd-executor".into()));
         assert!(search_paths(Path::new("/t/debug/deps/x-1"), "nomadd-image").contains(&"/t/debug/nomadd-image".into()));
     }
 

@@ -46,23 +46,23 @@ struct InboxState {
 /// The announcements received. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct Inbox {
-    heard: Arc<Mutex<InboxState>>,
+    state: Arc<Mutex<InboxState>>,
     max: usize,
 }
 
 impl Inbox {
-    /// Remembers the versions of at most `most` names.
+    /// Remembers the versions of at most `max` names.
     pub fn new(max: usize) -> Self {
-        Self { heard: Arc::default(), max: max.saturating_mul(3) }
+        Self { state: Arc::default(), max: max.saturating_mul(3) }
     }
     /// Takes the new announcements.
     pub fn take(&self) -> Vec<Announcement> {
-        std::mem::take(&mut self.heard.lock().unwrap_or_else(PoisonError::into_inner).queue)
+        std::mem::take(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner).queue)
     }
     /// Forgets the names for which `keep` returns false.
     pub fn retain(&self, keep: impl Fn(&Text) -> bool) {
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.versions.retain(|(name, _), _| keep(name));
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.versions.retain(|(name, _), _| keep(name));
     }
 }
 
@@ -82,16 +82,16 @@ impl foca::BroadcastHandler<Identity> for Inbox {
             BroadcastKind::Leaving {} => (Kind::Leaving, (announcement.generation, 0)),
             BroadcastKind::Forced { prune } => (Kind::Forced, (announcement.generation, u64::from(*prune))),
         };
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        let of = (announcement.name.clone(), kind);
-        match heard.versions.get(&of) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let version_key = (announcement.name.clone(), kind);
+        match state.versions.get(&version_key) {
             Some(known) if *known >= version => return Ok(None),
-            None if heard.versions.len() >= self.max => return Ok(None),
+            None if state.versions.len() >= self.max => return Ok(None),
             _ => {}
         }
-        heard.versions.insert(of, version);
+        state.versions.insert(version_key, version);
         let key = Key { name: announcement.name.clone(), kind, version };
-        heard.queue.push(announcement);
+        state.queue.push(announcement);
         Ok(Some(key))
     }
 }
@@ -133,7 +133,7 @@ mod tests {
             Announcement { name: "n".repeat(MAX_NAME_LENGTH).into(), generation: u64::MAX, what: longest };
         assert!(
             inbox.receive_item(&encode(&announcement).unwrap(), None).unwrap().is_some(),
-            "what members say of themselves"
+            "the largest valid announcement is accepted"
         );
     }
 

@@ -24,7 +24,7 @@ impl Core {
         self.echoes.remove(&from);
     }
 
-    pub(super) fn echo_packet(&mut self, kind: u8, data: &[u8]) {
+    pub(super) fn handle_echo_packet(&mut self, kind: u8, data: &[u8]) {
         match (decode::<SocketAddr>(data), kind) {
             (None, _) => self.dropped.malformed += 1,
             (Some(from), ECHO_REQUEST) => self.send_own_address(from, ECHO_REPLY),

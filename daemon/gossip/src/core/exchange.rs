@@ -67,7 +67,7 @@ impl Core {
             let reason = format!("both agents advertise {}: set `advertise.serf` of one of them", from.address);
             return Response::Refused { reason };
         }
-        if let Some(holder) = self.holder_of(&from, &request) {
+        if let Some(holder) = self.conflicting_name_holder(&from, &request) {
             self.dropped.conflict += 1;
             self.note_conflict(&from.name, holder, from.address);
             return Response::Conflict { name: from.name.clone(), holder, own: from.address };
@@ -83,17 +83,17 @@ impl Core {
             }
             Request::Digest { buckets, .. } => {
                 let own = self.table.digest();
-                let differ: Vec<u16> = if buckets.len() == BUCKETS {
+                let differing: Vec<u16> = if buckets.len() == BUCKETS {
                     (0..)
                         .zip(own.iter().zip(&buckets))
                         .filter(|(_, (own, other))| own != other)
-                        .map(|(at, _)| at)
+                        .map(|(index, _)| index)
                         .collect()
                 } else {
                     (0..).take(BUCKETS).collect()
                 };
-                let entries = self.entries(|name| differ.iter().any(|at| usize::from(*at) == bucket(name)));
-                Response::Differs { buckets: differ, entries }
+                let entries = self.entries(|name| differing.iter().any(|index| usize::from(*index) == bucket(name)));
+                Response::Differs { buckets: differing, entries }
             }
             Request::Entries { entries, .. } => {
                 self.merge(now, entries, Some(&from));
@@ -104,12 +104,12 @@ impl Core {
     }
 
     /// A joining member never displaces a present one of the same name. In other exchanges the older member wins.
-    fn holder_of(&self, from: &Identity, request: &Request) -> Option<SocketAddr> {
+    fn conflicting_name_holder(&self, from: &Identity, request: &Request) -> Option<SocketAddr> {
         let record = self.table.get(&from.name)?;
-        let taken = record.identity.address != from.address && record.status.is_present();
+        let is_taken = record.identity.address != from.address && record.status.is_present();
         match request {
-            Request::Join { .. } => taken.then_some(record.identity.address),
-            _ => self.holder_against(from),
+            Request::Join { .. } => is_taken.then_some(record.identity.address),
+            _ => self.prior_name_holder(from),
         }
     }
 
@@ -134,7 +134,7 @@ impl Core {
                 if buckets.is_empty() {
                     return ExchangeOutcome::Done;
                 }
-                let entries = self.entries(|name| buckets.iter().any(|at| usize::from(*at) == bucket(name)));
+                let entries = self.entries(|name| buckets.iter().any(|index| usize::from(*index) == bucket(name)));
                 ExchangeOutcome::Ask(Request::Entries { from: self.identity.clone(), entries })
             }
             Response::Conflict { name, holder, own } if name == self.identity.name && own == self.identity.address => {
@@ -177,7 +177,7 @@ impl Core {
     }
 
     /// Contacts a suspect over TCP, so that it can refute the suspicion even if UDP is lost or filtered.
-    pub(super) fn confirm(&mut self, suspect: Identity, incarnation: u16) {
+    pub(super) fn confirm_suspicion(&mut self, suspect: Identity, incarnation: u16) {
         let to = suspect.address;
         let Some(record) = self.table.get(&suspect.name) else { return };
         let entry = Entry {
@@ -198,13 +198,14 @@ impl Core {
 
     /// The other members that are alive or leaving.
     pub fn present(&self) -> Vec<Identity> {
-        let own = &self.identity.name;
-        let others = self.table.records().filter(|record| record.status.is_present() && record.identity.name != *own);
+        let local_name = &self.identity.name;
+        let others =
+            self.table.records().filter(|record| record.status.is_present() && record.identity.name != *local_name);
         others.map(|record| record.identity.clone()).collect()
     }
 
     pub(super) fn own_entry(&self) -> Entry {
-        let own = self.table.get(&self.identity.name);
+        let local_record = self.table.get(&self.identity.name);
         Entry {
             identity: self.identity.clone(),
             incarnation: self.codec.incarnation(),
@@ -213,13 +214,13 @@ impl Core {
                 Stage::Leaving => State::Leaving,
                 Stage::Left => State::Left,
             },
-            since: own.map_or(0, |own| own.since.0),
-            version: own.map_or((self.identity.generation, 0), |own| own.version),
-            tags: own.map(|own| own.tags.clone()).unwrap_or_default(),
+            since: local_record.map_or(0, |local_record| local_record.since.0),
+            version: local_record.map_or((self.identity.generation, 0), |local_record| local_record.version),
+            tags: local_record.map(|local_record| local_record.tags.clone()).unwrap_or_default(),
         }
     }
 
-    fn entries(&self, wanted: impl Fn(&str) -> bool) -> Vec<Entry> {
+    fn entries(&self, is_included: impl Fn(&str) -> bool) -> Vec<Entry> {
         // One pass over foca's list instead of a search for each name.
         let states: BTreeMap<&Identity, (u16, FocaState)> =
             self.foca.iter_membership_state().map(|m| (m.id(), (m.incarnation(), m.state()))).collect();
@@ -243,9 +244,9 @@ impl Core {
                 tags: record.tags.clone(),
             }
         };
-        let listed = self.table.records().filter(|record| wanted(&record.identity.name)).map(entry);
+        let listed = self.table.records().filter(|record| is_included(&record.identity.name)).map(entry);
         let pruned =
-            self.table.tombstones().filter(|tombstone| wanted(&tombstone.identity.name)).map(|tombstone| Entry {
+            self.table.tombstones().filter(|tombstone| is_included(&tombstone.identity.name)).map(|tombstone| Entry {
                 identity: tombstone.identity.clone(),
                 incarnation: 0,
                 state: State::Pruned,

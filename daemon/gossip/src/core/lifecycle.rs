@@ -26,27 +26,27 @@ impl Core {
     /// Handles a notification from foca.
     pub(super) fn on_notification(&mut self, now: Now, notice: OwnedNotification<Identity>) {
         match notice {
-            OwnedNotification::MemberUp(identity) => self.up(now, identity),
-            OwnedNotification::MemberDown(identity) => self.down(now, &identity),
-            OwnedNotification::Rename(old, new) => self.renamed(now, &old, new),
+            OwnedNotification::MemberUp(identity) => self.on_member_up(now, identity),
+            OwnedNotification::MemberDown(identity) => self.on_member_down(now, &identity),
+            OwnedNotification::Rename(old, new) => self.on_member_renamed(now, &old, new),
             // This member is connected. Broadcast its tags, which also happens in each new generation.
             OwnedNotification::Active => self.broadcast_own_tags(),
             OwnedNotification::Defunct if self.stage == Stage::Running => {
-                self.renew(now, self.identity.generation + 1);
+                self.start_generation(now, self.identity.generation + 1);
             }
             _ => {}
         }
     }
 
-    fn up(&mut self, now: Now, identity: Identity) {
-        if let Some(holder) = self.holder_against(&identity) {
+    fn on_member_up(&mut self, now: Now, identity: Identity) {
+        if let Some(holder) = self.prior_name_holder(&identity) {
             // Drop it from foca without telling other members.
             self.dropped.conflict += 1;
             self.note_conflict(&identity.name, holder, identity.address);
             self.forget_in_foca(now, identity);
             return;
         }
-        self.evict_newer_namesake(now, &identity);
+        self.evict_newer_name_holder(now, &identity);
         if self
             .table
             .tombstone(&identity.name)
@@ -61,7 +61,7 @@ impl Core {
             return;
         }
         let (mut version, mut tags) = Default::default();
-        let mut since = self.date(now);
+        let mut since = self.monotonic_wall_time(now);
         if let Some(known) = self.table.get(&identity.name) {
             // Tags from a later generation of this name do not belong to this member.
             if known.identity.generation <= identity.generation {
@@ -74,17 +74,17 @@ impl Core {
                 }
             }
         }
-        if let Some((newer, of)) = self.early.remove(&identity.name)
-            && newer > version
-            && newer.0 <= identity.generation
+        if let Some((early_version, early_tags)) = self.early_tags.remove(&identity.name)
+            && early_version > version
+            && early_version.0 <= identity.generation
         {
-            (version, tags) = (newer, of);
+            (version, tags) = (early_version, early_tags);
         }
         self.table.put(Record { identity, status: Status::Alive, since, version, tags, forced: None });
     }
 
-    fn down(&mut self, now: Now, identity: &Identity) {
-        let since = self.date(now);
+    fn on_member_down(&mut self, now: Now, identity: &Identity) {
+        let since = self.monotonic_wall_time(now);
         let Some(record) = self.table.get(&identity.name).filter(|record| record.identity == *identity) else { return };
         let forced =
             record.forced.filter(|(_, at)| now.at.saturating_sub(*at) < FORCE_LEAVE_TTL).map(|(prune, _)| prune);
@@ -98,20 +98,20 @@ impl Core {
     }
 
     /// Handles a new generation or a new name at a known address.
-    fn renamed(&mut self, now: Now, old: &Identity, new: Identity) {
+    fn on_member_renamed(&mut self, now: Now, old: &Identity, new: Identity) {
         if old.name != new.name && self.table.get(&old.name).is_some_and(|record| record.identity == *old) {
-            self.table.set_status(&old.name, Status::Failed, self.date(now));
+            self.table.set_status(&old.name, Status::Failed, self.monotonic_wall_time(now));
         }
         let is_active = self.foca.iter_members().any(|member| *member.id() == new);
         if is_active {
-            self.up(now, new);
+            self.on_member_up(now, new);
         } else if let Some(record) = self.table.get(&new.name)
             && record.identity.address == new.address
             && record.identity.generation <= new.generation
         {
             let name = new.name.clone();
             self.table.change(&name, |record| record.identity = new.clone());
-            self.down(now, &new);
+            self.on_member_down(now, &new);
         }
     }
 
@@ -123,20 +123,20 @@ impl Core {
     }
 
     /// Evicts the listed member in favor of `older`, which had the name first. Returns whether there was one to evict.
-    pub(super) fn evict_newer_namesake(&mut self, now: Now, older: &Identity) -> bool {
+    pub(super) fn evict_newer_name_holder(&mut self, now: Now, older: &Identity) -> bool {
         let Some(record) = self.table.get(&older.name) else { return false };
-        if self.held(older).is_none() || record.identity.name == self.identity.name {
+        if self.conflicting_address(older).is_none() || record.identity.name == self.identity.name {
             return false;
         }
         let newer = record.identity.clone();
         self.note_conflict(&older.name, older.address, newer.address);
-        self.table.set_status(&older.name, Status::Failed, self.date(now));
+        self.table.set_status(&older.name, Status::Failed, self.monotonic_wall_time(now));
         self.forget_in_foca(now, newer);
         true
     }
 
     /// Starts a new generation, because other members declared this one dead or remember a later generation.
-    pub(super) fn renew(&mut self, now: Now, generation: u64) {
+    pub(super) fn start_generation(&mut self, now: Now, generation: u64) {
         // Increase it as little as possible: in a name conflict the lower generation wins, and a false death must not
         // cost a member its name.
         let generation = generation.max(self.identity.generation + 1);
@@ -144,7 +144,7 @@ impl Core {
             return;
         }
         self.identity.generation = generation;
-        self.actions.push(Action::Keep { generation });
+        self.actions.push(Action::PersistGeneration { generation });
         let identity = self.identity.clone();
         let name = identity.name.clone();
         self.table.change(&name, |record| {
@@ -161,9 +161,9 @@ impl Core {
     /// Handles a broadcast that has not been seen before.
     pub(super) fn on_announcement(&mut self, now: Now, announcement: Announcement) {
         let Announcement { name, generation, what } = announcement;
-        let own = name == self.identity.name;
+        let is_local = name == self.identity.name;
         match what {
-            BroadcastKind::Tags { version, tags } if own => self.on_own_tags(version, &tags),
+            BroadcastKind::Tags { version, tags } if is_local => self.on_own_tags(version, &tags),
             BroadcastKind::Tags { version, tags } => match self.table.get(&name) {
                 Some(record) if version <= record.version => {}
                 Some(record) if version.0 <= record.identity.generation => self.table.change(&name, |record| {
@@ -171,14 +171,14 @@ impl Core {
                     record.tags = tags;
                 }),
                 // foca has not reported this name or generation yet.
-                _ if self.early.len() < MAX_EARLY_TAGS => {
-                    self.early.insert(name, (version, tags));
+                _ if self.early_tags.len() < MAX_EARLY_TAGS => {
+                    self.early_tags.insert(name, (version, tags));
                 }
                 _ => {}
             },
-            BroadcastKind::Leaving {} if own => {}
+            BroadcastKind::Leaving {} if is_local => {}
             BroadcastKind::Leaving {} => {
-                let since = self.date(now);
+                let since = self.monotonic_wall_time(now);
                 let Some(record) = self.table.get(&name).filter(|record| record.identity.generation == generation)
                 else {
                     return;
@@ -191,13 +191,13 @@ impl Core {
             }
             BroadcastKind::Forced { prune } => {
                 let prune = if prune { Prune::Remove } else { Prune::Keep };
-                self.forced(now, &name, generation, prune);
+                self.apply_force_leave(now, &name, generation, prune);
             }
         }
     }
 
-    fn forced(&mut self, now: Now, name: &Text, generation: u64, prune: Prune) {
-        let since = self.date(now);
+    fn apply_force_leave(&mut self, now: Now, name: &Text, generation: u64, prune: Prune) {
+        let since = self.monotonic_wall_time(now);
         let Some(record) = self.table.get(name).filter(|record| record.identity.generation <= generation) else {
             return;
         };
@@ -215,8 +215,8 @@ impl Core {
     /// Refutes wrong tags that others attribute to this generation by broadcasting a higher version. Tags of other
     /// generations are ignored.
     fn on_own_tags(&mut self, version: Version, tags: &BTreeMap<Text, Text>) {
-        let Some(own) = self.table.get(&self.identity.name) else { return };
-        let known = version < own.version || (version == own.version && *tags == own.tags);
+        let Some(local_record) = self.table.get(&self.identity.name) else { return };
+        let known = version < local_record.version || (version == local_record.version && *tags == local_record.tags);
         if known || version.0 != self.identity.generation {
             return;
         }
@@ -227,8 +227,8 @@ impl Core {
 
     /// Broadcasts this member's current tags.
     pub(super) fn broadcast_own_tags(&mut self) {
-        let Some(own) = self.table.get(&self.identity.name) else { return };
-        let what = BroadcastKind::Tags { version: own.version, tags: own.tags.clone() };
+        let Some(local_record) = self.table.get(&self.identity.name) else { return };
+        let what = BroadcastKind::Tags { version: local_record.version, tags: local_record.tags.clone() };
         self.broadcast(&Announcement { name: self.identity.name.clone(), generation: self.identity.generation, what });
     }
 
@@ -243,7 +243,7 @@ impl Core {
     pub fn set_tags(&mut self, now: Now, tags: BTreeMap<Text, Text>) -> Result<(), TagsError> {
         check_tags(&tags)?;
         let name = self.identity.name.clone();
-        if self.table.get(&name).is_some_and(|own| own.tags == tags) {
+        if self.table.get(&name).is_some_and(|local_record| local_record.tags == tags) {
             return Ok(());
         }
         self.table.change(&name, |record| {
@@ -267,7 +267,7 @@ impl Core {
         let (generation, what) = (record.identity.generation, BroadcastKind::Forced { prune: prune == Prune::Remove });
         self.broadcast(&Announcement { name: name.clone(), generation, what });
         // Apply it directly too: foca ignores a broadcast that it knows from an earlier attempt.
-        self.forced(now, name, generation, prune);
+        self.apply_force_leave(now, name, generation, prune);
         self.foca_step(now, |foca, effects| foca.gossip(effects));
         Ok(())
     }
@@ -277,7 +277,7 @@ impl Core {
         if self.stage == Stage::Running {
             self.stage = Stage::Leaving;
             let name = self.identity.name.clone();
-            self.table.set_status(&name, Status::Leaving, self.date(now));
+            self.table.set_status(&name, Status::Leaving, self.monotonic_wall_time(now));
             self.broadcast(&Announcement {
                 name,
                 generation: self.identity.generation,
@@ -305,16 +305,16 @@ impl Core {
         }
         self.stage = Stage::Left;
         let name = self.identity.name.clone();
-        self.table.set_status(&name, Status::Left, self.date(now));
-        let own = self.own_entry();
+        self.table.set_status(&name, Status::Left, self.monotonic_wall_time(now));
+        let local_entry = self.own_entry();
         let mut others = self.present();
-        let mut reported = Vec::new();
-        while reported.len() < MAX_LEAVE_NOTIFICATIONS && !others.is_empty() {
+        let mut notifications = Vec::new();
+        while notifications.len() < MAX_LEAVE_NOTIFICATIONS && !others.is_empty() {
             let other = others.swap_remove(self.rng.random_range(0..others.len()));
-            let entries = vec![Entry { state: State::Left, ..own.clone() }];
-            reported.push((other, Request::Entries { from: self.identity.clone(), entries }));
+            let entries = vec![Entry { state: State::Left, ..local_entry.clone() }];
+            notifications.push((other, Request::Entries { from: self.identity.clone(), entries }));
         }
-        reported
+        notifications
     }
 
     /// Whether this member has left.
@@ -324,35 +324,35 @@ impl Core {
 
     /// Starts a generation far in the future, as a wrong clock would.
     #[cfg(test)]
-    pub fn begin_ahead_for_test(&mut self, now: Now, generation: u64) {
-        self.renew(now, generation);
+    pub fn set_generation_for_test(&mut self, now: Now, generation: u64) {
+        self.start_generation(now, generation);
     }
 
     /// The sizes that other members can influence: foca's members, down members, and pending broadcasts.
     #[cfg(test)]
-    pub fn remembered_for_test(&self) -> [usize; 3] {
+    pub fn state_sizes_for_test(&self) -> [usize; 3] {
         [self.foca.iter_membership_state().len(), self.down_members.len(), self.foca.custom_broadcast_backlog()]
     }
 
     pub(super) fn run_housekeeping(&mut self, now: Now) {
         // At the member limit, reap all down members at once: an attacker may have invented them.
         let is_full = self.table.len().max(self.foca.iter_membership_state().len()) >= self.timing.members;
-        self.table.reap(if is_full { self.date(now) } else { self.oldest(now) });
+        self.table.reap(if is_full { self.monotonic_wall_time(now) } else { self.reap_cutoff(now) });
         self.table.expire_forced(|at| now.at.saturating_sub(at) >= FORCE_LEAVE_TTL);
-        let over = self.down_members.values().filter(|(at, _)| is_full || *at <= now.at);
-        for identity in over.map(|(_, identity)| identity.clone()).collect::<Vec<_>>() {
+        let expired = self.down_members.values().filter(|(at, _)| is_full || *at <= now.at);
+        for identity in expired.map(|(_, identity)| identity.clone()).collect::<Vec<_>>() {
             self.down_members.remove(&identity.address);
             self.foca_step(now, |foca, effects| foca.handle_timer(foca::Timer::RemoveDown(identity), effects));
         }
-        let (table, early) = (&self.table, &mut self.early);
+        let (table, early_tags) = (&self.table, &mut self.early_tags);
         self.inbox.retain(|name| table.get(name).is_some() || table.tombstone(name).is_some());
-        early.clear();
+        early_tags.clear();
         self.timers.push(now.at + HOUSEKEEPING_INTERVAL, Due::Housekeeping);
     }
 
     /// The cutoff for reaping: members that went down or were pruned at or before this time are forgotten.
-    pub(super) fn oldest(&self, now: Now) -> Time {
-        Time(self.date(now).0.saturating_sub(nanos(self.timing.reap)))
+    pub(super) fn reap_cutoff(&self, now: Now) -> Time {
+        Time(self.monotonic_wall_time(now).0.saturating_sub(nanos(self.timing.reap)))
     }
 
     /// Scales a duration by a random factor between 0.8 and 1.2.

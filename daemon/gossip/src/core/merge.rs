@@ -16,7 +16,7 @@ impl Core {
     /// Merges a list. `from` is the sender of a request, which is thereby known to be alive.
     pub(super) fn merge(&mut self, now: Now, entries: Vec<Entry>, from: Option<&Identity>) {
         // A joining member need not rebroadcast the list that it learns. Members that merge two pools must.
-        let tell = self.foca.num_members() > 0 || from.is_some();
+        let rebroadcast = self.foca.num_members() > 0 || from.is_some();
         for entry in entries {
             if !entry.identity.is_valid() || tags_length(&entry.tags) > MAX_TAGS_SIZE {
                 self.dropped.malformed += 1;
@@ -26,8 +26,8 @@ impl Core {
                 self.merge_own(now, &entry);
                 continue;
             }
-            let speaks = from == Some(&entry.identity);
-            self.merge_entry(now, entry, speaks, tell);
+            let is_sender = from == Some(&entry.identity);
+            self.merge_entry(now, entry, is_sender, rebroadcast);
         }
     }
 
@@ -39,28 +39,28 @@ impl Core {
             return;
         }
         if identity.generation > self.identity.generation {
-            self.renew(now, identity.generation.saturating_add(1));
+            self.start_generation(now, identity.generation.saturating_add(1));
             return;
         }
         if identity.generation < self.identity.generation {
             return;
         }
         let (identity, incarnation) = (identity.clone(), *incarnation);
-        let output = match state {
+        let foca_state = match state {
             State::Suspect => foca::State::Suspect,
             State::Failed | State::Left | State::Pruned if self.stage == super::Stage::Running => foca::State::Down,
             _ => return,
         };
-        let member = foca::Member::new(identity, incarnation, output);
+        let member = foca::Member::new(identity, incarnation, foca_state);
         self.foca_step(now, |foca, effects| foca.apply_many(std::iter::once(member), true, effects));
     }
 
-    fn merge_entry(&mut self, now: Now, mut entry: Entry, speaks: bool, tell: bool) {
+    fn merge_entry(&mut self, now: Now, mut entry: Entry, is_sender: bool, rebroadcast: bool) {
         // The time comes from another host's clock. An entry dated in the future would never be reaped.
-        entry.since = entry.since.min(self.date(now).0);
+        entry.since = entry.since.min(self.monotonic_wall_time(now).0);
         let name = entry.identity.name.clone();
         let present = matches!(entry.state, State::Alive | State::Suspect | State::Leaving);
-        let mut older = false;
+        let mut evicted_newer = false;
         if self
             .table
             .tombstone(&name)
@@ -69,13 +69,13 @@ impl Core {
             return;
         }
         if present {
-            if let Some(holder) = self.holder_against(&entry.identity) {
+            if let Some(holder) = self.prior_name_holder(&entry.identity) {
                 self.dropped.conflict += 1;
                 self.note_conflict(&name, holder, entry.identity.address);
                 return;
             }
-            older = self.evict_newer_namesake(now, &entry.identity);
-        } else if entry.since <= self.oldest(now).0 {
+            evicted_newer = self.evict_newer_name_holder(now, &entry.identity);
+        } else if entry.since <= self.reap_cutoff(now).0 {
             // Skip expired entries, or members would keep reintroducing what each is about to reap.
             return;
         }
@@ -84,21 +84,21 @@ impl Core {
                 self.dropped.overload += 1;
                 return;
             }
-            None => self.merge_unknown(now, &entry, tell),
+            None => self.merge_unknown(now, &entry, rebroadcast),
             Some(known) => {
                 let known = known.clone();
-                self.merge_known(now, &entry, &known, older, tell);
+                self.merge_known(now, &entry, &known, evicted_newer, rebroadcast);
             }
         }
-        self.merge_tags(entry, speaks);
+        self.merge_tags(entry, is_sender);
     }
 
-    fn merge_unknown(&mut self, now: Now, entry: &Entry, tell: bool) {
+    fn merge_unknown(&mut self, now: Now, entry: &Entry, rebroadcast: bool) {
         match entry.state {
-            State::Alive | State::Suspect => self.apply_to_foca(now, entry, tell),
+            State::Alive | State::Suspect => self.apply_to_foca(now, entry, rebroadcast),
             State::Leaving => {
-                self.apply_to_foca(now, entry, tell);
-                self.table.set_status(&entry.identity.name, Status::Leaving, self.date(now));
+                self.apply_to_foca(now, entry, rebroadcast);
+                self.table.set_status(&entry.identity.name, Status::Leaving, self.monotonic_wall_time(now));
             }
             State::Left => self.insert_down_member(entry, Status::Left),
             State::Failed => self.insert_down_member(entry, Status::Failed),
@@ -107,11 +107,11 @@ impl Core {
         }
     }
 
-    fn merge_known(&mut self, now: Now, entry: &Entry, known: &Record, older: bool, tell: bool) {
+    fn merge_known(&mut self, now: Now, entry: &Entry, known: &Record, evicted_newer: bool, rebroadcast: bool) {
         let Entry { identity, state, .. } = entry;
         let (name, present) = (&identity.name, known.status.is_present());
-        let later = identity.generation > known.identity.generation;
-        if identity.generation < known.identity.generation && !older {
+        let is_newer_generation = identity.generation > known.identity.generation;
+        if identity.generation < known.identity.generation && !evicted_newer {
             return;
         }
         if identity.address != known.identity.address && present && !is_present(*state) {
@@ -119,32 +119,32 @@ impl Core {
             return;
         }
         match state {
-            State::Alive | State::Suspect => self.apply_to_foca(now, entry, tell),
+            State::Alive | State::Suspect => self.apply_to_foca(now, entry, rebroadcast),
             State::Leaving => {
-                self.apply_to_foca(now, entry, tell);
+                self.apply_to_foca(now, entry, rebroadcast);
                 if self.table.get(name).is_some_and(|now| now.identity == *identity && now.status == Status::Alive) {
-                    self.table.set_status(name, Status::Leaving, self.date(now));
+                    self.table.set_status(name, Status::Leaving, self.monotonic_wall_time(now));
                 }
             }
             // Treat it as a suspect: a live member refutes that, and otherwise the probes confirm it.
-            State::Failed if present => self.apply_to_foca(now, entry, tell),
-            State::Failed if later => self.insert_down_member(entry, Status::Failed),
+            State::Failed if present => self.apply_to_foca(now, entry, rebroadcast),
+            State::Failed if is_newer_generation => self.insert_down_member(entry, Status::Failed),
             State::Failed => {}
             State::Left => {
                 if present {
                     // Set first, so that foca's down notification counts as a leave and not as a failure.
-                    self.table.set_status(name, Status::Leaving, self.date(now));
-                    self.apply_to_foca(now, entry, tell);
+                    self.table.set_status(name, Status::Leaving, self.monotonic_wall_time(now));
+                    self.apply_to_foca(now, entry, rebroadcast);
                 }
-                if later || known.status != Status::Left {
+                if is_newer_generation || known.status != Status::Left {
                     self.insert_down_member(entry, Status::Left);
                 }
             }
             // It is alive here, which the member that pruned it will learn.
-            State::Pruned if present && !later => {}
+            State::Pruned if present && !is_newer_generation => {}
             State::Pruned => {
                 if present {
-                    self.apply_to_foca(now, entry, tell);
+                    self.apply_to_foca(now, entry, rebroadcast);
                 }
                 self.table.prune(identity.clone(), Time(entry.since));
             }
@@ -153,7 +153,7 @@ impl Core {
     }
 
     /// Applies an entry to foca, which reports any resulting change as a notification.
-    fn apply_to_foca(&mut self, now: Now, entry: &Entry, tell: bool) {
+    fn apply_to_foca(&mut self, now: Now, entry: &Entry, rebroadcast: bool) {
         if !self.has_capacity_for(entry.identity.address) {
             self.dropped.overload += 1;
             return;
@@ -164,7 +164,7 @@ impl Core {
             State::Left | State::Pruned | State::Unknown => foca::State::Down,
         };
         let member = foca::Member::new(entry.identity.clone(), entry.incarnation, state);
-        self.foca_step(now, |foca, effects| foca.apply_many(std::iter::once(member), tell, effects));
+        self.foca_step(now, |foca, effects| foca.apply_many(std::iter::once(member), rebroadcast, effects));
     }
 
     fn insert_down_member(&mut self, entry: &Entry, status: Status) {
@@ -172,7 +172,7 @@ impl Core {
         self.table.put(Record { identity, status, since: Time(since), version, tags, forced: None });
     }
 
-    fn merge_tags(&mut self, entry: Entry, speaks: bool) {
+    fn merge_tags(&mut self, entry: Entry, is_sender: bool) {
         let Entry { identity, version, tags, .. } = entry;
         let Some(known) = self.table.get(&identity.name) else { return };
         if known.version >= version || version.0 > known.identity.generation {
@@ -182,7 +182,7 @@ impl Core {
             record.version = version;
             record.tags.clone_from(&tags);
         });
-        if speaks {
+        if is_sender {
             let what = BroadcastKind::Tags { version, tags };
             self.broadcast(&Announcement { name: identity.name, generation: identity.generation, what });
         }

@@ -35,18 +35,18 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// For at most `most` senders.
+    /// For at most `max` senders.
     pub fn new(max: usize) -> Self {
         Self { windows: HashMap::new(), max }
     }
 
     /// Records a packet, or rejects it as a replay.
-    pub fn check(&mut self, sender: &Identity, count: u64) -> Result<(), ReplayError> {
+    pub fn check(&mut self, sender: &Identity, sequence: u64) -> Result<(), ReplayError> {
         if self.windows.len() >= self.max && !self.windows.contains_key(&sender.address) {
             // Only a flood of forged senders gets here, which is possible only without encryption.
             self.windows.clear();
         }
-        let fresh = Window { generation: sender.generation, highest: count, seen: 1 };
+        let fresh = Window { generation: sender.generation, highest: sequence, seen: 1 };
         let Some(window) = self.windows.get_mut(&sender.address) else {
             self.windows.insert(sender.address, fresh);
             return Ok(());
@@ -58,13 +58,13 @@ impl Replay {
         if sender.generation < window.generation {
             return Err(ReplayError::Stale);
         }
-        if count > window.highest {
-            let by = count - window.highest;
-            window.seen = if by >= WIDTH { 1 } else { (window.seen << by) | 1 };
-            window.highest = count;
+        if sequence > window.highest {
+            let shift = sequence - window.highest;
+            window.seen = if shift >= WIDTH { 1 } else { (window.seen << shift) | 1 };
+            window.highest = sequence;
             return Ok(());
         }
-        let behind = window.highest - count;
+        let behind = window.highest - sequence;
         if behind >= WIDTH || window.seen & (1 << behind) != 0 {
             return Err(ReplayError::Replayed);
         }
@@ -89,7 +89,7 @@ mod tests {
             assert_eq!(replay.check(&sender(1), count), Err(ReplayError::Replayed), "{count}");
         }
         assert_eq!(replay.check(&sender(1), 72), Err(ReplayError::Replayed), "too far behind to know");
-        assert_eq!(replay.check(&sender(2), 1), Ok(()), "a new life counts anew");
+        assert_eq!(replay.check(&sender(2), 1), Ok(()), "a new generation starts a new window");
         assert_eq!(replay.check(&sender(1), 300), Err(ReplayError::Stale));
     }
 

@@ -72,9 +72,9 @@ impl Table {
         self.records.insert(record.identity.name.clone(), record);
     }
     /// Changes a record.
-    pub fn change(&mut self, name: &str, how: impl FnOnce(&mut Record)) {
+    pub fn change(&mut self, name: &str, update: impl FnOnce(&mut Record)) {
         if let Some(record) = self.records.get_mut(name) {
-            how(record);
+            update(record);
             self.revision += 1;
         }
     }
@@ -117,7 +117,7 @@ impl Table {
 
     /// The list in its public form.
     pub fn members(&self) -> Vec<Member> {
-        let shown = |record: &Record| Member {
+        let to_member = |record: &Record| Member {
             name: record.identity.name.clone(),
             address: record.identity.address,
             tags: record.tags.clone(),
@@ -125,21 +125,21 @@ impl Table {
             generation: record.identity.generation,
             force_leave_pending: record.forced.is_some() && record.status.is_present(),
         };
-        self.records.values().map(shown).collect()
+        self.records.values().map(to_member).collect()
     }
 
     /// One hash per bucket. Equal lists have equal hashes, regardless of order.
     pub fn digest(&self) -> Vec<u64> {
         let mut sums = vec![0_u64; BUCKETS];
         let mut add = |identity: &Identity, status: u64, version: Version| {
-            let mut sum = Fnv::new();
-            sum.bytes(identity.name.as_bytes());
-            sum.bytes(identity.address.to_string().as_bytes());
+            let mut hash = Fnv::new();
+            hash.bytes(identity.name.as_bytes());
+            hash.bytes(identity.address.to_string().as_bytes());
             for number in [identity.generation, status, version.0, version.1] {
-                sum.bytes(&number.to_be_bytes());
+                hash.bytes(&number.to_be_bytes());
             }
             if let Some(slot) = sums.get_mut(bucket(&identity.name)) {
-                *slot = slot.wrapping_add(sum.0);
+                *slot = slot.wrapping_add(hash.0);
             }
         };
         for record in self.records.values() {
@@ -160,9 +160,9 @@ impl Table {
 
 /// The bucket of a name; the same at every member and in every release.
 pub fn bucket(name: &str) -> usize {
-    let mut sum = Fnv::new();
-    sum.bytes(name.as_bytes());
-    (sum.0 % BUCKETS as u64) as usize
+    let mut hash = Fnv::new();
+    hash.bytes(name.as_bytes());
+    (hash.0 % BUCKETS as u64) as usize
 }
 
 /// FNV-1a with a final mix: small, and the same everywhere.
@@ -197,7 +197,7 @@ mod tests {
         for name in ["z", "x", "y"] {
             b.put(Record { since: Time(99), ..record(name, 1, Status::Alive) });
         }
-        assert_eq!(a.digest(), b.digest(), "since when is each one's own view");
+        assert_eq!(a.digest(), b.digest(), "timestamps are not part of the digest");
         b.set_status("y", Status::Failed, Time(5));
         let differing: Vec<_> = (0..BUCKETS).filter(|at| a.digest()[*at] != b.digest()[*at]).collect();
         assert_eq!(differing, [bucket("y")]);

@@ -23,7 +23,7 @@ pub enum Due {
 struct Timer {
     at: Duration,
     /// Breaks ties in insertion order.
-    count: u64,
+    sequence: u64,
     due: Due,
 }
 
@@ -40,7 +40,7 @@ impl PartialOrd for Timer {
 }
 impl Ord for Timer {
     fn cmp(&self, other: &Self) -> Ordering {
-        (self.at, self.count).cmp(&(other.at, other.count))
+        (self.at, self.sequence).cmp(&(other.at, other.sequence))
     }
 }
 
@@ -48,13 +48,13 @@ impl Ord for Timer {
 #[derive(Debug, Default)]
 pub struct Timers {
     heap: BinaryHeap<Reverse<Timer>>,
-    count: u64,
+    sequence: u64,
 }
 
 impl Timers {
     pub fn push(&mut self, at: Duration, due: Due) {
-        self.count += 1;
-        self.heap.push(Reverse(Timer { at, count: self.count, due }));
+        self.sequence += 1;
+        self.heap.push(Reverse(Timer { at, sequence: self.sequence, due }));
     }
     /// When the next one is due.
     pub fn next(&self) -> Option<Duration> {

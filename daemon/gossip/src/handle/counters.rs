@@ -30,8 +30,8 @@ impl Counters {
     pub fn sent(&self) {
         increment(&self.sent);
     }
-    pub fn decrypt_error(&self, why: DecryptError) {
-        increment(match why {
+    pub fn decrypt_error(&self, reason: DecryptError) {
+        increment(match reason {
             DecryptError::Foreign => &self.foreign,
             DecryptError::WrongKey => &self.wrong_key,
             DecryptError::Unencrypted => &self.unencrypted,
@@ -50,15 +50,15 @@ impl Counters {
 
     /// Adds these counters to the core's.
     pub fn dropped(&self, core: Dropped) -> Dropped {
-        let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Dropped {
-            foreign: core.foreign + of(&self.foreign),
-            wrong_key: core.wrong_key + of(&self.wrong_key),
-            unencrypted: core.unencrypted + of(&self.unencrypted),
-            encrypted: core.encrypted + of(&self.encrypted),
-            malformed: core.malformed + of(&self.malformed),
-            oversized: core.oversized + of(&self.oversized),
-            overload: core.overload + of(&self.overload),
+            foreign: core.foreign + load(&self.foreign),
+            wrong_key: core.wrong_key + load(&self.wrong_key),
+            unencrypted: core.unencrypted + load(&self.unencrypted),
+            encrypted: core.encrypted + load(&self.encrypted),
+            malformed: core.malformed + load(&self.malformed),
+            oversized: core.oversized + load(&self.oversized),
+            overload: core.overload + load(&self.overload),
             replayed: core.replayed,
             stale: core.stale,
             conflict: core.conflict,

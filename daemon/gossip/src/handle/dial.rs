@@ -24,20 +24,20 @@ pub async fn exchange(
     why: ExchangeReason,
     request: Request,
 ) -> Result<ExchangeOutcome, JoinError> {
-    bounded(shared.timing.exchange, to, async {
+    with_timeout(shared.timing.exchange, to, async {
         let mut session = connect(shared, to).await?;
         let mut request = request;
         for _ in 0..MAX_REQUESTS {
-            let answer = ask(shared, &mut session, to, &request).await?;
-            let _turn = shared.lists.lock().await;
-            let response: Response = decode(&answer).ok_or(JoinError::Foreign { address: to })?;
+            let response_bytes = send_request(shared, &mut session, to, &request).await?;
+            let _guard = shared.decode_lock.lock().await;
+            let response: Response = decode(&response_bytes).ok_or(JoinError::Foreign { address: to })?;
             match shared
-                .with(move |core, now| core.handle_response(now, why, response))
+                .with_core(move |core, now| core.handle_response(now, why, response))
                 .await
                 .ok_or(JoinError::Stopped)?
             {
                 ExchangeOutcome::Ask(next) => request = next,
-                answered => return Ok(answered),
+                outcome => return Ok(outcome),
             }
         }
         Ok(ExchangeOutcome::Done)
@@ -47,35 +47,35 @@ pub async fn exchange(
 
 /// Sends one request and returns the response without involving the core.
 pub async fn request_once(shared: &PoolState, to: SocketAddr, request: &Request) -> Result<Response, JoinError> {
-    bounded(shared.timing.exchange, to, async {
-        let answer = ask(shared, &mut connect(shared, to).await?, to, request).await?;
-        decode(&answer).ok_or(JoinError::Foreign { address: to })
+    with_timeout(shared.timing.exchange, to, async {
+        let response_bytes = send_request(shared, &mut connect(shared, to).await?, to, request).await?;
+        decode(&response_bytes).ok_or(JoinError::Foreign { address: to })
     })
     .await
 }
 
-async fn bounded<T>(
-    bound: Duration,
+async fn with_timeout<T>(
+    limit: Duration,
     address: SocketAddr,
     work: impl Future<Output = Result<T, JoinError>>,
 ) -> Result<T, JoinError> {
-    match timeout(bound, work).await {
-        Ok(done) => done,
+    match timeout(limit, work).await {
+        Ok(result) => result,
         Err(_) => {
-            Err(JoinError::Unreachable { address, reason: format!("no response within {} s", bound.as_secs_f64()) })
+            Err(JoinError::Unreachable { address, reason: format!("no response within {} s", limit.as_secs_f64()) })
         }
     }
 }
 
 async fn connect(shared: &PoolState, to: SocketAddr) -> Result<Session<TcpStream>, JoinError> {
-    let stream = TcpStream::connect(to).await.map_err(|error| failed(to, error.into()))?;
+    let stream = TcpStream::connect(to).await.map_err(|error| join_error(to, error.into()))?;
     // The messages are small, so Nagle's algorithm would only add latency.
     let _ = stream.set_nodelay(true);
     Session::dial(stream, shared.keyring.clone()).await.map_err(|error| {
         if let StreamError::DecryptError(why) = &error {
             shared.counters.decrypt_error(*why);
         }
-        let error = failed(to, error);
+        let error = join_error(to, error);
         if matches!(error, JoinError::OtherKey { .. } | JoinError::KeyWanted { .. } | JoinError::NoKeyThere { .. }) {
             shared.warn_key_mismatch(format_args!("gossip failed: {error}"));
         }
@@ -84,18 +84,18 @@ async fn connect(shared: &PoolState, to: SocketAddr) -> Result<Session<TcpStream
 }
 
 /// Sends a request and returns the encoded response.
-async fn ask(
+async fn send_request(
     shared: &PoolState,
     session: &mut Session<TcpStream>,
     to: SocketAddr,
     request: &Request,
 ) -> Result<Vec<u8>, JoinError> {
     let bytes = encode(request).ok_or(JoinError::Foreign { address: to })?;
-    session.send(&bytes).await.map_err(|error| failed(to, error))?;
-    session.receive(shared.timing.max_message()).await.map_err(|error| failed(to, error))
+    session.send(&bytes).await.map_err(|error| join_error(to, error))?;
+    session.receive(shared.timing.max_message()).await.map_err(|error| join_error(to, error))
 }
 
-fn failed(address: SocketAddr, error: StreamError) -> JoinError {
+fn join_error(address: SocketAddr, error: StreamError) -> JoinError {
     match error {
         StreamError::Io(error) if matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof) => {
             let reason = "it closed the connection: is it the port of `ports.serf`?".to_owned();

@@ -1,6 +1,6 @@
 //! The event loop that owns the core. It feeds in datagrams, commands and timers, and performs the resulting actions.
 //!
-//! Other tasks reach the core by sending it a closure (`PoolState::with`).
+//! Other tasks reach the core by sending it a closure (`PoolState::with_core`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,7 +34,7 @@ pub struct EventLoop {
     pub shared: Arc<PoolState>,
     pub socket: UdpSocket,
     pub commands: mpsc::Receiver<LoopCommand>,
-    pub began: Instant,
+    pub started_at: Instant,
 }
 
 impl EventLoop {
@@ -42,54 +42,54 @@ impl EventLoop {
     pub async fn run(mut self) {
         let exchanges = Arc::new(Semaphore::new(MAX_EXCHANGES));
         let mut buffer = vec![0; 2 * MAX_PACKET];
-        let (mut published, mut published_at) = (0, self.began);
+        let (mut published, mut published_at) = (0, self.started_at);
         let mut persister = PeerPersister { revision: 0, due: None };
         let mut completion: Option<Completion> = None;
         loop {
             let revision = self.core.table().revision();
-            let mut wake = self.core.next().map_or_else(far_future, |at| self.began + at);
+            let mut wake_at = self.core.next().map_or_else(far_future, |at| self.started_at + at);
             if revision != published {
                 if self.core.table().len() <= SMALL_POOL || published_at.elapsed() >= PUBLISH_INTERVAL {
                     (published, published_at) = (revision, Instant::now());
                     self.publish(revision);
                 } else {
-                    wake = wake.min(published_at + PUBLISH_INTERVAL);
+                    wake_at = wake_at.min(published_at + PUBLISH_INTERVAL);
                 }
             }
-            if let Some(tell) = completion.take() {
-                tell();
+            if let Some(complete) = completion.take() {
+                complete();
             }
-            wake = wake.min(persister.poll_due(&self, revision).unwrap_or_else(far_future));
+            wake_at = wake_at.min(persister.poll_due(&self, revision).unwrap_or_else(far_future));
             tokio::select! {
                 received = self.socket.recv_from(&mut buffer) => self.received(received, &mut buffer),
-                order = self.commands.recv() => match order {
-                    Some(order) => {
+                command = self.commands.recv() => match command {
+                    Some(command) => {
                         let now = self.now();
-                        completion = Some(order(&mut self.core, now));
+                        completion = Some(command(&mut self.core, now));
                     }
                     None => return,
                 },
-                () = sleep_until(wake) => {
+                () = sleep_until(wake_at) => {
                     // After a stall, handle the packets that arrived before the overdue timers.
                     self.drain(&mut buffer);
                     let now = self.now();
                     self.core.tick(now);
                 }
             }
-            self.act(&exchanges);
+            self.perform_actions(&exchanges);
             *self.shared.counts.lock().unwrap_or_else(std::sync::PoisonError::into_inner) =
                 (self.core.dropped(), self.core.suspicions(), self.core.conflict().map(str::to_owned));
         }
     }
 
     fn now(&self) -> Now {
-        Now { at: self.began.elapsed(), wall: self.shared.runtime.clock.now() }
+        Now { at: self.started_at.elapsed(), wall: self.shared.runtime.clock.now() }
     }
 
     fn received(&mut self, received: io::Result<(usize, SocketAddr)>, buffer: &mut [u8]) {
         match received {
             Ok((length, _)) => {
-                self.datagram(buffer.get(..length).unwrap_or_default());
+                self.handle_datagram(buffer.get(..length).unwrap_or_default());
                 self.drain(buffer);
             }
             Err(error) => tracing::debug!(%error, "cannot receive a gossip packet"),
@@ -99,11 +99,11 @@ impl EventLoop {
     fn drain(&mut self, buffer: &mut [u8]) {
         for _ in 0..MAX_DATAGRAM_BATCH {
             let Ok((length, _)) = self.socket.try_recv_from(buffer) else { return };
-            self.datagram(buffer.get(..length).unwrap_or_default());
+            self.handle_datagram(buffer.get(..length).unwrap_or_default());
         }
     }
 
-    fn datagram(&mut self, packet: &[u8]) {
+    fn handle_datagram(&mut self, packet: &[u8]) {
         self.shared.counters.received();
         if packet.len() > MAX_PACKET {
             return self.shared.counters.oversized();
@@ -117,7 +117,7 @@ impl EventLoop {
         }
     }
 
-    fn act(&mut self, exchanges: &Arc<Semaphore>) {
+    fn perform_actions(&mut self, exchanges: &Arc<Semaphore>) {
         for action in self.core.actions() {
             match action {
                 Action::Send { to, packet } => {
@@ -151,12 +151,12 @@ impl EventLoop {
                         }
                     });
                 }
-                Action::Keep { generation } => {
+                Action::PersistGeneration { generation } => {
                     if let Some(directory) = self.shared.directory.clone() {
                         let pool = self.shared.runtime.pool.clone();
                         self.shared.spawn(async move {
-                            let persister = pool.run(move || persist::persist_generation(&directory, generation)).await;
-                            if !matches!(persister, Ok(Ok(()))) {
+                            let result = pool.run(move || persist::persist_generation(&directory, generation)).await;
+                            if !matches!(result, Ok(Ok(()))) {
                                 tracing::warn!("cannot persist the gossip generation");
                             }
                         });
@@ -208,7 +208,7 @@ impl PeerPersister {
             let shared = Arc::clone(&event_loop.shared);
             event_loop.shared.spawn(async move {
                 let _guard = shared.persist_lock.lock().await;
-                if shared.with(|core, _| core.has_left()).await != Some(false) {
+                if shared.with_core(|core, _| core.has_left()).await != Some(false) {
                     return;
                 }
                 if !matches!(

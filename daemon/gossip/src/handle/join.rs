@@ -30,19 +30,19 @@ pub async fn join(shared: &Arc<PoolState>, texts: &[String]) -> JoinReport {
                 continue;
             }
         };
-        let (mut joined, mut failed) = (0, None);
+        let (mut joined, mut last_error) = (0, None);
         for address in addresses {
             match join_address(shared, address).await {
                 Ok(count) => {
                     joined += count;
                     report.own |= count == 0;
                 }
-                Err(error) => failed = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
         report.joined += joined;
         // A name with several addresses succeeds if any of them does.
-        if let Some(error) = failed.filter(|_| joined == 0) {
+        if let Some(error) = last_error.filter(|_| joined == 0) {
             report.errors.push((text.clone(), error));
         }
     }
@@ -54,7 +54,7 @@ async fn join_address(shared: &Arc<PoolState>, address: SocketAddr) -> Result<us
     if address == shared.advertise {
         return Ok(0);
     }
-    let (left, request) = shared.with(|core, _| (core.has_left(), core.join())).await.ok_or(JoinError::Stopped)?;
+    let (left, request) = shared.with_core(|core, _| (core.has_left(), core.join())).await.ok_or(JoinError::Stopped)?;
     if left {
         return Err(JoinError::Stopped);
     }
@@ -88,7 +88,7 @@ pub async fn rejoin(shared: Arc<PoolState>, peers: Vec<SocketAddr>) {
             }
         }
         backoff.sleep().await;
-        if shared.with(|core, _| !core.present().is_empty()).await != Some(false) {
+        if shared.with_core(|core, _| !core.present().is_empty()).await != Some(false) {
             return;
         }
     }
@@ -101,18 +101,20 @@ async fn resolve(text: &str, port: u16) -> Result<Vec<SocketAddr>, JoinError> {
         let reason = "cloud auto-join is not supported; list the servers' addresses".to_owned();
         return Err(JoinError::Resolve { text: provider.to_owned(), reason });
     }
-    let failed = |reason: &str| JoinError::Resolve { text: text.to_owned(), reason: reason.to_owned() };
-    let (host, port) = parse(text, port).ok_or_else(|| failed("it is neither HOST, HOST:PORT nor an IP address"))?;
+    let resolve_error = |reason: &str| JoinError::Resolve { text: text.to_owned(), reason: reason.to_owned() };
+    let (host, port) =
+        parse(text, port).ok_or_else(|| resolve_error("it is neither HOST, HOST:PORT nor an IP address"))?;
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
-    let found =
-        timeout(RESOLVE_TIMEOUT, lookup_host((host, port))).await.map_err(|_| failed("the DNS lookup timed out"))?;
+    let found = timeout(RESOLVE_TIMEOUT, lookup_host((host, port)))
+        .await
+        .map_err(|_| resolve_error("the DNS lookup timed out"))?;
     let mut addresses: Vec<_> =
-        found.map_err(|error| failed(&nomadd_text::error_chain(&error)))?.take(MAX_ADDRESSES).collect();
+        found.map_err(|error| resolve_error(&nomadd_text::error_chain(&error)))?.take(MAX_ADDRESSES).collect();
     addresses.sort_unstable();
     addresses.dedup();
-    if addresses.is_empty() { Err(failed("the name has no address")) } else { Ok(addresses) }
+    if addresses.is_empty() { Err(resolve_error("the name has no address")) } else { Ok(addresses) }
 }
 
 fn parse(text: &str, port: u16) -> Option<(&str, u16)> {

@@ -26,37 +26,37 @@ pub async fn run_on_all_members(
     let keyring = shared.keyring.clone().ok_or(KeyringError::NoKeyring)?;
     check(&keyring, &operation)?;
     let (from, others) =
-        shared.with(|core, _| (core.identity().clone(), core.present())).await.ok_or(KeyringError::Stopped)?;
+        shared.with_core(|core, _| (core.identity().clone(), core.present())).await.ok_or(KeyringError::Stopped)?;
     if let KeyOperation::Use { key } = &operation {
         let key = GossipKey::from_base64(&key.0)?;
-        for (other, answer) in ask(shared, &from, others.clone(), &KeyOperation::List {}).await {
-            if let Some(reason) = missing_key_reason(&key, answer) {
+        for (other, result) in send_to_members(shared, &from, others.clone(), &KeyOperation::List {}).await {
+            if let Some(reason) = missing_key_reason(&key, result) {
                 return Err(KeyringError::CutOff { member: other.name, reason });
             }
         }
     }
     let mut report = KeyringReport { nodes: others.len() + 1, ..KeyringReport::default() };
     // This member switches last, so that members that have not switched yet can decrypt all its requests.
-    let own_last = matches!(operation, KeyOperation::Use { .. });
-    if !own_last {
-        count(&mut report, &from, apply(shared, keyring.clone(), operation.clone()).await);
+    let apply_locally_last = matches!(operation, KeyOperation::Use { .. });
+    if !apply_locally_last {
+        add_to_report(&mut report, &from, apply(shared, keyring.clone(), operation.clone()).await);
     }
-    for (other, answer) in ask(shared, &from, others, &operation).await {
-        match answer {
-            Ok(response) => count(&mut report, &other, response),
+    for (other, result) in send_to_members(shared, &from, others, &operation).await {
+        match result {
+            Ok(response) => add_to_report(&mut report, &other, response),
             Err(error) => {
                 report.errors.insert(other.name, error.to_string());
             }
         }
     }
-    if own_last {
-        count(&mut report, &from, apply(shared, keyring, operation).await);
+    if apply_locally_last {
+        add_to_report(&mut report, &from, apply(shared, keyring, operation).await);
     }
     Ok(report)
 }
 
 /// Sends an operation to other members and collects their responses.
-async fn ask(
+async fn send_to_members(
     shared: &Arc<PoolState>,
     from: &Identity,
     others: Vec<Identity>,
@@ -66,8 +66,8 @@ async fn ask(
         .map(|other| {
             let request = Request::Keyring { from: from.clone(), operation: operation.clone() };
             async move {
-                let answer = dial::request_once(shared, other.address, &request).await;
-                (other, answer)
+                let result = dial::request_once(shared, other.address, &request).await;
+                (other, result)
             }
         })
         .buffer_unordered(MAX_CONCURRENT)
@@ -76,11 +76,14 @@ async fn ask(
 }
 
 /// Given a member's response to `List`, explains why it might not be able to decrypt `key`.
-fn missing_key_reason(key: &GossipKey, answer: Result<Response, JoinError>) -> Option<String> {
-    match answer {
+fn missing_key_reason(key: &GossipKey, result: Result<Response, JoinError>) -> Option<String> {
+    match result {
         Ok(Response::Keyring { keys, error: None }) => {
-            let is_there = keys.iter().filter_map(|held| GossipKey::from_base64(&held.0).ok()).any(|held| held == *key);
-            (!is_there).then(|| "it does not have the key: install it first".to_owned())
+            let has_key = keys
+                .iter()
+                .filter_map(|installed| GossipKey::from_base64(&installed.0).ok())
+                .any(|installed| installed == *key);
+            (!has_key).then(|| "it does not have the key: install it first".to_owned())
         }
         Ok(Response::Keyring { error: Some(reason), .. } | Response::Refused { reason }) => Some(reason),
         Ok(_) => Some("it sent an unexpected response".to_owned()),
@@ -134,7 +137,7 @@ fn check(keyring: &Keyring, operation: &KeyOperation) -> Result<(), KeyringError
 /// Applies an operation to the local keyring, on the blocking pool because it writes a file.
 async fn apply(shared: &Arc<PoolState>, keyring: Keyring, operation: KeyOperation) -> Response {
     let work = move || {
-        let done = match &operation {
+        let result = match &operation {
             KeyOperation::List {} => Ok(()),
             KeyOperation::Install { key } => {
                 GossipKey::from_base64(&key.0).map_err(KeyringError::from).and_then(|key| keyring.install(key))
@@ -147,30 +150,30 @@ async fn apply(shared: &Arc<PoolState>, keyring: Keyring, operation: KeyOperatio
             }
         };
         let keys = keyring.keys().iter().map(WireKey::from).collect();
-        Response::Keyring { keys, error: done.err().map(|error| nomadd_text::error_chain(&error)) }
+        Response::Keyring { keys, error: result.err().map(|error| nomadd_text::error_chain(&error)) }
     };
     shared.runtime.pool.run(work).await.unwrap_or_else(|error| Response::Refused { reason: error.to_string() })
 }
 
-fn count(report: &mut KeyringReport, of: &Identity, response: Response) {
+fn add_to_report(report: &mut KeyringReport, member: &Identity, response: Response) {
     match response {
         Response::Keyring { keys, error } => {
             report.responses += 1;
             if let Some(error) = error {
-                report.errors.insert(of.name.clone(), error);
+                report.errors.insert(member.name.clone(), error);
             }
-            for (at, key) in keys.iter().filter_map(|key| GossipKey::from_base64(&key.0).ok()).enumerate() {
-                if at == 0 {
+            for (index, key) in keys.iter().filter_map(|key| GossipKey::from_base64(&key.0).ok()).enumerate() {
+                if index == 0 {
                     *report.primary.entry(key.clone()).or_default() += 1;
                 }
                 *report.keys.entry(key).or_default() += 1;
             }
         }
         Response::Refused { reason } => {
-            report.errors.insert(of.name.clone(), reason);
+            report.errors.insert(member.name.clone(), reason);
         }
         _ => {
-            report.errors.insert(of.name.clone(), "it sent an unexpected response".into());
+            report.errors.insert(member.name.clone(), "it sent an unexpected response".into());
         }
     }
 }

@@ -18,7 +18,7 @@ const MAX_CONNECTIONS: usize = 64;
 
 /// Accepts until it is cancelled.
 pub async fn serve(shared: Arc<PoolState>, listener: TcpListener) {
-    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let connection_slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let (stream, peer) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -29,15 +29,15 @@ pub async fn serve(shared: Arc<PoolState>, listener: TcpListener) {
                 continue;
             }
         };
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&connection_slots).try_acquire_owned() else {
             shared.counters.overload();
             continue;
         };
         let task_state = Arc::clone(&shared);
         shared.spawn(async move {
-            let _place = place;
-            let bound = task_state.timing.exchange * 2;
-            match timeout(bound, connection(&task_state, stream)).await {
+            let _permit = permit;
+            let limit = task_state.timing.exchange * 2;
+            match timeout(limit, serve_connection(&task_state, stream)).await {
                 Ok(Err(StreamError::DecryptError(why))) => {
                     task_state.counters.decrypt_error(why);
                     if why != DecryptError::Foreign {
@@ -55,7 +55,7 @@ pub async fn serve(shared: Arc<PoolState>, listener: TcpListener) {
     }
 }
 
-async fn connection(shared: &Arc<PoolState>, stream: TcpStream) -> Result<(), StreamError> {
+async fn serve_connection(shared: &Arc<PoolState>, stream: TcpStream) -> Result<(), StreamError> {
     let _ = stream.set_nodelay(true);
     let introduction = shared.introduction.load_full();
     if !introduction.is_empty() {
@@ -65,9 +65,9 @@ async fn connection(shared: &Arc<PoolState>, stream: TcpStream) -> Result<(), St
             return Ok(answer_locate(stream, &introduction).await?);
         }
     }
-    let greeting = Session::accept(stream, shared.keyring.clone());
+    let handshake = Session::accept(stream, shared.keyring.clone());
     // A silent peer must not hold a connection slot.
-    let Ok(session) = timeout(shared.timing.exchange / 2, greeting).await else { return Ok(()) };
+    let Ok(session) = timeout(shared.timing.exchange / 2, handshake).await else { return Ok(()) };
     let mut session = session?;
     for _ in 0..MAX_REQUESTS {
         let bytes = match session.receive(shared.timing.max_message()).await {
@@ -75,10 +75,10 @@ async fn connection(shared: &Arc<PoolState>, stream: TcpStream) -> Result<(), St
             Err(StreamError::Io(_)) => return Ok(()),
             Err(error) => return Err(error),
         };
-        let turn = shared.lists.lock().await;
+        let guard = shared.decode_lock.lock().await;
         let response = match decode::<Request>(&bytes) {
             Some(Request::Keyring { from, operation }) => keys::handle_request(shared, &from, operation).await,
-            Some(request) => match shared.with(move |core, now| core.handle_request(now, request)).await {
+            Some(request) => match shared.with_core(move |core, now| core.handle_request(now, request)).await {
                 Some(response) => response,
                 None => return Ok(()),
             },
@@ -87,7 +87,7 @@ async fn connection(shared: &Arc<PoolState>, stream: TcpStream) -> Result<(), St
                 Response::Refused { reason: "unknown request: do the two agents run different releases?".into() }
             }
         };
-        drop(turn);
+        drop(guard);
         let Some(bytes) = encode(&response) else { return Ok(()) };
         session.send(&bytes).await?;
     }

@@ -17,8 +17,9 @@ const MAX_FILE_SIZE: u64 = 64 * 1024;
 /// it.
 pub fn next_generation(directory: &Path, now: u64) -> io::Result<u64> {
     fs::create_dir_all(directory)?;
-    let before: u64 = read(&directory.join("generation")).and_then(|text| text.trim().parse().ok()).unwrap_or_default();
-    let generation = now.max(before.saturating_add(1));
+    let previous: u64 =
+        read(&directory.join("generation")).and_then(|text| text.trim().parse().ok()).unwrap_or_default();
+    let generation = now.max(previous.saturating_add(1));
     persist_generation(directory, generation)?;
     Ok(generation)
 }
@@ -32,7 +33,7 @@ pub fn persist_generation(directory: &Path, generation: u64) -> io::Result<()> {
             file.write_all_at(text.as_bytes(), 0)?;
             file.sync_all()
         }
-        kept => kept,
+        result => result,
     }
 }
 

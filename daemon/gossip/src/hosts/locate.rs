@@ -55,7 +55,7 @@ impl Introduction {
 
 /// Asks the member at `HOST:PORT`.
 pub async fn locate(address: &str) -> io::Result<Introduction> {
-    let ask = async {
+    let request = async {
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(&[LOCATE]).await?;
         stream.shutdown().await?;
@@ -64,7 +64,7 @@ pub async fn locate(address: &str) -> io::Result<Introduction> {
         let introduction = answer.strip_prefix(&[LOCATE]).and_then(decode);
         introduction.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "this is not an agent's gossip port"))
     };
-    tokio::time::timeout(TIMEOUT, ask).await?
+    tokio::time::timeout(TIMEOUT, request).await?
 }
 
 /// Responds to a locate request whose byte is waiting in `stream`.

@@ -24,7 +24,7 @@ fn record(pool: &HostPool, key: &Ed25519KeyPair) -> Option<ServerRecord> {
     ServerRecord::signed("global", &name, pool.address(), &format!("{name}:4647"), sign)
 }
 
-async fn bound() -> (Sockets, SocketAddr) {
+async fn bind_sockets() -> (Sockets, SocketAddr) {
     let sockets = Sockets::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let address = ([127, 0, 0, 1], sockets.port()).into();
     (sockets, address)
@@ -44,11 +44,11 @@ fn host_on(name: &str, sockets: Sockets, advertise: SocketAddr) -> HostPool {
 }
 
 async fn host(name: &str) -> HostPool {
-    let (sockets, address) = bound().await;
+    let (sockets, address) = bind_sockets().await;
     host_on(name, sockets, address)
 }
 
-async fn until(mut condition: impl AsyncFnMut() -> bool) {
+async fn wait_until(mut condition: impl AsyncFnMut() -> bool) {
     let wait = async {
         while !condition().await {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -73,16 +73,16 @@ async fn only_a_record_signed_with_a_root_key_makes_a_member_a_server() {
     let copy = ServerRecord { member: "copying".to_owned(), ..genuine.clone().unwrap() };
     copying.apply(credentials(&keys, Some(copy))).await.unwrap();
     for member in [&self_signed, &copying, &client] {
-        until(async || member.join(&[server.address()]).await).await;
+        wait_until(async || member.join(&[server.address()]).await).await;
     }
-    until(async || roles(&client) == ["copying client", "self-signed client", "server server"]).await;
+    wait_until(async || roles(&client) == ["copying client", "self-signed client", "server server"]).await;
     assert_eq!(client.servers(), [genuine.unwrap()]);
 
     // A newcomer needs no key to ask, and a registered client rejects what the root keys did not sign.
     let verify_keys = client.credentials().verify_keys;
     let ask = async |pool: &HostPool| locate(&pool.address().to_string()).await.unwrap();
-    until(async || ask(&client).await.trusted("global", &[]) == ["server:4647"]).await;
-    until(async || ask(&self_signed).await.trusted("global", &verify_keys) == ["server:4647"]).await;
+    wait_until(async || ask(&client).await.trusted("global", &[]) == ["server:4647"]).await;
+    wait_until(async || ask(&self_signed).await.trusted("global", &verify_keys) == ["server:4647"]).await;
     assert_eq!(ask(&client).await.trusted("other-region", &[]), [""; 0]);
 }
 
@@ -96,7 +96,7 @@ async fn the_pool_follows_the_servers_keys_and_no_member_can_change_them() {
         assert!(!second.join(&[first.address()]).await);
     }
     second.apply(credentials(&[server_key(7), server_key(8)], None)).await.unwrap();
-    until(async || second.join(&[first.address()]).await).await;
+    wait_until(async || second.join(&[first.address()]).await).await;
 
     let report = second.gossip().unwrap().keyring_install(&server_key(9).to_base64()).await.unwrap();
     assert!(report.errors.contains_key("first"), "{report:?}");
@@ -106,7 +106,7 @@ async fn the_pool_follows_the_servers_keys_and_no_member_can_change_them() {
 #[tokio::test]
 async fn a_host_that_cannot_be_reached_at_its_address_stays_out() {
     let member = host("member").await;
-    let ((sockets, _), (_unanswered, advertised)) = (bound().await, bound().await);
+    let ((sockets, _), (_unanswered, advertised)) = (bind_sockets().await, bind_sockets().await);
     let behind_nat = host_on("behind-nat", sockets, advertised);
     for pool in [&member, &behind_nat] {
         pool.apply(credentials(&[], None)).await.unwrap();

@@ -29,8 +29,8 @@ const MEASURED: Duration = Duration::from_secs(600);
 /// not keep all others as alive, in which case it was not idle.
 pub fn idle_bytes_per_second(members: u32) -> Option<f64> {
     let now = |at| Now { at, wall: Time(1_700_000_000_000_000_000) };
-    let own = entry(0);
-    let mut core = Core::new(own.identity, own.tags, Timing::hosts(), 1, now(Duration::ZERO));
+    let local = entry(0);
+    let mut core = Core::new(local.identity, local.tags, Timing::hosts(), 1, now(Duration::ZERO));
     core.handle_response(
         now(Duration::ZERO),
         ExchangeReason::Join,
@@ -52,7 +52,7 @@ pub fn idle_bytes_per_second(members: u32) -> Option<f64> {
                     encode(&request)?.len() + encode(&in_sync)?.len() + TCP_EXCHANGE
                 }
                 Action::Exchange { .. } => return None,
-                Action::Keep { .. } | Action::Warn(_) => 0,
+                Action::PersistGeneration { .. } | Action::Warn(_) => 0,
             };
             bytes += if at >= WARM_UP { 2 * size } else { 0 };
         }

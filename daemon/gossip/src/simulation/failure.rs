@@ -12,14 +12,14 @@ fn rounds() -> u64 {
     std::env::var("GOSSIP_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
 }
 
-fn dies(seed: u64, members: usize, loss: f64) -> Duration {
+fn time_to_detect_failure(seed: u64, members: usize, loss: f64) -> Duration {
     let mut world = World::joined(seed, members);
     world.loss = loss;
     world.run(5 * SECOND);
     let dead = 1 + (seed as usize) % (members - 1);
     world.hosts[dead].alive = false;
-    let survivors = world.everyone_alive();
-    world.until(10 * SECOND, "the death is known to all", |world| {
+    let survivors = world.live_hosts();
+    world.run_until(10 * SECOND, "the death is known to all", |world| {
         survivors.iter().all(|host| world.status(*host, &name(dead)) == Some(Status::Failed))
     })
 }
@@ -31,7 +31,7 @@ fn a_death_is_known_to_all_within_ten_seconds() {
         let mut all = Duration::ZERO;
         let seeds = seeds * rounds();
         for seed in 0..seeds {
-            let took = dies(seed, members, 0.0);
+            let took = time_to_detect_failure(seed, members, 0.0);
             longest = longest.max(took);
             all += took;
         }
@@ -44,7 +44,7 @@ fn a_death_is_known_to_all_within_ten_seconds() {
 fn a_death_is_known_to_all_in_time_while_packets_are_lost() {
     for (members, seeds) in [(3, 10), (20, 3)] {
         for seed in 0..seeds * rounds() {
-            dies(seed, members, 0.1);
+            time_to_detect_failure(seed, members, 0.1);
         }
     }
 }
@@ -57,7 +57,7 @@ fn no_false_failures_at_ten_percent_loss() {
         world.run(Duration::from_secs(seconds * rounds()));
         let suspicions: u64 = world.hosts.iter().map(|host| host.core.suspicions()).sum();
         println!("{members} members, {seconds} s: {} packets, {suspicions} suspicions", world.packets);
-        assert!(suspicions > 0, "the loss must have been felt");
+        assert!(suspicions > 0, "packet loss must cause suspicions");
         assert_eq!(world.failures, [], "{members} members");
     }
 }
@@ -70,7 +70,7 @@ fn members_whose_datagrams_are_all_dropped_live_on_by_tcp() {
     assert_eq!(world.failures, []);
     // A real death is still detected.
     world.hosts[2].alive = false;
-    world.until(20 * SECOND, "the death is known to all", |world| {
+    world.run_until(20 * SECOND, "the death is known to all", |world| {
         [0, 1, 3].iter().all(|host| world.status(*host, &name(2)) == Some(Status::Failed))
     });
 }
@@ -87,7 +87,9 @@ fn stalled_process_does_not_declare_others_failed() {
             world.resume(paused);
             let own: Vec<_> = world.failures.iter().filter(|(_, at, _)| *at == paused).collect();
             assert!(own.is_empty(), "after {pause:?}: {own:?}");
-            world.until(30 * SECOND, "all know all", |world| (0..5).all(|host| world.count(host, Status::Alive) == 5));
+            world.run_until(30 * SECOND, "all members see each other as alive", |world| {
+                (0..5).all(|host| world.count(host, Status::Alive) == 5)
+            });
             assert!(!harmless || world.failures.is_empty(), "{:?}", world.failures);
             world.failures.clear();
         }
@@ -97,12 +99,14 @@ fn stalled_process_does_not_declare_others_failed() {
 #[test]
 fn partition_heals_despite_clock_steps() {
     let mut world = World::joined(11, 6);
-    world.cut = [0, 1, 2].into();
-    world.until(15 * SECOND, "each side takes the other for dead", |world| {
+    world.partitioned = [0, 1, 2].into();
+    world.run_until(15 * SECOND, "each side takes the other for dead", |world| {
         (0..6).all(|host| world.count(host, Status::Failed) == 3)
     });
-    world.began.0 += 2 * 24 * 3_600_000_000_000;
+    world.started_at.0 += 2 * 24 * 3_600_000_000_000;
     world.run(60 * SECOND);
-    world.cut.clear();
-    world.until(60 * SECOND, "all know all", |world| (0..6).all(|host| world.count(host, Status::Alive) == 6));
+    world.partitioned.clear();
+    world.run_until(60 * SECOND, "all members see each other as alive", |world| {
+        (0..6).all(|host| world.count(host, Status::Alive) == 6)
+    });
 }

@@ -25,14 +25,14 @@ fn recorded() -> (World, Vec<Vec<u8>>) {
     let mut world = World::joined(21, 4);
     world.recorded = Some(Vec::new());
     let tags = std::collections::BTreeMap::from([("a".into(), "b".into())]);
-    world.with(2, |core, now| core.set_tags(now, tags)).unwrap();
+    world.with_core(2, |core, now| core.set_tags(now, tags)).unwrap();
     world.run(20 * SECOND);
     let recorded = world.recorded.take().unwrap();
     let packets = recorded.into_iter().filter(|(to, _)| *to == address(0)).map(|(_, packet)| packet).collect();
     (world, packets)
 }
 
-fn changed(rng: &mut SmallRng, bytes: &[u8]) -> Vec<u8> {
+fn corrupt(rng: &mut SmallRng, bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     for _ in 0..rng.random_range(1..4) {
         match rng.random_range(0..5) {
@@ -64,7 +64,7 @@ fn replayed_packet_is_counted_and_dropped() {
     assert!(packets.len() > 50);
     let before = world.hosts[0].core.dropped();
     for packet in &packets {
-        world.with(0, |core, now| core.packet(now, packet));
+        world.with_core(0, |core, now| core.packet(now, packet));
     }
     let after = world.hosts[0].core.dropped();
     assert_eq!((after.replayed - before.replayed) as usize, packets.len());
@@ -72,7 +72,7 @@ fn replayed_packet_is_counted_and_dropped() {
     world.run(SECOND);
     world.start(0, &name(0));
     for packet in &packets {
-        world.with(0, |core, now| core.packet(now, packet));
+        world.with_core(0, |core, now| core.packet(now, packet));
     }
     assert_eq!(world.hosts[0].core.dropped().stale as usize, packets.len());
     assert_eq!(world.count(0, Status::Alive), 1);
@@ -91,9 +91,9 @@ fn random_and_changed_packets_do_nothing_but_count() {
             packet
         } else {
             let at = rng.random_range(0..packets.len());
-            changed(&mut rng, &packets[at])
+            corrupt(&mut rng, &packets[at])
         };
-        world.with(0, |core, now| core.packet(now, &packet));
+        world.with_core(0, |core, now| core.packet(now, &packet));
         if round % 1000 == 0 {
             world.run(SECOND);
         }
@@ -112,7 +112,7 @@ fn random_and_changed_packets_do_nothing_but_count() {
 #[test]
 fn packets_too_large_are_counted_and_dropped() {
     let mut world = World::joined(22, 2);
-    world.with(0, |core, now| core.packet(now, &[1; 1390]));
+    world.with_core(0, |core, now| core.packet(now, &[1; 1390]));
     assert_eq!(world.hosts[0].core.dropped().oversized, 1);
 }
 
@@ -126,24 +126,24 @@ fn corrupted_requests_never_stop_a_member() {
         let request = world.hosts[1].core.join();
         encode(&world.hosts[0].core.handle_request(now, request)).unwrap()
     };
-    let (mut understood, mut not) = (0, 0);
+    let (mut decoded, mut rejected) = (0, 0);
     for round in 0..5_000 * rounds() {
-        match decode::<Request>(&changed(&mut rng, &join)) {
+        match decode::<Request>(&corrupt(&mut rng, &join)) {
             Some(request) => {
-                understood += 1;
-                world.with(0, |core, now| core.handle_request(now, request));
+                decoded += 1;
+                world.with_core(0, |core, now| core.handle_request(now, request));
             }
-            None => not += 1,
+            None => rejected += 1,
         }
-        if let Some(response) = decode::<Response>(&changed(&mut rng, &answer)) {
-            understood += 1;
-            world.with(0, |core, now| core.handle_response(now, ExchangeReason::Sync, response));
+        if let Some(response) = decode::<Response>(&corrupt(&mut rng, &answer)) {
+            decoded += 1;
+            world.with_core(0, |core, now| core.handle_response(now, ExchangeReason::Sync, response));
         }
         if round % 500 == 0 {
             world.run(SECOND);
         }
     }
-    assert!(understood > 100 && not > 100, "{understood} understood, {not} not");
+    assert!(decoded > 100 && rejected > 100, "{decoded} decoded, {rejected} rejected");
     // A holder of the key is trusted, so such lists can remove members. New members must still get a response.
     world.start(4, "fresh.global");
     world.join(4, 0);
@@ -152,13 +152,13 @@ fn corrupted_requests_never_stop_a_member() {
     assert_eq!(world.status(0, "fresh.global"), Some(Status::Alive));
 }
 
-fn made_up(number: u32, generation: u64) -> Identity {
+fn forged_identity(number: u32, generation: u64) -> Identity {
     let address = SocketAddr::from((Ipv4Addr::from(0x0a01_0000 + number), 1));
     Identity { name: format!("made-up-{number}").into(), address, generation }
 }
 
-fn line(number: u32, state: State, since: i64) -> Entry {
-    let identity = made_up(number, 1);
+fn forged_entry(number: u32, state: State, since: i64) -> Entry {
+    let identity = forged_identity(number, 1);
     Entry { identity, incarnation: 0, state, since, version: (1, 0), tags: Default::default() }
 }
 
@@ -168,8 +168,8 @@ fn flood_of_forged_members_stops_at_the_limit() {
     world.timing.members = 100;
     world.start(0, &name(0));
     let from = Identity { name: "x".into(), address: address(9), generation: 5 };
-    let entries = (0..1000).map(|number| line(number, State::Alive, 0)).collect();
-    world.with(0, |core, now| core.handle_request(now, Request::Join { from, entries }));
+    let entries = (0..1000).map(|number| forged_entry(number, State::Alive, 0)).collect();
+    world.with_core(0, |core, now| core.handle_request(now, Request::Join { from, entries }));
     assert_eq!(world.hosts[0].core.table().len(), 100);
     assert!(world.hosts[0].core.dropped().overload >= 900);
     // They are detected as dead, which frees capacity for new members.
@@ -180,31 +180,31 @@ fn flood_of_forged_members_stops_at_the_limit() {
     assert_eq!(world.status(0, &name(1)), Some(Status::Alive));
 }
 
-/// The state that a member retains after thousands of forged packets. `said` generates each packet's payload.
-fn after_packets(output: impl Fn(u32) -> Vec<u8>) -> [usize; 3] {
+/// The state that a member retains after thousands of forged packets. `payload` generates each packet's payload.
+fn after_packets(payload: impl Fn(u32) -> Vec<u8>) -> [usize; 3] {
     let mut world = World::new(25);
     world.timing.members = 100;
     world.start(0, &name(0));
     let dst = world.hosts[0].core.identity().clone();
-    let header = foca::Header { src: made_up(0, 1), src_incarnation: 0, dst, message: foca::Message::Gossip };
+    let header = foca::Header { src: forged_identity(0, 1), src_incarnation: 0, dst, message: foca::Message::Gossip };
     for number in 0..5000_u32 {
         let mut packet = vec![1_u8];
         packet.extend_from_slice(&u64::from(number).to_be_bytes());
         Codec::default().encode_header(&header, &mut packet).unwrap();
-        packet.extend(output(number));
-        world.with(0, |core, now| core.packet(now, &packet));
+        packet.extend(payload(number));
+        world.with_core(0, |core, now| core.packet(now, &packet));
     }
-    world.hosts[0].core.remembered_for_test()
+    world.hosts[0].core.state_sizes_for_test()
 }
 
 #[test]
 fn forged_packets_leave_bounded_state() {
     // Each dead member appears in two generations.
     let dead = after_packets(|number| {
-        let mut output = vec![0_u8, 1];
-        let member = foca::Member::down(made_up(1 + number / 2, 1 + u64::from(number)));
-        Codec::default().encode_member(&member, &mut output).unwrap();
-        output
+        let mut payload = vec![0_u8, 1];
+        let member = foca::Member::down(forged_identity(1 + number / 2, 1 + u64::from(number)));
+        Codec::default().encode_member(&member, &mut payload).unwrap();
+        payload
     });
     assert!(dead[0] <= 100 && dead[1] < 100, "{dead:?}");
     let announcement = after_packets(|number| {
@@ -222,8 +222,8 @@ fn failure_dated_in_the_future_is_reaped_on_time() {
     world.timing.reap = 60 * SECOND;
     world.start(0, &name(0));
     let from = Identity { name: "x".into(), address: address(9), generation: 5 };
-    let entries = vec![line(1, State::Failed, i64::MAX)];
-    world.with(0, |core, now| core.handle_request(now, Request::Entries { from, entries }));
+    let entries = vec![forged_entry(1, State::Failed, i64::MAX)];
+    world.with_core(0, |core, now| core.handle_request(now, Request::Entries { from, entries }));
     assert_eq!(world.status(0, "made-up-1"), Some(Status::Failed));
     world.run(80 * SECOND);
     assert_eq!(world.status(0, "made-up-1"), None);

@@ -11,8 +11,8 @@ use crate::member::{Prune, Status};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn tags_of<'a>(world: &'a World, host: usize, of: &str) -> &'a BTreeMap<Text, Text> {
-    &world.hosts[host].core.table().get(of).unwrap().tags
+fn tags_of<'a>(world: &'a World, host: usize, member: &str) -> &'a BTreeMap<Text, Text> {
+    &world.hosts[host].core.table().get(member).unwrap().tags
 }
 
 #[test]
@@ -25,7 +25,7 @@ fn a_newcomer_knows_all_at_once_and_all_know_its_tags_soon() {
     for host in 0..30 {
         assert_eq!(tags_of(&world, 30, &name(host))["host"], host.to_string().as_str());
     }
-    let took = world.until(5 * SECOND, "all know the newcomer's tags", |world| {
+    let took = world.run_until(5 * SECOND, "all know the newcomer's tags", |world| {
         (0..31).all(|host| world.hosts[host].core.table().get("late.global").is_some_and(|r| !r.tags.is_empty()))
     });
     println!("known with tags after {took:?}");
@@ -37,23 +37,23 @@ fn changed_tags_reach_everyone_in_their_last_version() {
     world.loss = 0.1;
     for count in 0..5 {
         let tags = BTreeMap::from([("leader".into(), count.to_string().into())]);
-        world.with(4, |core, now| core.set_tags(now, tags)).unwrap();
+        world.with_core(4, |core, now| core.set_tags(now, tags)).unwrap();
         world.run(Duration::from_millis(30));
     }
-    world.until(60 * SECOND, "all know the last tags", |world| {
+    world.run_until(60 * SECOND, "all know the last tags", |world| {
         (0..20).all(|host| tags_of(world, host, &name(4)).get("leader").is_some_and(|leader| leader == "4"))
     });
     let large = BTreeMap::from([("long".into(), "x".repeat(2000).into())]);
-    assert!(world.with(4, |core, now| core.set_tags(now, large)).is_err());
+    assert!(world.with_core(4, |core, now| core.set_tags(now, large)).is_err());
 }
 
 fn leave(world: &mut World, host: usize) {
-    assert!(world.with(host, |core, now| core.begin_leave(now)));
+    assert!(world.with_core(host, |core, now| core.begin_leave(now)));
     for _ in 0..5 {
         world.run(Duration::from_millis(200));
     }
-    for (other, request) in world.with(host, |core, now| core.end_leave(now)) {
-        world.ask(host, other.address, crate::core::ExchangeReason::Sync, request, 0);
+    for (other, request) in world.with_core(host, |core, now| core.end_leave(now)) {
+        world.send_request(host, other.address, crate::core::ExchangeReason::Sync, request, 0);
     }
     world.run(Duration::from_millis(50));
     world.hosts[host].alive = false;
@@ -65,8 +65,8 @@ fn a_member_that_leaves_is_left_and_never_failed() {
         let mut world = World::joined(seed, members);
         world.loss = 0.05;
         leave(&mut world, 1);
-        let others = world.everyone_alive();
-        world.until(60 * SECOND, "it has left", |world| {
+        let others = world.live_hosts();
+        world.run_until(60 * SECOND, "it has left", |world| {
             others.iter().all(|host| world.status(*host, &name(1)) == Some(Status::Left))
         });
         assert_eq!(world.failures, []);
@@ -74,7 +74,7 @@ fn a_member_that_leaves_is_left_and_never_failed() {
         world.run(SECOND);
         world.start(1, &name(1));
         world.join(1, 2);
-        world.until(10 * SECOND, "it is back", |world| {
+        world.run_until(10 * SECOND, "it is back", |world| {
             (0..members).all(|host| world.status(host, &name(1)) == Some(Status::Alive))
         });
     }
@@ -86,16 +86,16 @@ fn failed_member_can_be_forced_to_leave_and_rejoin() {
         let mut world = World::joined(4, 12);
         let gone = name(5);
         world.hosts[5].alive = false;
-        world.until(10 * SECOND, "the death is known", |world| world.status(3, &gone) == Some(Status::Failed));
-        let unknown = world.with(3, |core, now| core.force_leave(now, &"nobody".into(), prune));
+        world.run_until(10 * SECOND, "the death is known", |world| world.status(3, &gone) == Some(Status::Failed));
+        let unknown = world.with_core(3, |core, now| core.force_leave(now, &"nobody".into(), prune));
         assert_eq!(unknown, Err(ForceLeaveError::Unknown("nobody".into())));
-        world.with(3, |core, now| core.force_leave(now, &gone.as_str().into(), prune)).unwrap();
+        world.with_core(3, |core, now| core.force_leave(now, &gone.as_str().into(), prune)).unwrap();
         let wanted = match prune {
             Prune::Keep => Some(Status::Left),
             Prune::Remove => None,
         };
-        let others = world.everyone_alive();
-        world.until(10 * SECOND, "it has left everywhere", |world| {
+        let others = world.live_hosts();
+        world.run_until(10 * SECOND, "it has left everywhere", |world| {
             others.iter().all(|host| world.status(*host, &gone) == wanted)
         });
         // Comparing lists does not bring it back.
@@ -103,7 +103,7 @@ fn failed_member_can_be_forced_to_leave_and_rejoin() {
         assert!(others.iter().all(|host| world.status(*host, &gone) == wanted));
         world.start(5, &gone);
         world.join(5, 0);
-        world.until(10 * SECOND, "it is back", |world| {
+        world.run_until(10 * SECOND, "it is back", |world| {
             (0..12).all(|host| world.status(host, &gone) == Some(Status::Alive))
         });
     }
@@ -114,10 +114,10 @@ fn force_leave_before_failure_detection_applies_despite_clock_steps() {
     let mut world = World::joined(14, 5);
     let gone = name(2);
     world.hosts[2].alive = false;
-    world.with(3, |core, now| core.force_leave(now, &gone.as_str().into(), Prune::Keep)).unwrap();
-    assert_eq!(world.status(3, &gone), Some(Status::Alive), "it might be");
-    world.began.0 += 3_600_000_000_000;
-    world.until(10 * SECOND, "the death is known", |world| world.status(3, &gone) != Some(Status::Alive));
+    world.with_core(3, |core, now| core.force_leave(now, &gone.as_str().into(), Prune::Keep)).unwrap();
+    assert_eq!(world.status(3, &gone), Some(Status::Alive), "the failure is not detected yet");
+    world.started_at.0 += 3_600_000_000_000;
+    world.run_until(10 * SECOND, "the death is known", |world| world.status(3, &gone) != Some(Status::Alive));
     assert_eq!(world.status(3, &gone), Some(Status::Left));
 }
 
@@ -132,8 +132,8 @@ fn live_member_is_reported_as_leaving_for_a_minute_after_force_leave() {
                 member.status == Status::Alive && member.reported_status() == expected
             })
         };
-        world.with(3, |core, now| core.force_leave(now, &target, Prune::Keep)).unwrap();
-        world.until(10 * SECOND, "it is reported as leaving", |world| is_everywhere(world, Status::Leaving));
+        world.with_core(3, |core, now| core.force_leave(now, &target, Prune::Keep)).unwrap();
+        world.run_until(10 * SECOND, "it is reported as leaving", |world| is_everywhere(world, Status::Leaving));
         world.run(80 * SECOND);
         assert!(is_everywhere(&world, Status::Alive));
     }
@@ -146,7 +146,7 @@ fn a_member_restarted_at_once_is_the_same_in_a_higher_generation() {
     world.run(SECOND);
     world.start(2, &name(2));
     world.join(2, 0);
-    world.until(5 * SECOND, "all know its new life", |world| {
+    world.run_until(5 * SECOND, "all know its new generation", |world| {
         (0..5).all(|host| {
             let record = world.hosts[host].core.table().get(&name(2)).unwrap();
             record.identity.generation > before && record.status == Status::Alive
@@ -161,13 +161,13 @@ fn a_member_whose_clock_went_back_still_gets_in() {
     let mut world = World::joined(8, 4);
     // The others remember a generation far in the future.
     let ahead = world.hosts[1].core.identity().generation + 1_000_000_000;
-    world.with(1, |core, now| core.begin_ahead_for_test(now, ahead));
-    world.until(10 * SECOND, "all know it", |world| {
+    world.with_core(1, |core, now| core.set_generation_for_test(now, ahead));
+    world.run_until(10 * SECOND, "all know it", |world| {
         (0..4).all(|host| world.hosts[host].core.table().get(&name(1)).unwrap().identity.generation >= ahead)
     });
     world.start(1, &name(1));
     world.join(1, 0);
-    world.until(10 * SECOND, "all know its next life", |world| {
+    world.run_until(10 * SECOND, "all know its next generation", |world| {
         (0..4).all(|host| {
             let record = world.hosts[host].core.table().get(&name(1)).unwrap();
             record.identity.generation > ahead && record.status == Status::Alive
@@ -194,9 +194,9 @@ fn duplicate_name_is_rejected_and_the_first_member_stays() {
     assert_eq!(world.count(3, Status::Alive), 1, "it has joined nothing");
     // The name is free when its holder is gone.
     world.hosts[1].alive = false;
-    world.until(10 * SECOND, "the first is dead", |world| world.status(0, &name(1)) == Some(Status::Failed));
+    world.run_until(10 * SECOND, "the first is dead", |world| world.status(0, &name(1)) == Some(Status::Failed));
     world.join(3, 0);
-    world.until(10 * SECOND, "the second has the name", |world| {
+    world.run_until(10 * SECOND, "the second has the name", |world| {
         [0, 2, 3].iter().all(|host| {
             let record = world.hosts[*host].core.table().get(&name(1)).unwrap();
             record.identity.address == address(3) && record.status == Status::Alive
@@ -216,8 +216,8 @@ fn what_failed_long_ago_is_forgotten_everywhere() {
         world.run(SECOND);
     }
     world.hosts[3].alive = false;
-    world.until(10 * SECOND, "the death is known", |world| world.status(0, &name(3)) == Some(Status::Failed));
-    world.until(90 * SECOND, "it is forgotten", |world| (0..3).all(|host| world.status(host, &name(3)).is_none()));
+    world.run_until(10 * SECOND, "the death is known", |world| world.status(0, &name(3)) == Some(Status::Failed));
+    world.run_until(90 * SECOND, "it is forgotten", |world| (0..3).all(|host| world.status(host, &name(3)).is_none()));
     world.run(120 * SECOND);
     assert!((0..3).all(|host| world.status(host, &name(3)).is_none()));
 }
@@ -226,14 +226,14 @@ fn what_failed_long_ago_is_forgotten_everywhere() {
 fn merging_pools_keep_the_older_member_of_a_name() {
     let mut world = World::joined(12, 3);
     world.run(SECOND);
-    for (host, of) in [(3, name(3)), (4, name(1))] {
-        world.start(host, &of);
+    for (host, member_name) in [(3, name(3)), (4, name(1))] {
+        world.start(host, &member_name);
         world.run(SECOND);
     }
     world.join(4, 3);
-    world.until(5 * SECOND, "the second pool is one", |world| world.count(3, Status::Alive) == 2);
+    world.run_until(5 * SECOND, "the second pool has formed", |world| world.count(3, Status::Alive) == 2);
     world.join(3, 0);
-    world.until(60 * SECOND, "the older one has the name at all but the newer", |world| {
+    world.run_until(60 * SECOND, "the older one has the name at all but the newer", |world| {
         (0..4).all(|host| {
             let record = world.hosts[host].core.table().get(&name(1)).unwrap();
             record.identity.address == address(1)
@@ -241,7 +241,9 @@ fn merging_pools_keep_the_older_member_of_a_name() {
                 && world.count(host, Status::Alive) == 4
         })
     });
-    world.until(60 * SECOND, "the newer one is told", |world| world.hosts[4].core.conflict().is_some());
+    world.run_until(60 * SECOND, "the newer one learns of the conflict", |world| {
+        world.hosts[4].core.conflict().is_some()
+    });
     world.run(60 * SECOND);
     assert!((0..4).all(|host| world.count(host, Status::Alive) == 4), "and it stays so");
 }
@@ -261,15 +263,15 @@ fn a_newcomer_takes_a_list_of_thousands_in_one_exchange() {
     });
     let response = crate::wire::Response::Entries { entries: others.collect() };
     let bytes = crate::wire::encode(&response).unwrap();
-    let began = std::time::Instant::now();
+    let started_at = std::time::Instant::now();
     let response = crate::wire::decode(&bytes).unwrap();
-    world.with(0, |core, now| core.handle_response(now, crate::core::ExchangeReason::Join, response));
-    println!("4,998 members, {} bytes, taken in {:?}", bytes.len(), began.elapsed());
+    world.with_core(0, |core, now| core.handle_response(now, crate::core::ExchangeReason::Join, response));
+    println!("4,998 members, {} bytes, taken in {:?}", bytes.len(), started_at.elapsed());
     assert_eq!(world.count(0, Status::Alive), 4999);
-    let began = std::time::Instant::now();
+    let started_at = std::time::Instant::now();
     world.join(1, 0);
-    println!("the list made in {:?}", began.elapsed());
+    println!("the list made in {:?}", started_at.elapsed());
     world.run(SECOND);
     assert_eq!(world.count(1, Status::Alive), 5000);
-    println!("and taken by another in {:?}", began.elapsed());
+    println!("and taken by another in {:?}", started_at.elapsed());
 }

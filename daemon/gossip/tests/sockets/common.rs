@@ -9,7 +9,7 @@ use nomadd_gossip::{Config, Gossip, Status, Timing};
 use nomadd_runtime::Runtime;
 
 /// Port 0 on a loopback address unique to this test, so that a released port stays free.
-pub fn free() -> SocketAddr {
+pub fn unique_address() -> SocketAddr {
     static LAST: AtomicU16 = AtomicU16::new(0);
     let [high, low] = LAST.fetch_add(1, Ordering::Relaxed).to_be_bytes();
     ([127, 20, high, low], 0).into()
@@ -17,12 +17,12 @@ pub fn free() -> SocketAddr {
 
 /// A member on a free port, with fast timing and no persistence. It tolerates delays on a loaded machine.
 pub fn config(name: &str) -> Config {
-    let free = free();
+    let address = unique_address();
     let [suspicion, exchange] = [5, 60].map(Duration::from_secs);
     Config {
         name: name.into(),
-        bind: free,
-        advertise: free,
+        bind: address,
+        advertise: address,
         tags: BTreeMap::from([("name".into(), name.into())]),
         keyring: None,
         directory: None,
@@ -36,7 +36,7 @@ pub async fn start(config: Config) -> Gossip {
 }
 
 /// Waits until `condition` holds.
-pub async fn until(what: &str, condition: impl Fn() -> bool) {
+pub async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(300);
     while !condition() {
         assert!(Instant::now() < deadline, "not in time: {what}");
@@ -74,7 +74,7 @@ impl Pool {
     }
 
     pub async fn all_alive(&self, count: usize) {
-        until("all know all", || {
+        wait_until("all members see each other as alive", || {
             self.members.iter().all(|gossip| {
                 gossip.stats().members.get(&Status::Alive) == Some(&count)
                     && gossip.members().iter().all(|member| !member.tags.is_empty())

@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 
 use nomadd_gossip::{Config, GossipKey, JoinError, Keyring, KeyringError, generate_key};
 
-use super::common::{Pool, config, start, until};
+use super::common::{Pool, config, start, wait_until};
 
 fn ring(key: &str) -> Option<Keyring> {
     Some(Keyring::in_memory(key).unwrap())
@@ -15,11 +15,11 @@ fn ring(key: &str) -> Option<Keyring> {
 async fn keys_are_rotated_without_a_drop() {
     let (old, new) = (generate_key().unwrap(), generate_key().unwrap());
     // A delay on a busy host must not count as a failure.
-    let patient = |config: &mut Config| {
+    let configure = |config: &mut Config| {
         config.keyring = ring(&old);
         config.timing.suspicion = std::time::Duration::from_secs(600);
     };
-    let pool = Pool::start_with(4, patient).await;
+    let pool = Pool::start_with(4, configure).await;
     pool.all_alive(4).await;
     let a = &pool.members[0];
     let key = |text: &str| GossipKey::from_base64(text).unwrap();
@@ -47,7 +47,7 @@ async fn keys_are_rotated_without_a_drop() {
         (known, rounds) = (lost(), rounds + 1);
         assert!(rounds < 20, "packets are still lost: {known}");
         let before: Vec<u64> = pool.members.iter().map(|gossip| gossip.stats().received).collect();
-        until("packets pass under the new key", || {
+        wait_until("packets pass under the new key", || {
             pool.members.iter().zip(&before).all(|(gossip, before)| gossip.stats().received > before + 20)
         })
         .await;
@@ -107,14 +107,14 @@ async fn no_key_is_used_that_a_member_may_lack() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn join_names_the_kind_of_key_mismatch() {
     let (one, two) = (generate_key().unwrap(), generate_key().unwrap());
-    let mut of_a = config("a");
-    of_a.keyring = ring(&one);
-    let a = start(of_a).await;
+    let mut config_a = config("a");
+    config_a.keyring = ring(&one);
+    let a = start(config_a).await;
     let address = a.local().address;
     let clear = start(config("clear")).await;
-    let mut of_other = config("other");
-    of_other.keyring = ring(&two);
-    let other = start(of_other).await;
+    let mut config_other = config("other");
+    config_other.keyring = ring(&two);
+    let other = start(config_other).await;
 
     for (from, to, expected) in [
         (&clear, address, JoinError::KeyWanted { address }),
@@ -127,9 +127,9 @@ async fn join_names_the_kind_of_key_mismatch() {
         assert!(report.errors[0].1.to_string().contains("`encrypt`"), "the setting is named");
     }
     let text = JoinError::OtherKey { address }.to_string();
-    assert!(text.contains("remove `server/serf.keyring`"), "the file would rule over the setting: {text}");
+    assert!(text.contains("remove `server/serf.keyring`"), "the file takes precedence over the setting: {text}");
     // Each peer gets its rejection before the counter is incremented.
-    until("all three are counted", || {
+    wait_until("all three are counted", || {
         let dropped = a.stats().dropped;
         (dropped.unencrypted, dropped.wrong_key, clear.stats().dropped.encrypted) == (1, 1, 1)
     })
@@ -140,15 +140,15 @@ async fn join_names_the_kind_of_key_mismatch() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn foreign_traffic_is_counted_by_kind_and_ignored() {
-    let mut of_a = config("a");
-    of_a.keyring = ring(&generate_key().unwrap());
-    let a = start(of_a).await;
+    let mut config_a = config("a");
+    config_a.keyring = ring(&generate_key().unwrap());
+    let a = start(config_a).await;
     let address = a.local().address;
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     for packet in [&b"hello"[..], &[0xd1; 40], &[0xd2; 100], &[7; 1600], &[]] {
         socket.send_to(packet, address).unwrap();
     }
-    until("datagrams are counted", || {
+    wait_until("datagrams are counted", || {
         let dropped = a.stats().dropped;
         (dropped.foreign, dropped.unencrypted, dropped.wrong_key, dropped.oversized) == (2, 1, 1, 1)
     })
@@ -164,6 +164,6 @@ async fn foreign_traffic_is_counted_by_kind_and_ignored() {
     .await
     .unwrap();
     assert!(response.is_empty());
-    until("the connection is counted", || a.stats().dropped.foreign == 3).await;
+    wait_until("the connection is counted", || a.stats().dropped.foreign == 3).await;
     assert_eq!(a.members().len(), 1);
 }

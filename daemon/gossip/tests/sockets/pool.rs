@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use nomadd_gossip::{ForceLeaveError, Gossip, JoinError, Prune, StartError, Status, Timing};
 
-use super::common::{Pool, config, free, start, until};
+use super::common::{Pool, config, start, unique_address, wait_until};
 
 fn status(gossip: &Gossip, name: &str) -> Option<Status> {
     gossip.members().into_iter().find(|member| member.name == name).map(|member| member.status)
@@ -28,7 +28,7 @@ async fn members_join_through_any_and_see_each_others_tags() {
     changes.mark_unchanged();
     pool.members[0].set_tags(BTreeMap::from([("leader".into(), "yes".into())])).await.unwrap();
     changes.changed().await.unwrap();
-    until("all see the changed tags", || {
+    wait_until("all see the changed tags", || {
         pool.members.iter().all(|gossip| {
             gossip.members().iter().any(|member| member.name == "a" && member.tags.contains_key("leader"))
         })
@@ -44,11 +44,13 @@ async fn a_member_that_leaves_is_left_and_one_that_dies_is_failed() {
     pool.all_alive(5).await;
     pool.members[1].leave().await;
     assert_eq!(pool.members[1].local().status, Status::Left);
-    until("b has left", || [0, 2, 3, 4].iter().all(|at| status(&pool.members[*at], "b") == Some(Status::Left))).await;
+    wait_until("b has left", || [0, 2, 3, 4].iter().all(|at| status(&pool.members[*at], "b") == Some(Status::Left)))
+        .await;
     let join = pool.members[1].join(&[pool.address(0)]).await;
     assert_eq!(join.joined, 0);
     pool.members[2].stop().await;
-    until("c has failed", || [0, 3, 4].iter().all(|at| status(&pool.members[*at], "c") == Some(Status::Failed))).await;
+    wait_until("c has failed", || [0, 3, 4].iter().all(|at| status(&pool.members[*at], "c") == Some(Status::Failed)))
+        .await;
     assert_eq!(status(&pool.members[0], "b"), Some(Status::Left), "left is not failed");
 
     assert_eq!(
@@ -56,10 +58,12 @@ async fn a_member_that_leaves_is_left_and_one_that_dies_is_failed() {
         Err(ForceLeaveError::Unknown("nobody".into()))
     );
     pool.members[0].force_leave("c", Prune::Keep).await.unwrap();
-    until("c was made to leave", || [0, 3, 4].iter().all(|at| status(&pool.members[*at], "c") == Some(Status::Left)))
-        .await;
+    wait_until("c was made to leave", || {
+        [0, 3, 4].iter().all(|at| status(&pool.members[*at], "c") == Some(Status::Left))
+    })
+    .await;
     pool.members[3].force_leave("c", Prune::Remove).await.unwrap();
-    until("c is gone", || [0, 3, 4].iter().all(|at| status(&pool.members[*at], "c").is_none())).await;
+    wait_until("c is gone", || [0, 3, 4].iter().all(|at| status(&pool.members[*at], "c").is_none())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -67,22 +71,22 @@ async fn a_member_that_comes_back_finds_its_pool_by_itself_in_a_higher_generatio
     let pool = Pool::start(3).await;
     pool.all_alive(3).await;
     let directory = tempfile::tempdir().unwrap();
-    let mut of_d = config("d");
-    of_d.directory = Some(directory.path().to_owned());
-    let d = start(of_d.clone()).await;
+    let mut config_d = config("d");
+    config_d.directory = Some(directory.path().to_owned());
+    let d = start(config_d.clone()).await;
     assert_eq!(d.join(&[pool.address(2)]).await.joined, 1);
-    until("all see d", || pool.members.iter().all(|gossip| status(gossip, "d") == Some(Status::Alive))).await;
+    wait_until("all see d", || pool.members.iter().all(|gossip| status(gossip, "d") == Some(Status::Alive))).await;
     let first = d.local();
-    until("peers are kept", || {
+    wait_until("the peers are persisted", || {
         std::fs::read_to_string(directory.path().join("peers.json")).is_ok_and(|text| text.contains(&pool.address(0)))
     })
     .await;
     d.stop().await;
-    until("d has failed", || pool.members.iter().all(|gossip| status(gossip, "d") == Some(Status::Failed))).await;
+    wait_until("d has failed", || pool.members.iter().all(|gossip| status(gossip, "d") == Some(Status::Failed))).await;
 
-    of_d.bind = first.address;
-    let d = start(of_d).await;
-    until("d is back", || {
+    config_d.bind = first.address;
+    let d = start(config_d).await;
+    wait_until("d is back", || {
         pool.members.iter().chain([&d]).all(|gossip| {
             gossip.members().iter().any(|member| {
                 member.name == "d" && member.status == Status::Alive && member.generation > first.generation
@@ -91,7 +95,11 @@ async fn a_member_that_comes_back_finds_its_pool_by_itself_in_a_higher_generatio
     })
     .await;
     d.leave().await;
-    assert_eq!(std::fs::read_to_string(directory.path().join("peers.json")).unwrap(), "[]", "who left does not rejoin");
+    assert_eq!(
+        std::fs::read_to_string(directory.path().join("peers.json")).unwrap(),
+        "[]",
+        "a member that left does not rejoin"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -107,9 +115,9 @@ async fn a_taken_name_is_refused_with_both_addresses_at_both_sides() {
     assert_eq!(*text, pool.address(0));
     assert_eq!(*error, JoinError::Conflict { name: "b".into(), holder, own });
     for gossip in [&second, &pool.members[0]] {
-        until("it is told", || gossip.stats().conflict.is_some()).await;
-        let reported = gossip.stats().conflict.unwrap();
-        assert!(reported.contains(&holder.to_string()) && reported.contains(&own.to_string()), "{reported}");
+        wait_until("the conflict is reported", || gossip.stats().conflict.is_some()).await;
+        let conflict = gossip.stats().conflict.unwrap();
+        assert!(conflict.contains(&holder.to_string()) && conflict.contains(&own.to_string()), "{conflict}");
     }
     assert_eq!(second.members().len(), 1);
     assert_eq!(status(&pool.members[2], "b"), Some(Status::Alive));
@@ -120,7 +128,7 @@ async fn failed_joins_report_the_cause() {
     let a = start(config("a")).await;
     let own = a.local().address.to_string();
     // A port that was free a moment ago.
-    let closed = std::net::TcpListener::bind(free()).unwrap().local_addr().unwrap().to_string();
+    let closed = std::net::TcpListener::bind(unique_address()).unwrap().local_addr().unwrap().to_string();
     let texts = [own, closed.clone(), "no such name".to_owned(), "a:b:".to_owned()];
     let report = a.join(&texts).await;
     assert_eq!(report.joined, 0, "joining oneself is no join");
@@ -129,7 +137,7 @@ async fn failed_joins_report_the_cause() {
     assert!(matches!(errors[1], ("no such name", JoinError::Resolve { .. })), "{errors:?}");
     assert_eq!(errors.len(), 3);
 
-    let other = std::net::TcpListener::bind(free()).unwrap();
+    let other = std::net::TcpListener::bind(unique_address()).unwrap();
     let texts = [other.local_addr().unwrap().to_string()];
     let closes = std::thread::spawn(move || other.accept().unwrap().0.peek(&mut [0]).unwrap());
     let (_, error) = &a.join(&texts).await.errors[0];
@@ -150,7 +158,8 @@ async fn members_speak_ipv6_and_names() {
     let a = start(nomadd_gossip::Config { bind: ipv6, advertise: ipv6, ..config("a") }).await;
     let b = start(nomadd_gossip::Config { bind: ipv6, advertise: ipv6, ..config("b") }).await;
     assert_eq!(b.join(&[a.local().address.to_string()]).await.joined, 1);
-    until("they see each other", || [&a, &b].iter().all(|gossip| gossip.stats().members[&Status::Alive] == 2)).await;
+    wait_until("they see each other", || [&a, &b].iter().all(|gossip| gossip.stats().members[&Status::Alive] == 2))
+        .await;
     let local = "127.0.0.1:0".parse().unwrap();
     let c = start(nomadd_gossip::Config { bind: local, advertise: local, ..config("c") }).await;
     let d = start(config("d")).await;
@@ -170,9 +179,12 @@ async fn failure_is_detected_within_ten_seconds_by_default() {
     for member in &members[1..] {
         assert_eq!(member.join(&[members[0].local().address.to_string()]).await.joined, 1);
     }
-    until("all know all", || members.iter().all(|gossip| gossip.stats().members[&Status::Alive] == 3)).await;
+    wait_until("all members see each other as alive", || {
+        members.iter().all(|gossip| gossip.stats().members[&Status::Alive] == 3)
+    })
+    .await;
     let died = std::time::Instant::now();
     members[1].stop().await;
-    until("b has failed", || [0, 2].iter().all(|at| status(&members[*at], "b") == Some(Status::Failed))).await;
+    wait_until("b has failed", || [0, 2].iter().all(|at| status(&members[*at], "b") == Some(Status::Failed))).await;
     println!("seen after {:?}", died.elapsed());
 }

@@ -9,44 +9,44 @@ use std::time::Duration;
 
 use nomadd_network::{Mode, RestoredNetwork};
 
-use crate::support::{CLEAN, World, alone, port, request};
+use crate::support::{CLEAN, TestHost, in_new_namespace, port, request};
 
 /// Far longer than any working plugin takes.
 const LONG: Duration = Duration::from_secs(120);
 
 /// Sets up a network whose last plugin is this script, with the given plugin timeout.
-async fn with_portmap(world: &World, script: &str, limit: Duration) -> String {
-    let directory = world.plugin("portmap", script);
-    let mut config = world.config();
+async fn with_portmap(test_host: &TestHost, script: &str, limit: Duration) -> String {
+    let directory = test_host.plugin("portmap", script);
+    let mut config = test_host.config();
     config.plugins.insert(0, directory);
     config.limit = limit;
-    let networks = world.networks(config);
-    let mut wanted = request("a-1", Mode::Bridge);
-    wanted.ports = vec![port(28_080, 80)];
-    chain(&networks.attach(&wanted).await.unwrap_err())
+    let networks = test_host.networks(config);
+    let mut network_request = request("a-1", Mode::Bridge);
+    network_request.ports = vec![port(28_080, 80)];
+    error_chain(&networks.attach(&network_request).await.unwrap_err())
 }
 
 /// An error and its causes.
-fn chain(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     match error.source() {
-        Some(source) => format!("{error} | {}", chain(source)),
+        Some(source) => format!("{error} | {}", error_chain(source)),
         None => error.to_string(),
     }
 }
 
 #[test]
 fn plugin_failure_is_reported_and_rolled_back() {
-    alone(async |world: World| {
+    in_new_namespace(async |test_host: TestHost| {
         let script = r#"cat >/dev/null; [ "$CNI_COMMAND" = DEL ] && exit 0; echo '{"code":7,"msg":"no more ports","details":"28080"}'; exit 1"#;
-        let text = with_portmap(&world, script, LONG).await;
+        let text = with_portmap(&test_host, script, LONG).await;
         assert!(text.contains("the CNI plugin \"portmap\" failed: no more ports: 28080"), "{text}");
-        assert_eq!(world.left(), CLEAN);
+        assert_eq!(test_host.leftovers(), CLEAN);
     });
 }
 
 #[test]
 fn hanging_invalid_or_endless_plugin_is_reported() {
-    alone(async |world: World| {
+    in_new_namespace(async |test_host: TestHost| {
         let on_add = |script: &str| format!("cat >/dev/null; [ \"$CNI_COMMAND\" = DEL ] && exit 0; {script}");
         for (script, limit, expected) in [
             (on_add("sleep 1000"), Duration::from_secs(10), "took more than 10 s"),
@@ -54,56 +54,56 @@ fn hanging_invalid_or_endless_plugin_is_reported() {
             (on_add("echo '{}'"), LONG, "no address"),
             (on_add("exec cat /dev/zero"), LONG, "longer than"),
         ] {
-            let text = with_portmap(&world, &script, limit).await;
+            let text = with_portmap(&test_host, &script, limit).await;
             assert!(text.contains(expected), "{script}: {text}");
-            assert_eq!(world.left(), CLEAN, "{script}");
+            assert_eq!(test_host.leftovers(), CLEAN, "{script}");
         }
     });
 }
 
 #[test]
 fn a_missing_plugin_is_named_with_where_it_was_looked_for() {
-    alone(async |world: World| {
-        let mut config = world.config();
+    in_new_namespace(async |test_host: TestHost| {
+        let mut config = test_host.config();
         config.plugins = vec!["/nowhere/cni".into()];
-        let error = world.networks(config).attach(&request("a-1", Mode::Bridge)).await.unwrap_err();
-        let text = chain(&error);
+        let error = test_host.networks(config).attach(&request("a-1", Mode::Bridge)).await.unwrap_err();
+        let text = error_chain(&error);
         assert!(text.contains("\"bridge\" is missing; looked for in /nowhere/cni"), "{text}");
-        assert_eq!(world.left(), CLEAN);
+        assert_eq!(test_host.leftovers(), CLEAN);
     });
 }
 
 #[test]
 fn failed_teardown_at_startup_blocks_its_port_and_is_retried() {
-    alone(async |world: World| {
+    in_new_namespace(async |test_host: TestHost| {
         // Fails on every immediate retry.
         let script = "cat >/dev/null; [ $CNI_COMMAND = ADD ] && exit 0; echo >>$0.tried; [ $(wc -l <$0.tried) -gt 2 ]";
-        let mut config = world.config();
-        config.plugins.insert(0, world.plugin("portmap", script));
-        let mut wanted = request("a-1", Mode::Bridge);
-        wanted.ports = vec![port(28_080, 80)];
-        world.networks(config.clone()).attach(&wanted).await.unwrap();
+        let mut config = test_host.config();
+        config.plugins.insert(0, test_host.plugin("portmap", script));
+        let mut network_request = request("a-1", Mode::Bridge);
+        network_request.ports = vec![port(28_080, 80)];
+        test_host.networks(config.clone()).attach(&network_request).await.unwrap();
 
-        let later = world.networks(config);
+        let later = test_host.networks(config);
         let meanwhile = async { later.leftovers_with_port(&BTreeSet::from([28_080])) };
         let ((), left) = tokio::join!(later.sweep(vec!["a-1".to_owned()]), meanwhile);
         assert_eq!(left, [("a-1".to_owned(), 28_080)]);
-        assert_eq!(world.left(), CLEAN);
+        assert_eq!(test_host.leftovers(), CLEAN);
     });
 }
 
 #[test]
 fn partial_setup_of_a_dead_agent_is_removed() {
-    alone(async |world: World| {
-        let directory = world
+    in_new_namespace(async |test_host: TestHost| {
+        let directory = test_host
             .plugin("portmap", r#"cat >/dev/null; [ "$CNI_COMMAND" = DEL ] && exit 0; echo >$0.hangs; sleep 1000"#);
         let hangs = directory.join("portmap.hangs");
-        let mut config = world.config();
+        let mut config = test_host.config();
         config.plugins.insert(0, directory);
-        let networks = world.networks(config);
-        let wanted = request("a-1", Mode::Bridge);
+        let networks = test_host.networks(config);
+        let network_request = request("a-1", Mode::Bridge);
         {
-            let attach = networks.attach(&wanted);
+            let attach = networks.attach(&network_request);
             tokio::pin!(attach);
             let busy = async {
                 while !hangs.exists() {
@@ -116,26 +116,26 @@ fn partial_setup_of_a_dead_agent_is_removed() {
             }
             // Dropped here, as when the agent dies.
         }
-        let later = world.networks(world.config());
+        let later = test_host.networks(test_host.config());
         assert_eq!(later.restore("a-1"), RestoredNetwork::Broken);
         later.detach("a-1").await.unwrap();
-        assert_eq!(world.left(), CLEAN);
-        let attached = later.attach(&wanted).await.unwrap();
+        assert_eq!(test_host.leftovers(), CLEAN);
+        let attached = later.attach(&network_request).await.unwrap();
         assert!(!attached.address.is_empty());
         later.detach("a-1").await.unwrap();
-        assert_eq!(world.left(), CLEAN);
+        assert_eq!(test_host.leftovers(), CLEAN);
     });
 }
 
 #[test]
 fn a_plugin_that_outlives_its_agent_is_waited_for_or_killed_before_its_network_is_taken_down() {
     for (work, limit, expected) in [("sleep 2", LONG, "ADD\nDEL\n"), ("sleep 1000", Duration::from_secs(10), "DEL\n")] {
-        alone(async move |world: World| {
+        in_new_namespace(async move |test_host: TestHost| {
             let script = r#"cat >/dev/null; [ -z "$WORK" ] || { echo; $WORK; }; [ -z "$WORK" -a $CNI_COMMAND = ADD ] || echo $CNI_COMMAND >>$0.done"#;
-            let directory = world.plugin("portmap", script);
-            let mut config = world.config();
+            let directory = test_host.plugin("portmap", script);
+            let mut config = test_host.config();
             config.plugins.insert(0, directory.clone());
-            world.networks(config.clone()).attach(&request("a-1", Mode::Bridge)).await.unwrap();
+            test_host.networks(config.clone()).attach(&request("a-1", Mode::Bridge)).await.unwrap();
             // Start the plugin as an agent would. It signals when it is running.
             let mut orphan = Command::new(directory.join("portmap"))
                 .envs([("CNI_COMMAND", "ADD"), ("CNI_CONTAINERID", "a-1"), ("WORK", work)])
@@ -148,10 +148,10 @@ fn a_plugin_that_outlives_its_agent_is_waited_for_or_killed_before_its_network_i
             orphan.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
 
             config.limit = limit;
-            world.networks(config).detach("a-1").await.unwrap();
+            test_host.networks(config).detach("a-1").await.unwrap();
             orphan.wait().unwrap();
             assert_eq!(std::fs::read_to_string(directory.join("portmap.done")).unwrap(), expected);
-            assert_eq!(world.left(), CLEAN);
+            assert_eq!(test_host.leftovers(), CLEAN);
         });
     }
 }

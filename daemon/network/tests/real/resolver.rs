@@ -9,18 +9,18 @@ use nix::sched::{CloneFlags, setns};
 use nomadd_network::resolver::{BridgeTarget, Config, TaskResolver};
 use nomadd_network::{Mode, Networks};
 
-use crate::support::{World, alone, request, sh};
+use crate::support::{TestHost, in_new_namespace, request, sh};
 
 const PORT: u16 = 4053;
 
-fn agent(world: &World) -> (Arc<TaskResolver>, Arc<Networks>) {
+fn agent(test_host: &TestHost) -> (Arc<TaskResolver>, Arc<Networks>) {
     let bridge = BridgeTarget { device: "nomad".into(), gateway: Ipv4Addr::new(172, 26, 64, 1), port: PORT };
-    let file = world.directory.path().join("resolv.conf");
+    let file = test_host.directory.path().join("resolv.conf");
     let settings = Config { file, host_port: PORT, bridge: Some(bridge), forwarded_ttl: 77 };
-    let resolver = Arc::new(TaskResolver::new(settings, world.runtime.pool.clone()));
-    let mut config = world.config();
+    let resolver = Arc::new(TaskResolver::new(settings, test_host.runtime.pool.clone()));
+    let mut config = test_host.config();
     config.discovery.resolver = Some(Arc::clone(&resolver));
-    (resolver, world.networks(config))
+    (resolver, test_host.networks(config))
 }
 
 /// Sends to every listed server from one socket, as musl does, and expects each packet at the agent.
@@ -42,9 +42,9 @@ fn assert_redirected(task: &UdpSocket, agent: &UdpSocket, resolv_conf: &str) {
 
 #[test]
 fn queries_reach_the_agent_also_after_its_restart_and_no_rule_outlives_it() {
-    alone(|world| async move {
+    in_new_namespace(|test_host| async move {
         sh("ip route add default dev up0");
-        let (resolver, networks) = agent(&world);
+        let (resolver, networks) = agent(&test_host);
         let host_file = networks.host_resolv_conf().await.unwrap();
         let attached = networks.attach(&request("a", Mode::Bridge)).await.unwrap();
         let namespace = attached.namespace.as_ref().unwrap();
@@ -63,7 +63,7 @@ fn queries_reach_the_agent_also_after_its_restart_and_no_rule_outlives_it() {
         let left = sh("nft list tables; iptables -S INPUT");
         assert!(!left.contains("nomadd_dns") && !left.contains("DNAT"), "{left}");
 
-        let (resolver, networks) = agent(&world);
+        let (resolver, networks) = agent(&test_host);
         resolver.resume().await;
         networks.restore_firewall_rules().await;
         assert_both();

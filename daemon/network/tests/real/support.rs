@@ -11,19 +11,19 @@ use nomadd_runtime::Runtime;
 use tempfile::TempDir;
 
 /// The simulated host of one test: a network namespace and its directories.
-pub struct World {
+pub struct TestHost {
     pub directory: TempDir,
     pub runtime: Runtime,
 }
 
 /// Runs a test in a new network namespace, which its threads and processes inherit. Needs root.
-pub fn alone<F: Future<Output = ()>>(test: impl FnOnce(World) -> F + Send + 'static) {
+pub fn in_new_namespace<F: Future<Output = ()>>(test: impl FnOnce(TestHost) -> F + Send + 'static) {
     let outcome = std::thread::spawn(move || {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         sh("ip link set lo up && ip link add up0 type bridge && ip addr add 10.99.0.1/24 dev up0 && ip link set up0 up");
         let reactor = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let world = World { directory: tempfile::tempdir().unwrap(), runtime: Runtime::real(2) };
-        reactor.block_on(test(world));
+        let test_host = TestHost { directory: tempfile::tempdir().unwrap(), runtime: Runtime::real(2) };
+        reactor.block_on(test(test_host));
     })
     .join();
     if let Err(panic) = outcome {
@@ -31,7 +31,7 @@ pub fn alone<F: Future<Output = ()>>(test: impl FnOnce(World) -> F + Send + 'sta
     }
 }
 
-impl World {
+impl TestHost {
     /// The network settings for this test.
     pub fn config(&self) -> Config {
         let mut config = Config::new(self.directory.path().join("networks"), helper());
@@ -55,7 +55,7 @@ impl World {
         directory
     }
     /// Simulates a reboot: the network's files remain, but its namespace, rules and address leases are gone.
-    pub fn boot(&self, attached: &Attachment) {
+    pub fn simulate_reboot(&self, attached: &Attachment) {
         sh(&format!(
             "umount -l {} && iptables -F && iptables -t nat -F && iptables -t nat -X && rm -r {}",
             attached.namespace.as_ref().unwrap().display(),
@@ -65,13 +65,13 @@ impl World {
     /// Waits until the host is clean. The kernel removes a namespace's interfaces asynchronously.
     pub async fn until_clean(&self) {
         let deadline = Instant::now() + Duration::from_secs(60);
-        while self.left() != CLEAN && Instant::now() < deadline {
+        while self.leftovers() != CLEAN && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        assert_eq!(self.left(), CLEAN);
+        assert_eq!(self.leftovers(), CLEAN);
     }
     /// Lists everything that plugins leave on a host: namespaces, veth pairs, address leases and per-allocation rules.
-    pub fn left(&self) -> String {
+    pub fn leftovers(&self) -> String {
         let addresses = self.directory.path().join("addresses");
         let networks = self.directory.path().join("networks");
         let links = "ip -o link show type veth | wc -l";
@@ -86,7 +86,7 @@ impl World {
     }
 }
 
-/// The result of `World::left` on a clean host.
+/// The result of `TestHost::leftovers` on a clean host.
 pub const CLEAN: &str = "veth=0 rules=0 admitted=0";
 
 /// The path of the executor, which a workspace build puts above the directory of test binaries.
@@ -108,7 +108,7 @@ pub fn sh(line: &str) -> String {
 
 /// Runs a shell command in a namespace and returns its output.
 #[track_caller]
-pub fn inside(namespace: &Path, line: &str) -> String {
+pub fn sh_in_namespace(namespace: &Path, line: &str) -> String {
     sh(&format!("nsenter --net={} sh -c '{line}'", namespace.display()))
 }
 

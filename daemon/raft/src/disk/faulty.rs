@@ -57,74 +57,74 @@ impl Faults {
 /// A disk with injectable faults.
 #[derive(Debug)]
 pub struct FaultyDisk {
-    inside: Arc<dyn Disk>,
+    inner: Arc<dyn Disk>,
     faults: Arc<Faults>,
 }
 
 impl FaultyDisk {
     /// Wraps a disk; `faults` controls the failures.
-    pub fn new(inside: Arc<dyn Disk>, faults: Arc<Faults>) -> Self {
-        Self { inside, faults }
+    pub fn new(inner: Arc<dyn Disk>, faults: Arc<Faults>) -> Self {
+        Self { inner, faults }
     }
 }
 
 impl Disk for FaultyDisk {
     fn create_directory(&self, path: &Path) -> io::Result<()> {
-        self.inside.create_directory(path)
+        self.inner.create_directory(path)
     }
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
-        self.inside.list(directory)
+        self.inner.list(directory)
     }
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
-        if how == Open::Create {
+    fn open(&self, path: &Path, mode: Open) -> io::Result<Arc<dyn DiskFile>> {
+        if mode == Open::Create {
             self.faults.write()?;
         }
-        Ok(Arc::new(FaultyFile { inside: self.inside.open(path, how)?, faults: Arc::clone(&self.faults) }))
+        Ok(Arc::new(FaultyFile { inner: self.inner.open(path, mode)?, faults: Arc::clone(&self.faults) }))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.inside.rename(from, to)
+        self.inner.rename(from, to)
     }
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.inside.remove(path)
+        self.inner.remove(path)
     }
     fn sync_directory(&self, directory: &Path) -> io::Result<()> {
         if self.faults.fail_directory_sync.load(Ordering::SeqCst) {
             return Err(io::Error::other("the directory cannot be synced"));
         }
         self.faults.sync()?;
-        self.inside.sync_directory(directory)
+        self.inner.sync_directory(directory)
     }
     fn free(&self, path: &Path) -> io::Result<u64> {
         match self.faults.free.load(Ordering::SeqCst) {
-            u64::MAX => self.inside.free(path),
-            output => Ok(output),
+            u64::MAX => self.inner.free(path),
+            bytes => Ok(bytes),
         }
     }
 }
 
 #[derive(Debug)]
 struct FaultyFile {
-    inside: Arc<dyn DiskFile>,
+    inner: Arc<dyn DiskFile>,
     faults: Arc<Faults>,
 }
 
 impl DiskFile for FaultyFile {
     fn length(&self) -> io::Result<u64> {
-        self.inside.length()
+        self.inner.length()
     }
     fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.inside.read_at(into, offset)
+        self.inner.read_at(into, offset)
     }
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.faults.write()?;
-        self.inside.write_at(data, offset)
+        self.inner.write_at(data, offset)
     }
     fn reserve(&self, length: u64) -> io::Result<()> {
         self.faults.write()?;
-        self.inside.reserve(length)
+        self.inner.reserve(length)
     }
     fn sync(&self) -> io::Result<()> {
         self.faults.sync()?;
-        self.inside.sync()
+        self.inner.sync()
     }
 }

@@ -37,8 +37,8 @@ impl Disk for RealDisk {
         names.sort();
         Ok(names)
     }
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
-        let file = match how {
+    fn open(&self, path: &Path, mode: Open) -> io::Result<Arc<dyn DiskFile>> {
+        let file = match mode {
             Open::Read => File::open(path)?,
             Open::Write => OpenOptions::new().read(true).write(true).open(path)?,
             Open::Create => {
@@ -60,22 +60,22 @@ impl Disk for RealDisk {
         }
     }
     fn free(&self, path: &Path) -> io::Result<u64> {
-        let found = rustix::fs::statvfs(path)?;
+        let stat = rustix::fs::statvfs(path)?;
         let is_ext = u64::try_from(rustix::fs::statfs(path)?.f_type).is_ok_and(|kind| kind == EXT);
-        let blocks = usable(found.f_bavail, found.f_bfree, is_ext && is_root());
-        Ok(blocks.saturating_mul(found.f_frsize))
+        let blocks = usable_blocks(stat.f_bavail, stat.f_bfree, is_ext && is_root());
+        Ok(blocks.saturating_mul(stat.f_frsize))
     }
 }
 
 /// How many blocks this process can write, given those `available` to all users and all `unused` ones.
-fn usable(available: u64, unused: u64, has_reserve: bool) -> u64 {
+fn usable_blocks(available: u64, unused: u64, has_reserve: bool) -> u64 {
     if has_reserve { available.max(unused.saturating_sub(EXT4_RESERVED_BLOCKS)) } else { available }
 }
 
 /// Whether this process is root on the host. Root in a user namespace cannot use the reserved blocks.
 fn is_root() -> bool {
-    let is_hosts = |users: String| users.split_whitespace().eq(["0", "0", "4294967295"]);
-    rustix::process::geteuid().is_root() && fs::read_to_string("/proc/self/uid_map").is_ok_and(is_hosts)
+    let is_identity_map = |users: String| users.split_whitespace().eq(["0", "0", "4294967295"]);
+    rustix::process::geteuid().is_root() && fs::read_to_string("/proc/self/uid_map").is_ok_and(is_identity_map)
 }
 
 #[derive(Debug)]
@@ -122,17 +122,17 @@ impl DiskFile for RealFile {
         self.file.write_all_at(data, offset)
     }
     fn reserve(&self, length: u64) -> io::Result<()> {
-        let now = self.length()?;
-        if now >= length {
+        let current_length = self.length()?;
+        if current_length >= length {
             return Ok(());
         }
-        match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), now, length - now) {
+        match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), current_length, length - current_length) {
             // Without `fallocate`, use a sparse file, which is slower but correct.
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => return self.file.set_len(length),
             other => other?,
         }
         match self.durability {
-            Durability::Sync => self.fill(now, length),
+            Durability::Sync => self.fill(current_length, length),
             Durability::NoSync => Ok(()),
         }
     }
@@ -150,9 +150,9 @@ mod tests {
 
     #[test]
     fn reserved_blocks_count_only_for_root() {
-        assert_eq!(usable(0, 262_144, true), 258_048, "tasks have filled the disk");
-        assert_eq!(usable(0, 262_144, false), 0);
-        assert_eq!(usable(0, 4000, true), 0, "the kernel keeps these");
-        assert_eq!(usable(1000, 1000, true), 1000, "nothing is kept for root");
+        assert_eq!(usable_blocks(0, 262_144, true), 258_048, "tasks have filled the disk");
+        assert_eq!(usable_blocks(0, 262_144, false), 0);
+        assert_eq!(usable_blocks(0, 4000, true), 0, "ext4 withholds these blocks even from root");
+        assert_eq!(usable_blocks(1000, 1000, true), 1000, "no blocks are reserved");
     }
 }

@@ -61,7 +61,7 @@ impl RaftStateMachine<Types> for Fsm {
         while let Some(entry) = entries.next().await {
             batch.push(entry?);
         }
-        self.ask(|done| Work::Apply { entries: batch, subscribers: Subscribers::Present, done }).await
+        self.submit(|done| Work::Apply { entries: batch, subscribers: Subscribers::Present, done }).await
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {

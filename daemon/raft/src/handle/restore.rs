@@ -24,13 +24,13 @@ const MAX_IN_FLIGHT: usize = 8;
 /// input is rejected early.
 struct TeeReader<R> {
     from: R,
-    kept: Vec<u8>,
+    copy: Vec<u8>,
 }
 
 impl<R: Read> Read for TeeReader<R> {
     fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
         let count = self.from.read(into)?;
-        self.kept.extend_from_slice(&into[..count]);
+        self.copy.extend_from_slice(&into[..count]);
         Ok(count)
     }
 }
@@ -54,11 +54,11 @@ impl Raft {
         }
         // A restore must not introduce a command set that some server cannot apply.
         let (max, known) = (self.0.limits.restore, self.state().command_set());
-        let mut from = TeeReader { from: std::io::BufReader::new(from), kept: Vec::new() };
+        let mut from = TeeReader { from: std::io::BufReader::new(from), copy: Vec::new() };
         let read = self.0.runtime.pool.run(move || {
             let (_, state) = archive::read(&mut from, max, known)?;
             match from.read(&mut [0]) {
-                Ok(0) => Ok((from.kept, state)),
+                Ok(0) => Ok((from.copy, state)),
                 Ok(_) => Err(SnapshotError::Damaged("it has trailing data".to_owned())),
                 Err(source) => Err(SnapshotError::Io { what: "read the snapshot", source }),
             }
@@ -81,7 +81,7 @@ impl Raft {
 
     /// Restores on all servers by replicating the snapshot through the log. `state` is its decoded content.
     async fn restore_through_log(&self, saved: &[u8], state: State) -> Result<u64, SnapshotError> {
-        let _alone = self.0.restoring.lock().await;
+        let _guard = self.0.restoring.lock().await;
         for _ in 0..MAX_ATTEMPTS {
             match self.propose_chunks(saved, state.clone()).await {
                 // Retry as for any write. The chunks after a rejected one are ignored, so resend them all.

@@ -4,7 +4,7 @@ use nomadd_state::CommandSet;
 use openraft::EntryPayload;
 
 use super::record::{ENTRY, read_entry};
-use super::segments::{Found, SegmentPosition, take};
+use super::segments::{Found, SegmentPosition, parse_segment};
 use crate::frame::{self, HEADER, Header};
 use crate::fsm;
 
@@ -23,19 +23,20 @@ pub struct Checked {
 pub fn check_segment(bytes: &[u8]) -> Result<Checked, String> {
     let number = Header::decode(bytes).map_or(0, |header| header.number);
     let mut found = Found::default();
-    let place = SegmentPosition { number, first: true, newest: true, next_batch: 0 };
-    let taken = take(bytes, &place, &mut found).map_err(|(offset, reason)| format!("at byte {offset}: {reason}"))?;
+    let position = SegmentPosition { number, first: true, newest: true, next_batch: 0 };
+    let segment = parse_segment(bytes, &position, &mut found)
+        .map_err(|(offset, reason)| format!("at byte {offset}: {reason}"))?;
     let mut checked = Checked { entries: found.positions.len(), commands: 0, torn: found.torn };
     let mut at = HEADER;
-    while let Some(whole) = frame::batch(bytes, at, taken.header.salt) {
-        for record in whole.records.iter().filter(|record| record.kind == ENTRY) {
+    while let Some(batch) = frame::batch(bytes, at, segment.header.salt) {
+        for record in batch.records.iter().filter(|record| record.kind == ENTRY) {
             let entry = read_entry(record.body(bytes))?;
             if let EntryPayload::Normal(proposal) = entry.payload {
                 fsm::read(&proposal, CommandSet::CURRENT)?;
                 checked.commands += 1;
             }
         }
-        at = whole.end;
+        at = batch.end;
     }
     Ok(checked)
 }

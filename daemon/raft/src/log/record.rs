@@ -97,15 +97,15 @@ pub(crate) fn read_id(body: &[u8]) -> Option<LogId> {
 }
 
 /// The body of a truncation record: how many entries remain, counted from index 0, and the term of the last one.
-pub(crate) fn truncate(stay: u64, last: Option<LogId>) -> [u8; 16] {
+pub(crate) fn truncate(retained_count: u64, last: Option<LogId>) -> [u8; 16] {
     let mut body = [0; 16];
-    body[..8].copy_from_slice(&stay.to_le_bytes());
+    body[..8].copy_from_slice(&retained_count.to_le_bytes());
     body[8..].copy_from_slice(&last.map_or(0, |id| id.leader_id.term).to_le_bytes());
     body
 }
 /// Decodes how many entries remain, and the last one's id if present. Early builds did not write it.
 pub(crate) fn read_truncate(body: &[u8]) -> Option<(u64, Option<LogId>)> {
-    let stay = u64_at(body, 0)?;
-    let last = stay.checked_sub(1).and_then(|index| Some(log_id(u64_at(body, 8)?, index)));
-    Some((stay, last))
+    let retained_count = u64_at(body, 0)?;
+    let last = retained_count.checked_sub(1).and_then(|index| Some(log_id(u64_at(body, 8)?, index)));
+    Some((retained_count, last))
 }

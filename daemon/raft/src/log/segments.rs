@@ -135,7 +135,7 @@ pub(crate) struct Segments {
     batch: Batch,
 }
 
-fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> LogError {
+fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> LogError {
     move |source| LogError::Io { what, path: path.to_owned(), source }
 }
 
@@ -143,12 +143,12 @@ impl Segments {
     /// Opens or creates the log in a directory. The last segment is copied into a new file, because after a crash or a
     /// failed sync its cached pages may never have reached the disk. `salt` is any number that differs between runs.
     pub(crate) fn open(disk: Arc<dyn Disk>, directory: &Path, salt: u32, max: u64) -> Result<(Self, Found), LogError> {
-        disk.create_directory(directory).map_err(failed("create", directory))?;
+        disk.create_directory(directory).map_err(io_error("create", directory))?;
         let mut numbers = Vec::new();
-        for name in disk.list(directory).map_err(failed("read", directory))? {
+        for name in disk.list(directory).map_err(io_error("read", directory))? {
             let path = directory.join(&name);
             if name.ends_with(".tmp") {
-                disk.remove(&path).map_err(failed("remove", &path))?;
+                disk.remove(&path).map_err(io_error("remove", &path))?;
             } else if let Some(number) = name.strip_suffix(".log").and_then(|name| name.parse::<u64>().ok()) {
                 numbers.push(number);
             }
@@ -169,19 +169,19 @@ impl Segments {
             batch: Batch::default(),
         };
         let mut found = Found::default();
-        for (place, number) in numbers.iter().enumerate() {
+        for (index, number) in numbers.iter().enumerate() {
             if let Some(before) = log.segments.back()
                 && before.number + 1 != *number
             {
                 return Err(LogError::Missing { directory: directory.to_owned(), number: before.number + 1 });
             }
-            log.load(*number, place + 1 == numbers.len(), &mut found)?;
+            log.load(*number, index + 1 == numbers.len(), &mut found)?;
         }
         log.vote = found.vote;
         log.committed = found.committed;
         log.last = found.last();
         if log.segments.is_empty() {
-            log.begin(1, None).map_err(failed("create the first segment of", directory))?;
+            log.begin(1, None).map_err(io_error("create the first segment of", directory))?;
         }
         Ok((log, found))
     }
@@ -193,16 +193,16 @@ impl Segments {
     /// Reads one segment into `found`.
     fn load(&mut self, number: u64, newest: bool, found: &mut Found) -> Result<(), LogError> {
         let path = self.path(number);
-        let file = self.disk.open(&path, Open::Read).map_err(failed("open", &path))?;
-        let bytes = read_all(&*file).map_err(failed("read", &path))?;
+        let file = self.disk.open(&path, Open::Read).map_err(io_error("open", &path))?;
+        let bytes = read_all(&*file).map_err(io_error("read", &path))?;
         let damaged = |offset: usize, reason: &str| LogError::Damaged {
             path: path.clone(),
             offset: offset as u64,
             reason: reason.to_owned(),
         };
-        let place = SegmentPosition { number, first: self.segments.is_empty(), newest, next_batch: self.next_batch };
+        let location = SegmentPosition { number, first: self.segments.is_empty(), newest, next_batch: self.next_batch };
         let LoadedSegment { header, end: at, next_batch, last } =
-            take(&bytes, &place, found).map_err(|(offset, reason)| damaged(offset, &reason))?;
+            parse_segment(&bytes, &location, found).map_err(|(offset, reason)| damaged(offset, &reason))?;
         self.next_batch = next_batch;
         let mut segment = Segment { number, path: path.clone(), file, salt: header.salt, last };
         if newest {
@@ -212,7 +212,7 @@ impl Segments {
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => self.rewrite(&segment.path, &bytes, at),
                 renewed => renewed,
             };
-            segment.file = renewed.map_err(failed("write a fresh copy of", &segment.path))?;
+            segment.file = renewed.map_err(io_error("write a fresh copy of", &segment.path))?;
         }
         self.segments.push_back(segment);
         Ok(())
@@ -310,8 +310,8 @@ impl Segments {
                     self.batch.push(self.salt, record::COMMITTED, &[&record::id(*committed)]);
                     self.committed = Some(*committed);
                 }
-                Change::Truncate { stay, last } => {
-                    self.batch.push(self.salt, record::TRUNCATE, &[&record::truncate(*stay, *last)]);
+                Change::Truncate { retained_count, last } => {
+                    self.batch.push(self.salt, record::TRUNCATE, &[&record::truncate(*retained_count, *last)]);
                     self.last = *last;
                 }
             }
@@ -364,8 +364,8 @@ impl Segments {
         // The vote must be durable in the new segment before the old ones go.
         self.write(&[])?;
         while self.segments.len() > 1 {
-            if let Some(gone) = self.segments.pop_front() {
-                self.disk.remove(&gone.path)?;
+            if let Some(removed) = self.segments.pop_front() {
+                self.disk.remove(&removed.path)?;
             }
         }
         Ok(())
@@ -373,12 +373,12 @@ impl Segments {
 
     /// The segments as readers need them, by number.
     pub(crate) fn readable(&self) -> BTreeMap<u64, Readable> {
-        let one = |segment: &Segment| Readable {
+        let to_readable = |segment: &Segment| Readable {
             file: Arc::clone(&segment.file),
             path: segment.path.clone(),
             salt: segment.salt,
         };
-        self.segments.iter().map(|segment| (segment.number, one(segment))).collect()
+        self.segments.iter().map(|segment| (segment.number, to_readable(segment))).collect()
     }
     /// The last entry written.
     pub(crate) fn last(&self) -> Option<LogId> {
@@ -396,9 +396,9 @@ pub(crate) enum Change {
     Entry(record::StoredEntry),
     Vote(Vote),
     Committed(LogId),
-    /// Removes the entries from index `stay` on. `last` becomes the last entry.
+    /// Removes the entries from index `retained_count` on. `last` becomes the last entry.
     Truncate {
-        stay: u64,
+        retained_count: u64,
         last: Option<LogId>,
     },
 }
@@ -428,17 +428,21 @@ pub(crate) struct LoadedSegment {
 }
 
 /// Parses one segment into `found` without I/O. The error is the offset and description of the corruption.
-pub(crate) fn take(bytes: &[u8], place: &SegmentPosition, found: &mut Found) -> Result<LoadedSegment, (usize, String)> {
+pub(crate) fn parse_segment(
+    bytes: &[u8],
+    location: &SegmentPosition,
+    found: &mut Found,
+) -> Result<LoadedSegment, (usize, String)> {
     let damaged = |offset: usize, reason: &str| Err((offset, reason.to_owned()));
     let Some(header) = Header::decode(bytes) else {
         return damaged(0, "its header is not that of a log segment");
     };
-    if header.number != place.number {
+    if header.number != location.number {
         return damaged(0, "it is the file of another segment");
     }
     let previous = header.previous.map(|(index, term)| log_id(term, index));
-    let mut next_batch = place.next_batch;
-    if place.first {
+    let mut next_batch = location.next_batch;
+    if location.first {
         next_batch = header.first_batch;
         found.previous = previous;
     } else if header.first_batch != next_batch {
@@ -454,23 +458,23 @@ pub(crate) fn take(bytes: &[u8], place: &SegmentPosition, found: &mut Found) -> 
     }
     let mut greatest = None;
     let mut at = HEADER;
-    while let Some(whole) = frame::batch(bytes, at, header.salt) {
-        if whole.number != next_batch {
+    while let Some(batch) = frame::batch(bytes, at, header.salt) {
+        if batch.number != next_batch {
             return damaged(at, "a write before this one is missing");
         }
-        for record in &whole.records {
+        for record in &batch.records {
             let body = record.body(bytes);
-            let position = (place.number, record.at.start);
+            let position = (location.number, record.at.start);
             replay(record.kind, body, position, record.at.len(), found).map_err(|reason| (record.at.start, reason))?;
         }
         greatest = greatest.max(found.last().map(|last| last.index));
         next_batch = next_batch.saturating_add(1);
-        at = whole.end;
+        at = batch.end;
     }
     let rest = bytes.get(at..).unwrap_or_default();
     let torn = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     if torn > 0 {
-        if !place.newest {
+        if !location.newest {
             return damaged(at, "a write in the middle of the log is incomplete");
         }
         if let Some(later) = frame::batch_after(&bytes[..at + torn], at + 1, header.salt) {
@@ -493,8 +497,8 @@ fn replay(kind: u8, body: &[u8], at: (u64, usize), length: usize, found: &mut Fo
                 let entry = record::read_entry(body)?;
                 if let openraft::EntryPayload::Membership(membership) = entry.payload {
                     found.memberships.push(StoredMembership::new(Some(entry.log_id), membership));
-                    let spare = found.memberships.len().saturating_sub(2);
-                    found.memberships.drain(..spare);
+                    let excess = found.memberships.len().saturating_sub(2);
+                    found.memberships.drain(..excess);
                 }
             }
             let (segment, offset) = at;
@@ -503,17 +507,17 @@ fn replay(kind: u8, body: &[u8], at: (u64, usize), length: usize, found: &mut Fo
         record::VOTE => found.vote = Some(record::read_vote(body).ok_or("a vote is too short")?),
         record::COMMITTED => found.committed = Some(record::read_id(body).ok_or("a commit mark is too short")?),
         record::TRUNCATE => {
-            let (stay, last) = record::read_truncate(body).ok_or("a truncation is too short")?;
-            match stay.checked_sub(found.first_index()) {
+            let (retained_count, last) = record::read_truncate(body).ok_or("a truncation is too short")?;
+            match retained_count.checked_sub(found.first_index()) {
                 Some(keep) => found.positions.truncate(usize::try_from(keep).unwrap_or(usize::MAX)),
                 // The truncated entries were in segments that have since been deleted after a snapshot.
-                None if stay == 0 || last.is_some() => {
+                None if retained_count == 0 || last.is_some() => {
                     found.previous = last;
                     found.positions.clear();
                 }
-                None => return Err(format!("it truncates the log at entry {stay}, which is missing")),
+                None => return Err(format!("it truncates the log at entry {retained_count}, which is missing")),
             }
-            found.memberships.retain(|stored| stored.log_id().is_some_and(|id| id.index < stay));
+            found.memberships.retain(|stored| stored.log_id().is_some_and(|id| id.index < retained_count));
         }
         other => return Err(format!("its record kind {other} is not known to this release: a newer one wrote it")),
     }

@@ -37,7 +37,7 @@ impl RaftLogReader<Types> for Log {
     /// Returns at most one message's worth of entries, but at least one entry.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let mut entries: Vec<Entry> = Vec::new();
-        let mut weight = 0;
+        let mut total_size = 0;
         // Entries in memory are shared, not copied. Those on disk are read in small batches.
         while start + (entries.len() as u64) < end {
             let from = start + entries.len() as u64;
@@ -46,8 +46,8 @@ impl RaftLogReader<Types> for Log {
                 break;
             }
             for entry in more {
-                weight += network::weight(&entry.payload);
-                if weight > wire::BATCH && !entries.is_empty() {
+                total_size += network::wire_size(&entry.payload);
+                if total_size > wire::BATCH && !entries.is_empty() {
                     return Ok(entries);
                 }
                 entries.push(entry);
@@ -97,34 +97,34 @@ impl RaftLogStorage<Types> for Log {
             let mut view = locked(&self.0.view);
             view.release(self.0.published.count());
             for entry in entries {
-                let one = record::entry(&entry).map_err(io::Error::other)?;
-                bytes += one.payload.len() as u64;
+                let encoded = record::entry(&entry).map_err(io::Error::other)?;
+                bytes += encoded.payload.len() as u64;
                 view.last = Some(entry.log_id);
-                view.held.push_back(entry);
-                stored.push(one);
+                view.cached.push_back(entry);
+                stored.push(encoded);
             }
         }
         let before = self.0.appended.fetch_add(bytes, Ordering::Relaxed);
-        let (grown, step) = &self.0.grown;
+        let (growth_notify, step) = &self.0.growth_notify;
         if before / step != (before + bytes) / step {
-            grown.notify_one();
+            growth_notify.notify_one();
         }
         self.enqueue(Request::Append { entries: stored, done });
         Ok(())
     }
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
-        let stay = last.map_or(0, |id| id.index + 1);
+        let retained_count = last.map_or(0, |id| id.index + 1);
         {
             let mut view = locked(&self.0.view);
-            if stay > view.last.map_or(0, |id| id.index + 1) {
+            if retained_count > view.last.map_or(0, |id| id.index + 1) {
                 return Ok(());
             }
-            let keep = usize::try_from(stay.saturating_sub(view.held_from)).unwrap_or(usize::MAX);
-            view.held.truncate(keep);
-            view.held_from = view.held_from.min(stay);
+            let keep = usize::try_from(retained_count.saturating_sub(view.cached_from)).unwrap_or(usize::MAX);
+            view.cached.truncate(keep);
+            view.cached_from = view.cached_from.min(retained_count);
             view.last = last;
         }
-        self.enqueue_and_wait(|done| Request::Truncate { stay, last, done }).await
+        self.enqueue_and_wait(|done| Request::Truncate { retained_count, last, done }).await
     }
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let last = {

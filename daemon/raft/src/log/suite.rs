@@ -41,7 +41,7 @@ impl RaftLogStorage<Types> for AnyStart {
         let mut entries = entries.into_iter().peekable();
         if let (None, Some(first)) = (self.0.last(), entries.peek()) {
             let mut view = locked(&self.0.0.view);
-            (view.first, view.held_from) = (first.log_id.index, first.log_id.index);
+            (view.first, view.cached_from) = (first.log_id.index, first.log_id.index);
         }
         self.0.append(entries, done).await
     }
@@ -105,8 +105,9 @@ fn open(scratch: &Scratch) -> (Writer, Log, Fsm) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
     let published = Arc::new(Published::new(Applied::default()));
     let (snapshots, _) = Snapshots::open(Arc::clone(&disk), &scratch.0.join("snapshots"), CommandSet::CURRENT).unwrap();
-    let (directory, grown) = (scratch.0.join("log"), (Arc::default(), u64::MAX));
-    let opened = Log::open(disk, &directory, (1, 1 << 20), Arc::clone(&published), grown, false, Synced::default());
+    let (directory, growth_notify) = (scratch.0.join("log"), (Arc::default(), u64::MAX));
+    let opened =
+        Log::open(disk, &directory, (1, 1 << 20), Arc::clone(&published), growth_notify, false, Synced::default());
     let (log, writer, _) = opened.unwrap();
     (writer, log, Fsm::start(published, Arc::new(snapshots), Runtime::real(1).clock, false).unwrap())
 }

@@ -22,15 +22,19 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the receiver to install the snapshot.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-type Failed = StreamingError<Types>;
+type SendError = StreamingError<Types>;
 
-fn disk_failed(error: &io::Error) -> Failed {
+fn disk_failed(error: &io::Error) -> SendError {
     tracing::error!(%error, "cannot read a snapshot that another server needs");
     StreamingError::Network(NetworkError::new(error))
 }
 
 /// Sends a snapshot and waits until it is installed.
-pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: SnapshotFile) -> Result<SnapshotResponse<Types>, Failed> {
+pub(super) async fn send(
+    peer: &Peer,
+    vote: Vote,
+    snapshot: SnapshotFile,
+) -> Result<SnapshotResponse<Types>, SendError> {
     let (disk, path) = (Arc::clone(&peer.shared.disk), snapshot.path.clone());
     // The open file stays readable even if a newer snapshot replaces it.
     let opened = peer.shared.blocking(move || open(&*disk, &path)).await.map_err(|error| disk_failed(&error))?;
@@ -55,7 +59,7 @@ pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: SnapshotFile) -> Res
         let length = data.len() as u64;
         let request = encode(&chunk(offset, std::mem::take(&mut data)));
         let failed = |source: RpcError| PeerError::Rpc { id: peer.id, name: name.clone(), source };
-        let request = request.map_err(|error| Failed::from(failed(error.into()).rpc()))?;
+        let request = request.map_err(|error| SendError::from(failed(error.into()).to_openraft_error()))?;
         let response: Result<SnapshotChunkResponse, PeerError> =
             peer.request(Method::RaftSnapshot, request, CHUNK_TIMEOUT).await;
         let response = response.map_err(|error| {
@@ -94,8 +98,8 @@ pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: SnapshotFile) -> Res
     }
 }
 
-fn to_streaming(error: &PeerError) -> Failed {
-    error.rpc().into()
+fn to_streaming(error: &PeerError) -> SendError {
+    error.to_openraft_error().into()
 }
 
 /// Opens the file and returns it with its length and the trailer's checksum, which identifies it.
@@ -109,8 +113,8 @@ fn open(disk: &dyn Disk, path: &std::path::Path) -> io::Result<(Arc<dyn DiskFile
 
 fn read(file: &dyn DiskFile, offset: u64, length: usize) -> io::Result<Vec<u8>> {
     let mut data = vec![0; length];
-    let there = file.read_at(&mut data, offset)?;
-    if there < length {
+    let bytes_read = file.read_at(&mut data, offset)?;
+    if bytes_read < length {
         return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the snapshot file is truncated"));
     }
     Ok(data)

@@ -23,7 +23,7 @@ impl RaftNode {
         if applied.restoring || self.compacting.swap(true, Ordering::SeqCst) {
             return;
         }
-        self.marked = appended;
+        self.appended_at_snapshot = appended;
         // A snapshot that fills the disk would stop the log too, so prefer a longer log.
         let needed = self.shared.snapshots.newest().map_or(0, |file| file.size).saturating_mul(2) + (16 << 20);
         if self.config.disk.free(&self.directory.snapshots).is_ok_and(|free| free < needed) {
@@ -36,11 +36,11 @@ impl RaftNode {
         let now = self.config.runtime.clock.now();
         let inline = self.config.runtime.pool.is_inline();
         self.config.runtime.tasks.spawn(TaskKind::Background, async move {
-            let kept = Arc::clone(&snapshots);
+            let store = Arc::clone(&snapshots);
             match blocking(inline, move || snapshots.write(&applied, now)).await {
                 Ok(Ok(file)) => {
                     tracing::debug!(index = file.index(), bytes = file.size, "snapshot written");
-                    covered(&core, &kept).await;
+                    notify_snapshot(&core, &store).await;
                 }
                 // The log is not compacted. The next check retries.
                 Ok(Err(error)) => tracing::warn!(error = &error as &dyn std::error::Error, "cannot write a snapshot"),
@@ -50,8 +50,8 @@ impl RaftNode {
         });
     }
 
-    pub(super) async fn compacted(&self, core: &Core) {
-        covered(core, &self.shared.snapshots).await;
+    pub(super) async fn after_snapshot(&self, core: &Core) {
+        notify_snapshot(core, &self.shared.snapshots).await;
     }
 
     /// Writes a snapshot of what is applied now.
@@ -71,17 +71,17 @@ impl RaftNode {
     ) -> (Result<u64, SnapshotError>, Option<Running>) {
         self.fail("a snapshot is being restored".into());
         let log = running.core.log.clone();
-        self.end(running).await;
+        self.shut_down_consensus(running).await;
         let before = self.shared.published.applied.load_full();
         let newest = log.last().max(before.last).map_or(0, |id| id.index);
         let result = self.replace(&before, newest + 1, state).await;
         match self.start(false).await {
-            Ok((up, _)) => {
+            Ok((restarted, _)) => {
                 if result.is_ok() {
                     self.shared.snapshots.keep_only_newest();
-                    up.core.log.keep_after(self.shared.snapshots.oldest_index());
+                    restarted.core.log.keep_after(self.shared.snapshots.oldest_index());
                 }
-                (result, Some(up))
+                (result, Some(restarted))
             }
             Err(error) => {
                 self.fail(error_chain(&error).into());
@@ -107,7 +107,7 @@ impl RaftNode {
 }
 
 /// Tells openraft about a new snapshot, and the log which entries it may delete.
-async fn covered(core: &Core, snapshots: &Snapshots) {
+async fn notify_snapshot(core: &Core, snapshots: &Snapshots) {
     core.log.keep_after(snapshots.oldest_index());
     if core.raft.trigger().snapshot().await.is_err() {
         tracing::debug!("Raft stopped before it was notified of a snapshot");

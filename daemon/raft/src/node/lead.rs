@@ -29,13 +29,13 @@ const LOW_SPACE_RESET: Duration = Duration::from_secs(60);
 impl RaftNode {
     /// Publishes the leadership and membership. Returns whether to call again when more is applied, and whether to call
     /// periodically.
-    pub(super) fn lead(&mut self, core: &Core) -> (bool, bool) {
+    pub(super) fn publish_leadership(&mut self, core: &Core) -> (bool, bool) {
         let metrics = core.raft.metrics().borrow_watched().clone();
         let leads = metrics.state == ServerState::Leader;
         let term = metrics.vote.leader_id.term;
         let applied = self.shared.published.applied.load().last.is_some_and(|id| id.leader_id.term == term);
         self.count_role(metrics.state, term);
-        self.members(core, &metrics, leads);
+        self.publish_membership(core, &metrics, leads);
         if leads && applied && self.recovered {
             self.recovered = false;
             // Write the recovered membership as a new entry, so that all servers learn it, including those that were
@@ -50,14 +50,14 @@ impl RaftNode {
             });
         }
         self.finish_change(core, &metrics, leads && applied);
-        let several = leads && metrics.membership_config.voter_ids().nth(1).is_some();
-        let received = if several {
+        let leads_other_voters = leads && metrics.membership_config.voter_ids().nth(1).is_some();
+        let has_quorum = if leads_other_voters {
             metrics.last_quorum_acked.is_some_and(|at| at.into_inner().elapsed() < QUORUM_TIMEOUT)
         } else {
             // A single voter needs no quorum, unless other servers have reported that it lost entries.
             !matches!(self.shared.refusal(), Some((RejectReason::Lost, _)))
         };
-        let now = Leadership { term, leader: metrics.current_leader, leading: leads && applied && received };
+        let now = Leadership { term, leader: metrics.current_leader, leading: leads && applied && has_quorum };
         self.shared.leadership.send_if_modified(|before| {
             let changed = *before != now;
             if before.leading && !now.leading {
@@ -70,7 +70,7 @@ impl RaftNode {
             }
             changed
         });
-        (leads && !applied, several)
+        (leads && !applied, leads_other_voters)
     }
 
     /// Counts role changes in the metrics.
@@ -92,9 +92,9 @@ impl RaftNode {
     /// the caller went away after the first, the current leader writes the second.
     fn finish_change(&mut self, core: &Core, metrics: &openraft::RaftMetrics<crate::types::Types>, leads: bool) {
         let newest = &metrics.membership_config;
-        let is_half = newest.membership().get_joint_config().len() > 1;
+        let is_joint = newest.membership().get_joint_config().len() > 1;
         let is_committed = metrics.committed_membership_config.log_id() == newest.log_id();
-        if !(leads && is_half && is_committed) {
+        if !(leads && is_joint && is_committed) {
             self.joint_config_since = None;
             return;
         }
@@ -105,8 +105,8 @@ impl RaftNode {
             self.joint_config_since = None;
             let raft = core.raft.clone();
             self.config.runtime.tasks.spawn(TaskKind::Background, async move {
-                let nothing = openraft::ChangeMembers::AddVoterIds(std::collections::BTreeSet::new());
-                match raft.change_membership(nothing, true).await {
+                let empty_change = openraft::ChangeMembers::AddVoterIds(std::collections::BTreeSet::new());
+                match raft.change_membership(empty_change, true).await {
                     Ok(_) => tracing::info!("completed an interrupted membership change"),
                     Err(error) => tracing::warn!(%error, "cannot complete an interrupted membership change"),
                 }
@@ -115,7 +115,7 @@ impl RaftNode {
     }
 
     /// Publishes the membership and detects this server's removal.
-    fn members(&mut self, core: &Core, metrics: &openraft::RaftMetrics<crate::types::Types>, leads: bool) {
+    fn publish_membership(&mut self, core: &Core, metrics: &openraft::RaftMetrics<crate::types::Types>, leads: bool) {
         let newest = &metrics.membership_config;
         let at = newest.log_id().map_or(0, |id| id.index);
         let servers: BTreeMap<_, _> = newest.membership().nodes().map(|(id, server)| (*id, server.clone())).collect();
@@ -158,11 +158,11 @@ impl RaftNode {
         if !free.is_ok_and(|free| free < self.config.limits.free) {
             return;
         }
-        let counts = |(created, led): &(Instant, Instant)| {
-            created.elapsed() < LOW_SPACE_TRANSFER_INTERVAL && led.elapsed() < LOW_SPACE_RESET
+        let is_recent = |(transferred_at, led_at): &(Instant, Instant)| {
+            transferred_at.elapsed() < LOW_SPACE_TRANSFER_INTERVAL && led_at.elapsed() < LOW_SPACE_RESET
         };
-        let (before, now) = (self.low_space_transfer.filter(counts), Instant::now());
-        self.low_space_transfer = Some((before.map_or(now, |(created, _)| created), now));
+        let (before, now) = (self.low_space_transfer.filter(is_recent), Instant::now());
+        self.low_space_transfer = Some((before.map_or(now, |(transferred_at, _)| transferred_at), now));
         if before.is_none() {
             let path = self.config.directory.display();
             tracing::warn!(%path, "the disk is nearly full: transferring leadership to another server");

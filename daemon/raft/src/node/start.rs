@@ -35,14 +35,14 @@ const REPLAY_BATCH: u64 = 1024;
 impl RaftNode {
     /// Stops openraft and the log writer, and publishes that there is no leader.
     pub(super) async fn stop(&self, running: Running) {
-        self.end(running).await;
+        self.shut_down_consensus(running).await;
         self.shared.leadership.send_modify(|leadership| {
             *leadership = Leadership { leading: false, leader: None, ..leadership.clone() };
         });
     }
 
     /// Stops openraft and the log writer. Nothing is applied after this returns.
-    pub(super) async fn end(&self, mut running: Running) {
+    pub(super) async fn shut_down_consensus(&self, mut running: Running) {
         self.shared.core.store(None);
         if running.core.raft.shutdown().await.is_err() {
             tracing::error!("Raft panicked");
@@ -58,38 +58,38 @@ impl RaftNode {
         let published = Arc::clone(&self.shared.published);
         let salt = self.config.runtime.seeds.seed() as u32;
         let before = published.count();
-        let grown = (Arc::clone(&self.shared.grown), self.config.limits.snapshot_bytes.max(1));
+        let growth_notify = (Arc::clone(&self.shared.growth_notify), self.config.limits.snapshot_bytes.max(1));
         let disk = Arc::clone(&self.config.disk);
         let (log, writer, mut opened) = Log::open(
             disk,
             &self.directory.log,
             (salt, self.config.limits.segment),
             Arc::clone(&published),
-            grown,
+            growth_notify,
             self.config.runtime.pool.is_inline(),
             self.synced.clone(),
         )?;
-        self.check(&opened)?;
+        self.check_log(&opened)?;
         if !first {
-            self.cover(&opened).await?;
+            self.snapshot_missing_entries(&opened).await?;
         }
         self.synced.set(opened.last);
         log.keep_after(self.shared.snapshots.oldest_index());
         log.count_from(self.shared.snapshots.newest().map_or(0, |file| file.index() + 1));
         let last = opened.last.max(published.applied.load().last);
-        let known = self.members_of(&opened);
-        if let Some((recovered, news)) = recovery::recover(&*self.config.disk, &self.directory, last, &known)? {
+        let known = self.latest_membership(&opened);
+        if let Some((recovered, origin)) = recovery::recover(&*self.config.disk, &self.directory, last, &known)? {
             opened.memberships = opened.memberships.into_iter().map(|stored| recovered.stored(stored)).collect();
-            if news == Origin::New {
+            if origin == Origin::New {
                 self.recover(&recovered).await?;
             }
             log.override_members(recovered);
         }
-        let membership = self.members_of(&opened);
+        let membership = self.latest_membership(&opened);
         let fresh = opened.fresh && before == 0;
-        let alone = fresh && self.config.bootstrap == Bootstrap::Alone;
+        let bootstraps_alone = fresh && self.config.bootstrap == Bootstrap::Alone;
         if fresh && self.directory.was_member() {
-            if alone {
+            if bootstraps_alone {
                 return Err(OpenError::Emptied { path: self.directory.path().to_owned() });
             }
             let text = format!(
@@ -102,12 +102,12 @@ impl RaftNode {
             );
             self.shared.exclude(RejectReason::Lost, &text);
         }
-        let single = alone || only_voter(&membership, self.shared.id);
+        let is_only_voter = bootstraps_alone || only_voter(&membership, self.shared.id);
         let halted = |error: String| match published.halted.get() {
             Some(reason) => OpenError::Halted(Arc::clone(reason)),
             None => OpenError::Start(error),
         };
-        if single {
+        if is_only_voter {
             // Everything in a single voter's log is committed.
             log.commit_all();
         }
@@ -123,26 +123,27 @@ impl RaftNode {
             }
             self.fsm.replay(entries, subscribers).await.map_err(|error| halted(error.to_string()))?;
         }
-        let config = Arc::new(self.consensus_config(single)?);
+        let config = Arc::new(self.consensus_config(is_only_voter)?);
         let network = Network(Arc::clone(&self.shared));
-        let beyond = opened.last < published.applied.load().last;
-        let (lent, applying) = mpsc::channel(1);
-        let built = Consensus::build(self.shared.id, config, network, log.clone(), self.fsm.lend(lent)).await;
+        let is_applied_past_log = opened.last < published.applied.load().last;
+        let (drop_guard, applying) = mpsc::channel(1);
+        let built =
+            Consensus::build(self.shared.id, config, network, log.clone(), self.fsm.with_drop_guard(drop_guard)).await;
         let raft = built.map_err(|error| halted(error.to_string()))?;
-        if beyond {
+        if is_applied_past_log {
             // openraft has restarted the log after the snapshot, so older snapshots are no longer usable.
             self.shared.snapshots.keep_only_newest();
             log.keep_after(self.shared.snapshots.oldest_index());
         }
         raft.runtime_config().elect(self.shared.refusal().is_none());
         raft.run();
-        if alone {
+        if bootstraps_alone {
             let servers = BTreeMap::from([(self.shared.id, self.config.server.clone())]);
             raft.initialize(servers).await.map_err(|error| halted(error.to_string()))?;
-        } else if single {
+        } else if is_only_voter {
             raft.trigger().elect(false).await.map_err(|error| halted(error.to_string()))?;
         }
-        if single {
+        if is_only_voter {
             let wait = raft.wait(None);
             let leads = wait.metrics(
                 |metrics| {
@@ -156,7 +157,7 @@ impl RaftNode {
             metrics.running_state.map_err(|error| halted(error.to_string()))?;
         }
         let core = Arc::new(Core { raft, log });
-        self.marked = 0;
+        self.appended_at_snapshot = 0;
         let recovered = Recovered {
             index: *published.index.borrow(),
             snapshot_index: self.shared.snapshots.newest().map(|file| file.index()),
@@ -165,7 +166,7 @@ impl RaftNode {
         };
         self.shared.core.store(Some(Arc::clone(&core)));
         self.shared.update_election_flag();
-        self.lead(&core);
+        self.publish_leadership(&core);
         Ok((Running { core, writer, applying }, recovered))
     }
 
@@ -178,25 +179,27 @@ impl RaftNode {
             let (snapshots, written, now) =
                 (Arc::clone(&self.shared.snapshots), applied.clone(), self.config.runtime.clock.now());
             let written = self.shared.blocking(move || snapshots.rewrite(&written, now)).await;
-            let failed = |error: String| OpenError::Start(format!("cannot rewrite the snapshot: {error}"));
-            written.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error_chain(&error)))?;
-            self.fsm.install(applied).await.map_err(|error| failed(error.to_string()))?;
+            let start_error = |error: String| OpenError::Start(format!("cannot rewrite the snapshot: {error}"));
+            written
+                .map_err(|error| start_error(error.to_string()))?
+                .map_err(|error| start_error(error_chain(&error)))?;
+            self.fsm.install(applied).await.map_err(|error| start_error(error.to_string()))?;
         }
-        recovery::done(&*self.config.disk, &self.directory)?;
+        recovery::finish(&*self.config.disk, &self.directory)?;
         tracing::warn!("replaced the Raft membership with the servers in peers.json");
         self.recovered = true;
         Ok(())
     }
 
     /// The latest membership, from the log or the applied state.
-    fn members_of(&self, opened: &Opened) -> Membership {
+    fn latest_membership(&self, opened: &Opened) -> Membership {
         let applied = self.shared.published.applied.load();
         let newest = opened.memberships.last().filter(|stored| stored.log_id() >= applied.membership.log_id());
         newest.unwrap_or(&applied.membership).membership().clone()
     }
 
     /// Verifies that the log on disk connects to the applied state and contains everything acknowledged.
-    fn check(&self, opened: &Opened) -> Result<(), OpenError> {
+    fn check_log(&self, opened: &Opened) -> Result<(), OpenError> {
         let applied = self.shared.published.applied.load();
         if opened.previous.is_some_and(|previous| Some(previous) > applied.last) {
             return Err(OpenError::Gap {
@@ -206,10 +209,10 @@ impl RaftNode {
             });
         }
         let synced = self.synced.get();
-        if opened.last < synced { Err(self.lost(opened.last, synced)) } else { Ok(()) }
+        if opened.last < synced { Err(self.lost_entries_error(opened.last, synced)) } else { Ok(()) }
     }
 
-    fn lost(&self, found: Option<LogId>, acknowledged: Option<LogId>) -> OpenError {
+    fn lost_entries_error(&self, found: Option<LogId>, acknowledged: Option<LogId>) -> OpenError {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
         OpenError::Lost { log: self.directory.log.clone(), found: index(found), applied: index(acknowledged) }
     }
@@ -219,16 +222,16 @@ impl RaftNode {
     /// This is crash-safe: nothing on disk changes until the snapshot is complete, and afterwards the old log is not
     /// needed. Votes need no repair, because a vote is granted only once it is durable, and a term's entries are
     /// accepted only after its vote is.
-    async fn cover(&self, opened: &Opened) -> Result<(), OpenError> {
+    async fn snapshot_missing_entries(&self, opened: &Opened) -> Result<(), OpenError> {
         let applied = self.shared.published.applied.load_full();
         let newest = self.shared.snapshots.newest().and_then(|file| file.meta.last_log_id);
         if opened.last >= applied.last || newest >= applied.last {
             return Ok(());
         }
-        let beyond = opened.last.map_or(0, |id| id.index) < applied.last.map_or(0, |id| id.index);
+        let is_applied_past_log = opened.last.map_or(0, |id| id.index) < applied.last.map_or(0, |id| id.index);
         // A single voter applies only what its own disk has synced, so these entries were lost.
-        if !beyond || only_voter(&self.members_of(opened), self.shared.id) {
-            return Err(self.lost(opened.last, applied.last));
+        if !is_applied_past_log || only_voter(&self.latest_membership(opened), self.shared.id) {
+            return Err(self.lost_entries_error(opened.last, applied.last));
         }
         if applied.restoring {
             // The missing restore chunks cannot be requested again without rolling back to the state before them.
@@ -239,15 +242,15 @@ impl RaftNode {
         let index = applied.last.map_or(0, |id| id.index);
         let (snapshots, now) = (Arc::clone(&self.shared.snapshots), self.config.runtime.clock.now());
         let written = self.shared.blocking(move || snapshots.write(&applied, now)).await;
-        let failed = |error: String| {
+        let start_error = |error: String| {
             OpenError::Start(format!("cannot write a snapshot of the applied entries that the log lacks: {error}"))
         };
-        written.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error_chain(&error)))?;
+        written.map_err(|error| start_error(error.to_string()))?.map_err(|error| start_error(error_chain(&error)))?;
         tracing::info!(index, "wrote a snapshot of the entries that the failed disk had not stored");
         Ok(())
     }
 
-    fn consensus_config(&self, single: bool) -> Result<openraft::Config, OpenError> {
+    fn consensus_config(&self, is_only_voter: bool) -> Result<openraft::Config, OpenError> {
         let config = openraft::Config {
             cluster_name: "nomadd".to_owned(),
             election_timeout_min: milliseconds(self.config.timing.election.start),
@@ -264,7 +267,7 @@ impl RaftNode {
             // response that a newer one overtook, so the leader probes again instead of failing.
             allow_log_reversion: Some(true),
             // A single voter needs no heartbeats or election timer, so it never wakes while idle.
-            enable_tick: !single,
+            enable_tick: !is_only_voter,
             ..openraft::Config::default()
         };
         config.validate().map_err(|error| OpenError::Start(error.to_string()))

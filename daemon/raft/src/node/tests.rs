@@ -44,21 +44,21 @@ async fn entry_of_a_newer_release_halts_the_server_and_is_not_skipped() {
 
 /// The names of all recorded metrics.
 #[derive(Clone, Default)]
-struct Completion(Arc<Mutex<BTreeSet<String>>>);
+struct MetricNames(Arc<Mutex<BTreeSet<String>>>);
 
 /// One recorded metric.
-struct Measure(Completion, String);
+struct RecordedMetric(MetricNames, String);
 
-impl Measure {
-    fn of(result: &Completion, key: &Key) -> Arc<Self> {
-        Arc::new(Self(result.clone(), key.name().to_owned()))
+impl RecordedMetric {
+    fn register(names: &MetricNames, key: &Key) -> Arc<Self> {
+        Arc::new(Self(names.clone(), key.name().to_owned()))
     }
     fn note(&self) {
         self.0.0.lock().unwrap().insert(self.1.clone());
     }
 }
 
-impl CounterFn for Measure {
+impl CounterFn for RecordedMetric {
     fn increment(&self, _: u64) {
         self.note();
     }
@@ -67,37 +67,37 @@ impl CounterFn for Measure {
     }
 }
 
-impl HistogramFn for Measure {
+impl HistogramFn for RecordedMetric {
     fn record(&self, _: f64) {
         self.note();
     }
 }
 
-impl Recorder for Completion {
+impl Recorder for MetricNames {
     fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
-        Counter::from_arc(Measure::of(self, key))
+        Counter::from_arc(RecordedMetric::register(self, key))
     }
     fn register_gauge(&self, _: &Key, _: &Metadata<'_>) -> Gauge {
         Gauge::noop()
     }
     fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
-        Histogram::from_arc(Measure::of(self, key))
+        Histogram::from_arc(RecordedMetric::register(self, key))
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn writes_and_elections_use_nomads_metric_names() {
-    let result = Completion::default();
-    let _recorder = metrics::set_default_local_recorder(&result);
+    let names = MetricNames::default();
+    let _recorder = metrics::set_default_local_recorder(&names);
     let scratch = Scratch::new("told");
     // A simulated runtime does all work on this thread, the only one that the recorder sees.
     let runtime = Runtime::simulated(1);
     let config = Config::new(scratch.0.clone(), Server::default(), Durability::NoSync, runtime);
     let (raft, _) = Raft::open(config).await.unwrap();
-    let has = |name: &str| result.0.lock().unwrap().contains(name);
+    let has = |name: &str| names.0.lock().unwrap().contains(name);
     assert!(has("nomad.raft.state.leader") && !has("nomad.raft.apply") && !has("nomad.raft.commitTime"));
     raft.propose(Command::Noop).await.unwrap();
     for name in ["nomad.raft.apply", "nomad.raft.commitTime", "nomad.raft.fsm.apply"] {

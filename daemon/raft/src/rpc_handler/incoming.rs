@@ -21,19 +21,19 @@ use crate::wire::{Reply, SnapshotChunk, SnapshotChunkResponse, WireId};
 
 /// The snapshot being received.
 #[derive(Debug, Default)]
-pub(crate) struct Incoming(Mutex<Option<Part>>);
+pub(crate) struct Incoming(Mutex<Option<Transfer>>);
 
 #[derive(Debug)]
-struct Part {
+struct Transfer {
     key: (Option<WireId>, u64, u32),
     path: PathBuf,
     file: Arc<dyn DiskFile>,
-    have: u64,
-    end: Arc<Mutex<End>>,
+    received_bytes: u64,
+    state: Arc<Mutex<TransferState>>,
 }
 
 #[derive(Debug, Default)]
-enum End {
+enum TransferState {
     #[default]
     Receiving,
     Installing,
@@ -49,13 +49,13 @@ pub(super) async fn receive_chunk(
 ) -> Reply<SnapshotChunkResponse> {
     let ours = core.raft.metrics().borrow_watched().vote;
     let theirs: Vote = wire_request.vote.into();
-    let answer = |want| SnapshotChunkResponse { vote: (&ours).into(), want, ..SnapshotChunkResponse::default() };
-    let failed = |reason: String| Reply::Yes(SnapshotChunkResponse { failed: Some(reason), ..answer(0) });
+    let response = |want| SnapshotChunkResponse { vote: (&ours).into(), want, ..SnapshotChunkResponse::default() };
+    let failed = |reason: String| Reply::Yes(SnapshotChunkResponse { failed: Some(reason), ..response(0) });
     if theirs < ours {
-        return Reply::Yes(answer(0));
+        return Reply::Yes(response(0));
     }
     shared.note_contact(tokio::time::Instant::now());
-    let answer = |want| SnapshotChunkResponse { vote: (&theirs).into(), want, ..SnapshotChunkResponse::default() };
+    let response = |want| SnapshotChunkResponse { vote: (&theirs).into(), want, ..SnapshotChunkResponse::default() };
     if crc32c::crc32c(&wire_request.data.0) != wire_request.crc {
         return failed("checksum mismatch in a snapshot chunk: is the network corrupting data?".to_owned());
     }
@@ -65,19 +65,19 @@ pub(super) async fn receive_chunk(
     }
     let mut incoming = shared.incoming.0.lock().await;
     let key = (wire_request.last, wire_request.size, wire_request.checksum);
-    let known = match incoming.as_ref().filter(|part| part.key == key) {
+    let is_same_transfer = match incoming.as_ref().filter(|transfer| transfer.key == key) {
         None => false,
         // A failed transfer restarts when the leader restarts it.
-        Some(part) => {
-            !(matches!(*part.end.lock().await, End::Failed(_))
+        Some(transfer) => {
+            !(matches!(*transfer.state.lock().await, TransferState::Failed(_))
                 && wire_request.offset == 0
                 && wire_request.data.0.is_empty())
         }
     };
-    if !known {
+    if !is_same_transfer {
         // All transfers use the same temporary file.
-        if let Some(part) = incoming.as_ref()
-            && matches!(*part.end.lock().await, End::Installing)
+        if let Some(transfer) = incoming.as_ref()
+            && matches!(*transfer.state.lock().await, TransferState::Installing)
         {
             return failed("another snapshot is being installed there; this one will be sent again".to_owned());
         }
@@ -93,45 +93,48 @@ pub(super) async fn receive_chunk(
             ));
         }
         let path = shared.snapshots.directory().join("incoming.tmp");
-        let (disk, at) = (Arc::clone(&shared.disk), path.clone());
-        match shared.blocking(move || disk.open(&at, Open::Create)).await.and_then(|opened| opened) {
-            Ok(file) => *incoming = Some(Part { key, path, file, have: 0, end: Arc::default() }),
+        let (disk, file_path) = (Arc::clone(&shared.disk), path.clone());
+        match shared.blocking(move || disk.open(&file_path, Open::Create)).await.and_then(|opened| opened) {
+            Ok(file) => *incoming = Some(Transfer { key, path, file, received_bytes: 0, state: Arc::default() }),
             Err(error) => return failed(format!("the snapshot cannot be written to {}: {error}", path.display())),
         }
     }
-    let Some(part) = incoming.as_mut() else { return Reply::Yes(answer(0)) };
+    let Some(transfer) = incoming.as_mut() else { return Reply::Yes(response(0)) };
     let data = wire_request.data.0;
-    if !data.is_empty() && wire_request.offset == part.have && part.have + data.len() as u64 <= wire_request.size {
-        let (file, offset, length) = (Arc::clone(&part.file), part.have, data.len() as u64);
+    if !data.is_empty()
+        && wire_request.offset == transfer.received_bytes
+        && transfer.received_bytes + data.len() as u64 <= wire_request.size
+    {
+        let (file, offset, length) = (Arc::clone(&transfer.file), transfer.received_bytes, data.len() as u64);
         if let Err(error) = shared.blocking(move || file.write_at(&data, offset)).await.and_then(|written| written) {
-            let path = part.path.display().to_string();
+            let path = transfer.path.display().to_string();
             *incoming = None;
             return failed(format!("the snapshot cannot be written to {path}: {error}"));
         }
-        part.have += length;
+        transfer.received_bytes += length;
     }
-    let mut end = part.end.lock().await;
-    if part.have == wire_request.size && matches!(*end, End::Receiving) {
-        *end = End::Installing;
-        let (shared, core, reported) = (Arc::clone(shared), Arc::clone(core), Arc::clone(&part.end));
-        let (file, path, size) = (Arc::clone(&part.file), part.path.clone(), part.have);
+    let mut state = transfer.state.lock().await;
+    if transfer.received_bytes == wire_request.size && matches!(*state, TransferState::Receiving) {
+        *state = TransferState::Installing;
+        let (shared, core, shared_state) = (Arc::clone(shared), Arc::clone(core), Arc::clone(&transfer.state));
+        let (file, path, size) = (Arc::clone(&transfer.file), transfer.path.clone(), transfer.received_bytes);
         let tasks = shared.runtime.tasks.clone();
         let installing = async move {
             let result = install(&shared, &core, theirs, file, path, size).await;
             if let Err(reason) = &result {
                 tracing::error!(%reason, "cannot install the leader's snapshot");
             }
-            *reported.lock().await = result.map_or_else(End::Failed, |()| End::Installed);
+            *shared_state.lock().await = result.map_or_else(TransferState::Failed, |()| TransferState::Installed);
         };
         tasks.spawn(TaskKind::Background, installing);
     }
-    let mut answer = answer(part.have);
-    match &*end {
-        End::Receiving | End::Installing => {}
-        End::Installed => answer.installed = true,
-        End::Failed(reason) => answer.failed = Some(reason.clone()),
+    let mut response = response(transfer.received_bytes);
+    match &*state {
+        TransferState::Receiving | TransferState::Installing => {}
+        TransferState::Installed => response.installed = true,
+        TransferState::Failed(reason) => response.failed = Some(reason.clone()),
     }
-    Reply::Yes(answer)
+    Reply::Yes(response)
 }
 
 async fn install(

@@ -23,21 +23,21 @@ pub(crate) struct AppendOrder(Mutex<VecDeque<((u64, u64), Next)>>);
 #[derive(Debug)]
 pub(crate) struct Turn {
     next: Next,
-    place: u64,
+    sequence: u64,
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.next.send_modify(|next| *next = (*next).max(self.place + 1));
+        self.next.send_modify(|next| *next = (*next).max(self.sequence + 1));
     }
 }
 
 impl AppendOrder {
     /// Waits until the preceding appends of the stream have been submitted.
-    pub(crate) async fn turn(&self, sender: u64, stream: u64, place: u64) -> Turn {
+    pub(crate) async fn turn(&self, sender: u64, stream: u64, sequence: u64) -> Turn {
         let next = {
             let mut streams = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            match streams.iter().rev().find(|(of, _)| *of == (sender, stream)) {
+            match streams.iter().rev().find(|(key, _)| *key == (sender, stream)) {
                 Some((_, next)) => Arc::clone(next),
                 None => {
                     let next = Next::default();
@@ -51,8 +51,8 @@ impl AppendOrder {
         };
         let mut reached = next.subscribe();
         // A lost append delays its successors only until the timeout.
-        let _lost = tokio::time::timeout(REORDER_TIMEOUT, reached.wait_for(|next| *next >= place)).await;
-        Turn { next, place }
+        let _lost = tokio::time::timeout(REORDER_TIMEOUT, reached.wait_for(|next| *next >= sequence)).await;
+        Turn { next, sequence }
     }
 }
 
@@ -64,15 +64,15 @@ mod tests {
     async fn appends_pass_in_their_order_and_a_lost_one_does_not_stop_the_others() {
         let order = AppendOrder::default();
         let passed = Mutex::new(Vec::new());
-        let pass = async |place| {
-            let _turn = order.turn(1, 7, place).await;
-            passed.lock().unwrap().push(place);
+        let pass = async |sequence| {
+            let _turn = order.turn(1, 7, sequence).await;
+            passed.lock().unwrap().push(sequence);
         };
         tokio::join!(pass(2), pass(1), pass(0), pass(4), async {
             let _another = order.turn(1, 8, 0).await;
             passed.lock().unwrap().push(100);
         });
         let passed = passed.into_inner().unwrap();
-        assert_eq!(passed.iter().filter(|place| **place < 100).copied().collect::<Vec<_>>(), [0, 1, 2, 4]);
+        assert_eq!(passed.iter().filter(|sequence| **sequence < 100).copied().collect::<Vec<_>>(), [0, 1, 2, 4]);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nomadd_raft::Raft;
 
 use crate::cluster::Cluster;
-use crate::support::{described, wait_until};
+use crate::support::{upsert_with_description, wait_until};
 
 /// The minimum number of faults. More are injected until the writers have made enough progress.
 const ROUNDS: u64 = 12;
@@ -29,7 +29,7 @@ async fn write(rafts: Arc<std::sync::Mutex<Vec<Raft>>>, key: String, done: Arc<A
             continue;
         };
         // The future owns the handle, so that a killed server is released with it.
-        let command = described(&key, &number.to_string());
+        let command = upsert_with_description(&key, &number.to_string());
         let proposed = async move { raft.propose(command).await };
         match tokio::time::timeout(Duration::from_secs(1), proposed).await {
             Ok(Ok(_)) => done.store(number, Ordering::SeqCst),
@@ -102,8 +102,8 @@ async fn what_was_acknowledged_is_on_every_server_whatever_failed_meanwhile() {
         if rounds % 3 == 0 {
             // Otherwise a slow machine would complete no write between two faults.
             let before: Vec<u64> = done.iter().map(|done| done.load(Ordering::SeqCst)).collect();
-            let went_on = || done.iter().zip(&before).all(|(done, before)| done.load(Ordering::SeqCst) > *before);
-            wait_until("every writer goes on", went_on).await;
+            let made_progress = || done.iter().zip(&before).all(|(done, before)| done.load(Ordering::SeqCst) > *before);
+            wait_until("every writer goes on", made_progress).await;
         }
     }
     cluster.write("the end").await;
@@ -111,7 +111,7 @@ async fn what_was_acknowledged_is_on_every_server_whatever_failed_meanwhile() {
     futures_util::future::join_all(writers).await.into_iter().for_each(Result::unwrap);
     let acknowledged: Vec<u64> = done.iter().map(|done| done.load(Ordering::SeqCst)).collect();
     cluster.write("after the end").await;
-    cluster.everywhere("after the end").await;
+    cluster.wait_applied_everywhere("after the end").await;
     for (writer, number) in acknowledged.iter().enumerate() {
         let key = format!("writer-{writer}");
         let found: Vec<u64> = cluster.nodes.iter().map(|node| value(node.raft(), &key)).collect();
@@ -119,7 +119,7 @@ async fn what_was_acknowledged_is_on_every_server_whatever_failed_meanwhile() {
         assert!(found[0] >= *number, "{key} is {found:?}, {number} was acknowledged");
     }
     assert!(cluster.nodes.iter().all(|node| node.raft().refused().is_none()));
-    wait_until("all are heard", || {
+    wait_until("all servers have caught up", || {
         let leader = cluster.leading().first().copied();
         leader.is_some_and(|leader| cluster.nodes[leader].raft().health().iter().all(|peer| peer.lag < 10))
     })
@@ -143,7 +143,7 @@ async fn durable_writes_with_three_servers() {
             tokio::spawn(async move {
                 let mut written = 0_u64;
                 while started.elapsed() < Duration::from_secs(4) {
-                    raft.propose(described(&format!("w{writer}"), &text)).await.unwrap();
+                    raft.propose(upsert_with_description(&format!("w{writer}"), &text)).await.unwrap();
                     written += 1;
                 }
                 written

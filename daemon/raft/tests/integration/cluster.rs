@@ -11,7 +11,7 @@ use nomadd_rpc::{Connection, Method, RpcError, Tunnel, TunnelHello, Updates};
 use nomadd_runtime::Runtime;
 use tokio::runtime::RuntimeFlavor;
 
-use crate::support::{DEADLINE, Folder, has, open, upsert, wait_until};
+use crate::support::{DEADLINE, TempDirectory, has_namespace, open, upsert, wait_until};
 
 /// The simulated network: the listeners by address, and the links that are cut.
 #[derive(Debug)]
@@ -20,9 +20,9 @@ pub struct Links {
     cut: Mutex<BTreeSet<(String, String)>>,
     handle: tokio::runtime::Handle,
     pub bulk: AtomicU64,
-    pub on_consensus: AtomicU64,
+    pub consensus_bytes: AtomicU64,
     /// The bandwidth in bytes per second; 0 for unlimited.
-    pub timing: AtomicU64,
+    pub bandwidth: AtomicU64,
 }
 
 impl Links {
@@ -45,11 +45,11 @@ impl Links {
 }
 
 #[derive(Debug)]
-struct From {
+struct LocalPeers {
     links: Arc<Links>,
     address: String,
 }
-impl Peers for From {
+impl Peers for LocalPeers {
     fn to(&self, server: &Server, bulk: bool) -> Arc<dyn Connection> {
         Arc::new(Link { links: Arc::clone(&self.links), from: self.address.clone(), to: server.address.clone(), bulk })
     }
@@ -72,9 +72,9 @@ impl Link {
 impl Connection for Link {
     async fn call(&self, method: Method, request: Vec<u8>) -> Result<Vec<u8>, RpcError> {
         assert_eq!(self.bulk, method == Method::RaftSnapshot, "snapshots and nothing else go over the bulk connection");
-        let counter = if self.bulk { &self.links.bulk } else { &self.links.on_consensus };
+        let counter = if self.bulk { &self.links.bulk } else { &self.links.consensus_bytes };
         counter.fetch_add(request.len() as u64, Ordering::Relaxed);
-        if let Some(millis) = (request.len() as u64 * 1000).checked_div(self.links.timing.load(Ordering::Relaxed)) {
+        if let Some(millis) = (request.len() as u64 * 1000).checked_div(self.links.bandwidth.load(Ordering::Relaxed)) {
             tokio::time::sleep(Duration::from_millis(millis)).await;
         }
         if self.links.is_cut(&self.from, &self.to) {
@@ -98,7 +98,7 @@ impl Connection for Link {
 
 /// One server of the cluster.
 pub struct Node {
-    pub directory: Arc<Folder>,
+    pub directory: Arc<TempDirectory>,
     pub server: Server,
     pub faults: Arc<Faults>,
     pub raft: Option<Raft>,
@@ -130,8 +130,8 @@ impl Cluster {
             cut: Mutex::default(),
             handle,
             bulk: AtomicU64::new(0),
-            on_consensus: AtomicU64::new(0),
-            timing: AtomicU64::new(0),
+            consensus_bytes: AtomicU64::new(0),
+            bandwidth: AtomicU64::new(0),
         };
         let mut cluster = Self { links: Arc::new(links), nodes: Vec::new(), change, simulated };
         for number in 0..count {
@@ -162,7 +162,7 @@ impl Cluster {
     /// Adds a server that waits to be joined.
     pub async fn add(&mut self, name: &str) -> usize {
         let server = Server { name: format!("{name}.global"), address: format!("{name}:4647") };
-        let (directory, faults) = (Arc::new(Folder::new()), Arc::new(Faults::default()));
+        let (directory, faults) = (Arc::new(TempDirectory::new()), Arc::new(Faults::default()));
         self.nodes.push(Node { directory, server, faults, raft: None, starts: 0 });
         let at = self.nodes.len() - 1;
         self.start(at).await;
@@ -178,7 +178,8 @@ impl Cluster {
         config.limits.free = 0;
         config.bootstrap = Bootstrap::Wait;
         config.disk = Arc::new(FaultyDisk::new(Arc::new(RealDisk { durability }), Arc::clone(&node.faults)));
-        config.peers = Some(Arc::new(From { links: Arc::clone(&self.links), address: node.server.address.clone() }));
+        config.peers =
+            Some(Arc::new(LocalPeers { links: Arc::clone(&self.links), address: node.server.address.clone() }));
         (self.change)(&mut config);
         config
     }
@@ -231,13 +232,13 @@ impl Cluster {
     }
     /// Waits for a leader and returns the one with the highest term.
     pub async fn leader(&self) -> usize {
-        self.leader_but(None).await
+        self.leader_other_than(None).await
     }
-    pub async fn leader_but(&self, not: Option<usize>) -> usize {
+    pub async fn leader_other_than(&self, excluded: Option<usize>) -> usize {
         let mut found = None;
         wait_until("a leader", || {
             let term = |at: &usize| self.nodes[*at].raft().leadership().borrow().term;
-            found = self.leading().into_iter().filter(|at| Some(*at) != not).max_by_key(term);
+            found = self.leading().into_iter().filter(|at| Some(*at) != excluded).max_by_key(term);
             found.is_some()
         })
         .await;
@@ -259,21 +260,21 @@ impl Cluster {
     }
     /// Retries a write through the current leader until it succeeds, and returns how long that took.
     pub async fn write(&self, name: &str) -> Duration {
-        let (started, mut queue_timeout) = (Instant::now(), Duration::from_millis(500));
+        let (started, mut timeout) = (Instant::now(), Duration::from_millis(500));
         loop {
             for node in &self.nodes {
                 let Some(raft) = &node.raft else { continue };
                 if !raft.leadership().borrow().leading {
                     continue;
                 }
-                let proposed = tokio::time::timeout(queue_timeout, raft.propose(upsert(name))).await;
+                let proposed = tokio::time::timeout(timeout, raft.propose(upsert(name))).await;
                 match proposed {
                     Ok(Ok(_)) => return started.elapsed(),
                     Ok(Err(
                         ProposeError::NotLeader { .. } | ProposeError::Uncertain | ProposeError::Storage { .. },
                     )) => {}
                     // A partitioned leader never responds, and one on a slow machine responds late.
-                    Err(_) => queue_timeout = (queue_timeout * 2).min(Duration::from_secs(5)),
+                    Err(_) => timeout = (timeout * 2).min(Duration::from_secs(5)),
                     Ok(Err(other)) => panic!("{other}"),
                 }
             }
@@ -282,9 +283,9 @@ impl Cluster {
         }
     }
     /// Waits until every running server has applied it.
-    pub async fn everywhere(&self, name: &str) {
+    pub async fn wait_applied_everywhere(&self, name: &str) {
         wait_until(&format!("{name} everywhere"), || {
-            self.nodes.iter().filter_map(|node| node.raft.as_ref()).all(|raft| has(raft, name))
+            self.nodes.iter().filter_map(|node| node.raft.as_ref()).all(|raft| has_namespace(raft, name))
         })
         .await;
     }

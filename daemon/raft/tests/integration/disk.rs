@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use nomadd_raft::{ProposeError, Raft, Size};
 use nomadd_state::{Command, NodeStatusSet};
 
-use crate::support::{Folder, config, config_at, faulty, has, open, upsert, wait_until};
+use crate::support::{TempDirectory, config, config_at, faulty_config, has_namespace, open, upsert, wait_until};
 
 /// Retries a proposal until it succeeds. Every error on the way must be an expected rejection.
-async fn until_taken(raft: &Raft, name: &str) {
+async fn propose_until_accepted(raft: &Raft, name: &str) {
     let deadline = Instant::now() + crate::support::DEADLINE;
     loop {
         match raft.propose(upsert(name)).await {
@@ -27,8 +27,8 @@ async fn until_taken(raft: &Raft, name: &str) {
 
 #[tokio::test]
 async fn after_a_failed_sync_the_file_is_not_trusted_and_nothing_acknowledged_is_lost() {
-    let directory = Folder::new();
-    let (config, faults) = faulty(&directory);
+    let directory = TempDirectory::new();
+    let (config, faults) = faulty_config(&directory);
     let (raft, _) = open(config.clone()).await.unwrap();
     for round in 0..5 {
         raft.propose(upsert(&format!("before-{round}"))).await.unwrap();
@@ -38,11 +38,11 @@ async fn after_a_failed_sync_the_file_is_not_trusted_and_nothing_acknowledged_is
         assert!(matches!(error, ProposeError::Storage { .. }), "{error}");
         let again = raft.propose(upsert("refused")).await.unwrap_err();
         assert!(again.to_string().contains("reads continue"), "{again}");
-        assert!(has(&raft, &format!("before-{round}")), "reads continue");
+        assert!(has_namespace(&raft, &format!("before-{round}")), "reads continue");
         let says_why = || raft.out().is_some_and(|reason| reason.starts_with("its log cannot be used: "));
         wait_until("it says why it is out", says_why).await;
         faults.fail_sync.store(false, Ordering::SeqCst);
-        until_taken(&raft, &format!("after-{round}")).await;
+        propose_until_accepted(&raft, &format!("after-{round}")).await;
         assert_ne!(std::fs::metadata(directory.newest("log")).unwrap().ino(), inode, "another file took its place");
         wait_until("it says that it leads", || raft.leads()).await;
         assert_eq!(raft.out(), None);
@@ -51,30 +51,30 @@ async fn after_a_failed_sync_the_file_is_not_trusted_and_nothing_acknowledged_is
     raft.shutdown().await;
     let (raft, _) = open(config).await.unwrap();
     for round in 0..5 {
-        assert!(has(&raft, &format!("before-{round}")) && has(&raft, &format!("after-{round}")));
+        assert!(has_namespace(&raft, &format!("before-{round}")) && has_namespace(&raft, &format!("after-{round}")));
     }
     raft.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_write_that_fails_is_answered_and_the_log_goes_on_when_it_can() {
-    let directory = Folder::new();
-    let (config, faults) = faulty(&directory);
+    let directory = TempDirectory::new();
+    let (config, faults) = faulty_config(&directory);
     let (raft, _) = open(config.clone()).await.unwrap();
     raft.propose(upsert("before")).await.unwrap();
     faults.fail_write.store(true, Ordering::SeqCst);
     let error = raft.propose(upsert("during")).await.unwrap_err();
     assert!(matches!(error, ProposeError::Storage { .. }), "{error}");
     faults.fail_write.store(false, Ordering::SeqCst);
-    until_taken(&raft, "after").await;
-    assert!(has(&raft, "before") && !has(&raft, "during"));
+    propose_until_accepted(&raft, "after").await;
+    assert!(has_namespace(&raft, "before") && !has_namespace(&raft, "during"));
     raft.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_restore_that_failed_is_not_what_the_next_start_begins_from() {
-    let directory = Folder::new();
-    let (config, faults) = faulty(&directory);
+    let directory = TempDirectory::new();
+    let (config, faults) = faulty_config(&directory);
     let (raft, _) = open(config.clone()).await.unwrap();
     let saved = directory.0.join("saved");
     raft.snapshot_save(std::fs::File::create(&saved).unwrap()).await.unwrap();
@@ -82,17 +82,17 @@ async fn a_restore_that_failed_is_not_what_the_next_start_begins_from() {
     faults.fail_directory_sync.store(true, Ordering::SeqCst);
     raft.snapshot_restore(std::fs::File::open(&saved).unwrap()).await.unwrap_err();
     faults.fail_directory_sync.store(false, Ordering::SeqCst);
-    until_taken(&raft, "after").await;
+    propose_until_accepted(&raft, "after").await;
     raft.shutdown().await;
     let (raft, _) = open(config).await.unwrap();
-    assert!(has(&raft, "before") && has(&raft, "after"));
+    assert!(has_namespace(&raft, "before") && has_namespace(&raft, "after"));
     raft.shutdown().await;
 }
 
 #[tokio::test]
 async fn low_disk_space_rejects_writes_until_space_is_freed() {
-    let directory = Folder::new();
-    let (mut config, faults) = faulty(&directory);
+    let directory = TempDirectory::new();
+    let (mut config, faults) = faulty_config(&directory);
     config.limits.free = 256 << 20;
     faults.free.store(u64::MAX - 1, Ordering::SeqCst);
     let (raft, _) = open(config).await.unwrap();
@@ -115,7 +115,7 @@ async fn low_disk_space_rejects_writes_until_space_is_freed() {
         text.contains(&directory.0.display().to_string()) && text.contains("255.0 MiB free, 256.0 MiB needed"),
         "{text}"
     );
-    assert!(has(&raft, "before"));
+    assert!(has_namespace(&raft, "before"));
     faults.free.store(256 << 20, Ordering::SeqCst);
     raft.propose(upsert("after")).await.unwrap();
     assert!(raft.stats().restarts == 0, "nothing was started again");
@@ -124,27 +124,27 @@ async fn low_disk_space_rejects_writes_until_space_is_freed() {
 
 #[tokio::test]
 async fn upkeep_writes_need_less_free_space() {
-    let directory = Folder::new();
-    let (mut config, faults) = faulty(&directory);
+    let directory = TempDirectory::new();
+    let (mut config, faults) = faulty_config(&directory);
     config.limits.free = 256 << 20;
     let (raft, _) = open(config).await.unwrap();
-    let reported = || Command::NodeStatus(NodeStatusSet::default());
+    let status_update = || Command::NodeStatus(NodeStatusSet::default());
     faults.free.store(32 << 20, Ordering::SeqCst);
     // The free space is cached for 50 ms.
     while raft.propose(upsert("wanted")).await.is_ok() {}
-    raft.propose(reported()).await.unwrap();
+    raft.propose(status_update()).await.unwrap();
     faults.free.store((32 << 20) - 1, Ordering::SeqCst);
-    let error = raft.propose(reported()).await.unwrap_err();
+    let error = raft.propose(status_update()).await.unwrap_err();
     assert!(matches!(error, ProposeError::DiskFull { .. }), "{error}");
     raft.shutdown().await;
 }
 
 /// A file system of a few MiB. Needs root.
-struct Tiny(Folder);
+struct SmallFileSystem(TempDirectory);
 
-impl Tiny {
+impl SmallFileSystem {
     fn mount() -> Option<Self> {
-        let directory = Folder::new();
+        let directory = TempDirectory::new();
         std::fs::create_dir_all(&directory.0).unwrap();
         let mut mount = Process::new("mount");
         let mounted = mount.args(["-t", "tmpfs", "-o", "size=12m", "tmpfs"]).arg(&directory.0).output();
@@ -158,7 +158,7 @@ impl Tiny {
         &self.0.0
     }
 }
-impl Drop for Tiny {
+impl Drop for SmallFileSystem {
     fn drop(&mut self) {
         let _gone = Process::new("umount").arg(self.path()).output();
     }
@@ -166,11 +166,11 @@ impl Drop for Tiny {
 
 #[tokio::test]
 async fn a_disk_that_is_really_full_loses_nothing_and_writes_again_when_it_is_not() {
-    let Some(tiny) = Tiny::mount() else { return };
-    let data = tiny.path().join("raft");
+    let Some(file_system) = SmallFileSystem::mount() else { return };
+    let data = file_system.path().join("raft");
     let (mut raft, _) = open(config_at(&data)).await.unwrap();
-    let filler = tiny.path().join("filler");
-    let mut kept = Vec::new();
+    let filler = file_system.path().join("filler");
+    let mut acknowledged = Vec::new();
     for round in 0..3 {
         // Fill the last block. These tests reserve no free space, so the space check does not intervene.
         let mut filled = Vec::new();
@@ -182,30 +182,30 @@ async fn a_disk_that_is_really_full_loses_nothing_and_writes_again_when_it_is_no
         let error = loop {
             let name = format!("full-{round}-{number}");
             match raft.propose(upsert(&format!("{name}-{}", "x".repeat(10_000)))).await {
-                Ok(_) => kept.push(format!("{name}-{}", "x".repeat(10_000))),
+                Ok(_) => acknowledged.push(format!("{name}-{}", "x".repeat(10_000))),
                 Err(error) => break error,
             }
             number += 1;
             assert!(number < 10_000, "it never became full");
         };
         assert!(matches!(error, ProposeError::Storage { .. }), "{error}");
-        assert!(kept.iter().all(|name| has(&raft, name)), "reads continue");
+        assert!(acknowledged.iter().all(|name| has_namespace(&raft, name)), "reads continue");
         raft.shutdown().await;
         (raft, _) = open(config_at(&data)).await.unwrap();
-        assert!(kept.iter().all(|name| has(&raft, name)), "also after a restart");
+        assert!(acknowledged.iter().all(|name| has_namespace(&raft, name)), "also after a restart");
         std::fs::remove_file(&filler).unwrap();
-        until_taken(&raft, &format!("after-{round}")).await;
-        kept.push(format!("after-{round}"));
+        propose_until_accepted(&raft, &format!("after-{round}")).await;
+        acknowledged.push(format!("after-{round}"));
     }
     raft.shutdown().await;
     let (raft, _) = open(config_at(&data)).await.unwrap();
-    assert!(kept.iter().all(|name| has(&raft, name)));
+    assert!(acknowledged.iter().all(|name| has_namespace(&raft, name)));
     raft.shutdown().await;
 }
 
 #[tokio::test]
 async fn corruption_in_the_middle_of_the_log_stops_the_server() {
-    let directory = Folder::new();
+    let directory = TempDirectory::new();
     let (raft, _) = open(config(&directory)).await.unwrap();
     for number in 0..50 {
         raft.propose(upsert(&format!("entry-{number}"))).await.unwrap();
@@ -218,11 +218,11 @@ async fn corruption_in_the_middle_of_the_log_stops_the_server() {
     std::fs::write(&file, &bytes).unwrap();
     let error = open(config(&directory)).await.unwrap_err().to_string();
     assert!(error.contains("the log is damaged in") && error.contains(&file.display().to_string()), "{error}");
-    let way_out = format!("move {} away", directory.0.display());
-    assert!(error.contains("at byte") && error.contains(&way_out) && error.contains("only server"), "{error}");
+    let advice = format!("move {} away", directory.0.display());
+    assert!(error.contains("at byte") && error.contains(&advice) && error.contains("only server"), "{error}");
     bytes[written / 2] ^= 4;
     std::fs::write(&file, &bytes).unwrap();
     let (raft, _) = open(config(&directory)).await.unwrap();
-    assert!((0..50).all(|number| has(&raft, &format!("entry-{number}"))));
+    assert!((0..50).all(|number| has_namespace(&raft, &format!("entry-{number}"))));
     raft.shutdown().await;
 }

@@ -12,9 +12,9 @@ use std::time::Duration;
 use nomadd_raft::disk::RealDisk;
 use nomadd_raft::{Config, Durability, Raft};
 
-use crate::support::{Folder, config_at, described, open};
+use crate::support::{TempDirectory, config_at, open, upsert_with_description};
 
-const FOLDER: &str = "NOMADD_RAFT_KILLED_FOLDER";
+const DIRECTORY: &str = "NOMADD_RAFT_KILLED_FOLDER";
 const SYNC: &str = "NOMADD_RAFT_KILLED_SYNC";
 /// The minimum number of kills. More follow until the child has written enough.
 const ROUNDS: u32 = 220;
@@ -22,7 +22,7 @@ const WRITERS: u64 = 8;
 
 /// Small segments and frequent snapshots, so that kills interrupt every kind of work. A kill loses no page cache, so
 /// most rounds skip syncs for speed; every fourth uses them.
-fn small(directory: &Path, durability: Durability) -> Config {
+fn small_config(directory: &Path, durability: Durability) -> Config {
     let mut config = config_at(directory);
     config.disk = Arc::new(RealDisk { durability });
     config.limits.segment = 8 << 10;
@@ -40,11 +40,11 @@ fn value(raft: &Raft, key: &str) -> Option<u64> {
 #[test]
 #[ignore = "the child of the test below: alone it does nothing"]
 fn a_child_that_writes_until_it_is_killed() {
-    let Some(directory) = std::env::var_os(FOLDER) else { return };
+    let Some(directory) = std::env::var_os(DIRECTORY) else { return };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
         let durability = if std::env::var_os(SYNC).is_some() { Durability::Sync } else { Durability::NoSync };
-        let (raft, _) = open(small(Path::new(&directory), durability)).await.unwrap();
+        let (raft, _) = open(small_config(Path::new(&directory), durability)).await.unwrap();
         let report = Arc::new(|line: String| std::io::stdout().lock().write_all(line.as_bytes()).unwrap());
         report("\nready\n".to_owned());
         let writers = (0..WRITERS).map(|writer| {
@@ -54,7 +54,7 @@ fn a_child_that_writes_until_it_is_killed() {
                 let mut number = value(&raft, &key).unwrap_or(0);
                 loop {
                     number += 1;
-                    let committed = raft.propose(described(&key, &number.to_string())).await.unwrap();
+                    let committed = raft.propose(upsert_with_description(&key, &number.to_string())).await.unwrap();
                     report(format!("ack {key} {number} {}\n", committed.index));
                 }
             })
@@ -75,12 +75,12 @@ fn spawn(directory: &Path, durability: Durability) -> Child {
     if durability == Durability::Sync {
         child.env(SYNC, "1");
     }
-    child.env(FOLDER, directory).stdout(Stdio::piped()).spawn().unwrap()
+    child.env(DIRECTORY, directory).stdout(Stdio::piped()).spawn().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everything_acknowledged_survives_kill_9_at_any_instant() {
-    let directory = Folder::new();
+    let directory = TempDirectory::new();
     let mut acknowledged: BTreeMap<String, u64> = BTreeMap::new();
     let (mut last_index, mut total, mut torn, mut from_snapshot) = (0, 0_u64, 0, 0);
     // The delays are a fixed sequence, but what they interrupt differs between runs.
@@ -124,7 +124,7 @@ async fn everything_acknowledged_survives_kill_9_at_any_instant() {
             }
         }
         let (raft, recovered) =
-            open(small(&directory.0, durability)).await.unwrap_or_else(|error| panic!("round {round}: {error}"));
+            open(small_config(&directory.0, durability)).await.unwrap_or_else(|error| panic!("round {round}: {error}"));
         for (key, number) in &acknowledged {
             let found = value(&raft, key);
             assert!(found >= Some(*number), "round {round}: {key} is {found:?}, {number} was acknowledged");

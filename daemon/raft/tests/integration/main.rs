@@ -18,17 +18,17 @@ use futures_util::future::join_all;
 use nomadd_raft::disk::Faults;
 use nomadd_raft::{OpenError, ProposeError, Raft, Role, Size};
 use nomadd_state::{Command, CommandSet, CommandSetRaise, Rehearsal, Table, WatchKey};
-use support::{Folder, config, faulty, has, open, upsert};
+use support::{TempDirectory, config, faulty_config, has_namespace, open, upsert};
 
 #[tokio::test]
 async fn what_is_acknowledged_is_there_after_a_restart() {
-    let directory = Folder::new();
+    let directory = TempDirectory::new();
     let (raft, recovered) = open(config(&directory)).await.unwrap();
     assert_eq!((recovered.snapshot_index, recovered.torn), (None, 0));
     let id = raft.id();
     assert!(raft.leadership().borrow().leading);
     let first = raft.propose(upsert("first")).await.unwrap();
-    assert!(has(&raft, "first"));
+    assert!(has_namespace(&raft, "first"));
     let many = join_all((0..100).map(|n| raft.propose(upsert(&format!("many-{n}"))))).await;
     let indexes: Vec<u64> = many.into_iter().map(|one| one.unwrap().index).collect();
     assert_eq!(indexes, (first.index + 1..=first.index + 100).collect::<Vec<_>>());
@@ -47,13 +47,13 @@ async fn what_is_acknowledged_is_there_after_a_restart() {
     let (raft, recovered) = open(config(&directory)).await.unwrap();
     assert!(recovered.index > first.index + 100 && recovered.replayed > 100, "{recovered:?}");
     assert_eq!(raft.id(), id);
-    assert!((0..100).all(|n| has(&raft, &format!("many-{n}"))) && has(&raft, "first"));
+    assert!((0..100).all(|n| has_namespace(&raft, &format!("many-{n}"))) && has_namespace(&raft, "first"));
     raft.shutdown().await;
 }
 
 #[tokio::test]
 async fn locked_or_incompatible_directory_is_rejected() {
-    let directory = Folder::new();
+    let directory = TempDirectory::new();
     let (raft, _) = open(config(&directory)).await.unwrap();
     let error = Raft::open(config(&directory)).await.unwrap_err();
     assert!(matches!(&error, OpenError::InUse { pid, .. } if *pid == std::process::id().to_string()), "{error}");
@@ -65,23 +65,23 @@ async fn locked_or_incompatible_directory_is_rejected() {
 
 #[tokio::test]
 async fn dropping_the_last_handle_unlocks_the_directory() {
-    let directory = Folder::new();
+    let directory = TempDirectory::new();
     let (raft, _) = open(config(&directory)).await.unwrap();
     raft.propose(upsert("kept")).await.unwrap();
     drop(raft);
     let (raft, _) = open(config(&directory)).await.unwrap();
-    assert!(has(&raft, "kept"));
+    assert!(has_namespace(&raft, "kept"));
 }
 
 #[tokio::test]
 async fn a_change_wakes_its_watchers_and_only_after_it_can_be_read() {
-    let directory = Folder::new();
+    let directory = TempDirectory::new();
     let (raft, _) = open(config(&directory)).await.unwrap();
     let watcher = raft.watch([WatchKey::Table(Table::Namespaces)]);
     let other = raft.watch([WatchKey::Table(Table::Nodes)]);
     let (proposed, ()) = tokio::join!(raft.propose(upsert("seen")), async {
         watcher.changed().await;
-        assert!(has(&raft, "seen"));
+        assert!(has_namespace(&raft, "seen"));
     });
     proposed.unwrap();
     assert!(tokio::time::timeout(Duration::from_millis(20), other.changed()).await.is_err(), "nothing changed there");
@@ -90,7 +90,7 @@ async fn a_change_wakes_its_watchers_and_only_after_it_can_be_read() {
 
 #[tokio::test]
 async fn a_command_that_is_too_large_is_refused_and_changes_nothing() {
-    let directory = Folder::new();
+    let directory = TempDirectory::new();
     let mut config = config(&directory);
     config.limits.entry = 10_000;
     let (raft, _) = open(config).await.unwrap();
@@ -103,8 +103,8 @@ async fn a_command_that_is_too_large_is_refused_and_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_beyond_the_queue_limit_fail_as_busy() {
-    let directory = Folder::new();
-    let (mut config, faults) = faulty(&directory);
+    let directory = TempDirectory::new();
+    let (mut config, faults) = faulty_config(&directory);
     config.limits.waiting = 2048;
     config.limits.queue_timeout = Duration::from_millis(20);
     let (raft, _) = open(config).await.unwrap();
@@ -136,7 +136,7 @@ async fn writes_beyond_the_queue_limit_fail_as_busy() {
 
 #[tokio::test]
 async fn newer_command_set_is_gated_and_halts_an_older_release() {
-    let directory = Folder::new();
+    let directory = TempDirectory::new();
     let next = || nomadd_raft::Config { commands: CommandSet::NEXT, ..config(&directory) };
     let note = || Command::Rehearsal(Rehearsal { note: "n".into() });
     let raise = || Command::CommandSetRaise(CommandSetRaise { set: CommandSet::NEXT.number() });
@@ -168,7 +168,7 @@ async fn newer_command_set_is_gated_and_halts_an_older_release() {
     assert_eq!(raft.state().rehearsal().as_str(), "n", "nothing was skipped or lost");
     raft.shutdown().await;
 
-    let other = Folder::new();
+    let other = TempDirectory::new();
     let (raft, _) = open(config(&other)).await.unwrap();
     let error = raft.snapshot_restore(std::io::Cursor::new(before)).await.unwrap_err();
     assert!(matches!(error, nomadd_raft::SnapshotError::Newer { .. }), "{error}");

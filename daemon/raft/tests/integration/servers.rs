@@ -5,7 +5,7 @@
 use nomadd_raft::{Bootstrap, MembershipError, OpenError, PeerHealth, Raft, Server};
 
 use crate::cluster::Cluster;
-use crate::support::{has, upsert, wait_until};
+use crate::support::{has_namespace, upsert, wait_until};
 
 #[tokio::test(start_paused = true)]
 async fn one_server_grows_to_three_and_shrinks_to_one() {
@@ -23,16 +23,17 @@ async fn one_server_grows_to_three_and_shrinks_to_one() {
         first.add_learner(*id, server.clone()).await.unwrap();
         first.add_learner(*id, server.clone()).await.unwrap();
     }
-    cluster.everywhere("alone").await;
+    cluster.wait_applied_everywhere("alone").await;
     assert!(first.configuration().members.iter().filter(|member| member.voter).count() == 1);
-    wait_until("both are heard", || first.health().iter().all(|peer| peer.last_contact.is_some())).await;
+    wait_until("the leader is in contact with both", || first.health().iter().all(|peer| peer.last_contact.is_some()))
+        .await;
     first.promote(&[list[1].0, list[2].0]).await.unwrap();
     assert!(first.configuration().members.iter().all(|member| member.voter));
     drop(first);
     cluster.kill(0);
     cluster.write("without the first").await;
     cluster.revive(0).await;
-    cluster.everywhere("without the first").await;
+    cluster.wait_applied_everywhere("without the first").await;
     let leader = cluster.leader().await;
     let raft = cluster.nodes[leader].raft().clone();
     let others: Vec<_> = (0..3).filter(|at| *at != leader).collect();
@@ -46,9 +47,9 @@ async fn one_server_grows_to_three_and_shrinks_to_one() {
     for other in &others {
         let removed = cluster.nodes[*other].raft();
         removed.until_removed().await;
-        let reported = removed.refused().unwrap();
-        assert!(reported.contains("was removed from the cluster"), "{reported}");
-        assert!(!has(removed, "alone again"));
+        let reason = removed.refused().unwrap();
+        assert!(reason.contains("was removed from the cluster"), "{reason}");
+        assert!(!has_namespace(removed, "alone again"));
     }
     drop(raft);
     cluster.stop(leader).await;
@@ -64,7 +65,8 @@ async fn abandoned_joint_configuration_is_completed() {
     let leader = cluster.leader().await;
     let raft = cluster.nodes[leader].raft().clone();
     raft.add_learner(id, server).await.unwrap();
-    wait_until("it is heard", || raft.health().iter().all(|peer| peer.last_contact.is_some())).await;
+    wait_until("the leader is in contact with it", || raft.health().iter().all(|peer| peer.last_contact.is_some()))
+        .await;
     // Without the other voter the first of the two entries cannot be committed, and its caller gives up.
     let (from, to) = (&cluster.nodes[leader].server.address, &cluster.nodes[1 - leader].server.address);
     cluster.links.cut_one_way(from, to);
@@ -74,9 +76,9 @@ async fn abandoned_joint_configuration_is_completed() {
     cluster.write("half-way").await;
     // Until the change is complete, both old voters are needed.
     let voters = |raft: &Raft| raft.configuration().members.iter().filter(|member| member.voter).count();
-    let is_whole =
+    let is_complete =
         || cluster.nodes.iter().all(|node| voters(node.raft()) == 3 && !node.raft().configuration().changing);
-    wait_until("the change is finished", is_whole).await;
+    wait_until("the change is finished", is_complete).await;
     drop(raft);
     cluster.kill(1 - leader);
     cluster.write("with one of the voters before").await;
@@ -92,22 +94,22 @@ async fn a_server_that_was_removed_while_it_was_away_learns_of_it_and_stops_voti
     cluster.nodes[leader].raft().remove(id).await.unwrap();
     cluster.write("without it").await;
     cluster.revive(away).await;
-    wait_until("it is told", || cluster.nodes[away].raft().refused().is_some()).await;
-    let reported = cluster.nodes[away].raft().refused().unwrap();
-    assert!(reported.contains("was removed from the cluster") && reported.contains("can join again"), "{reported}");
-    assert!(!has(cluster.nodes[away].raft(), "without it"));
+    wait_until("it learns that it was removed", || cluster.nodes[away].raft().refused().is_some()).await;
+    let reason = cluster.nodes[away].raft().refused().unwrap();
+    assert!(reason.contains("was removed from the cluster") && reason.contains("can join again"), "{reason}");
+    assert!(!has_namespace(cluster.nodes[away].raft(), "without it"));
     // It rejoins with its existing log and then participates.
     let leader = cluster.leader().await;
     let server = cluster.nodes[away].server.clone();
     cluster.nodes[leader].raft().add_learner(id, server).await.unwrap();
-    cluster.everywhere("without it").await;
+    cluster.wait_applied_everywhere("without it").await;
     assert_eq!(cluster.nodes[away].raft().refused(), None);
-    let received =
+    let is_in_contact =
         || cluster.nodes[leader].raft().health().iter().any(|peer| peer.id == id && peer.last_contact.is_some());
-    wait_until("it is heard", received).await;
+    wait_until("the leader is in contact with it", is_in_contact).await;
     cluster.nodes[leader].raft().promote(&[id]).await.unwrap();
     cluster.write("with it again").await;
-    cluster.everywhere("with it again").await;
+    cluster.wait_applied_everywhere("with it again").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -119,9 +121,9 @@ async fn voter_needed_for_quorum_is_removed_only_after_the_dead_one() {
     cluster.kill(dead);
     let raft = cluster.nodes[leader].raft().clone();
     let is_missed = |peer: &PeerHealth| peer.id == dead_id && peer.last_contact.is_none_or(|since| since.as_secs() > 2);
-    wait_until("the dead one is missed", || raft.health().iter().any(is_missed)).await;
+    wait_until("the leader loses contact with the dead voter", || raft.health().iter().any(is_missed)).await;
     let removed = tokio::time::timeout(crate::support::DEADLINE, raft.remove(needed)).await;
-    let refused = removed.expect("without an answer the majority is lost").unwrap_err().to_string();
+    let refused = removed.expect("the removal must not hang").unwrap_err().to_string();
     assert!(refused.contains(&cluster.nodes[dead].server.name) && refused.contains("first remove"), "{refused}");
     cluster.write("with the majority").await;
     raft.remove(dead_id).await.unwrap();
@@ -133,20 +135,20 @@ async fn voter_needed_for_quorum_is_removed_only_after_the_dead_one() {
 async fn a_server_that_lost_its_disk_is_refused_until_it_is_removed() {
     let mut cluster = Cluster::of(3, |_| {}).await;
     cluster.write("before").await;
-    cluster.everywhere("before").await;
+    cluster.wait_applied_everywhere("before").await;
     let leader = cluster.leader().await;
     let lost = (leader + 1) % 3;
     let old = cluster.nodes[lost].raft().id();
-    wait_until("it is marked", || cluster.nodes[lost].directory.0.join("member").exists()).await;
+    wait_until("its member file exists", || cluster.nodes[lost].directory.0.join("member").exists()).await;
 
     // Only the log is lost, which leaves the same id with an empty log.
     cluster.stop(lost).await;
     std::fs::remove_dir_all(cluster.nodes[lost].directory.0.join("log")).unwrap();
     cluster.start(lost).await;
-    let reported = cluster.nodes[lost].raft().refused().unwrap();
-    assert!(reported.contains("is empty") && reported.contains("operator raft remove-peer"), "{reported}");
+    let reason = cluster.nodes[lost].raft().refused().unwrap();
+    assert!(reason.contains("is empty") && reason.contains("operator raft remove-peer"), "{reason}");
     cluster.write("meanwhile").await;
-    assert!(!has(cluster.nodes[lost].raft(), "meanwhile"), "it gets nothing");
+    assert!(!has_namespace(cluster.nodes[lost].raft(), "meanwhile"), "it gets nothing");
 
     // The whole directory is lost, which gives a new id under the old name.
     cluster.stop(lost).await;
@@ -162,10 +164,13 @@ async fn a_server_that_lost_its_disk_is_refused_until_it_is_removed() {
     raft.remove(old).await.unwrap();
     // Nothing has to be done on the new server.
     raft.add_learner(id, server).await.unwrap();
-    wait_until("it is heard", || raft.health().iter().any(|peer| peer.id == id && peer.last_contact.is_some())).await;
+    wait_until("the leader is in contact with it", || {
+        raft.health().iter().any(|peer| peer.id == id && peer.last_contact.is_some())
+    })
+    .await;
     raft.promote(&[id]).await.unwrap();
     cluster.write("after").await;
-    cluster.everywhere("after").await;
+    cluster.wait_applied_everywhere("after").await;
     assert_eq!(cluster.nodes[lost].raft().refused(), None);
 }
 
@@ -173,7 +178,7 @@ async fn a_server_that_lost_its_disk_is_refused_until_it_is_removed() {
 async fn server_with_an_old_copy_of_its_directory_is_detected() {
     let mut cluster = Cluster::of(3, |_| {}).await;
     cluster.write("before").await;
-    cluster.everywhere("before").await;
+    cluster.wait_applied_everywhere("before").await;
     let leader = cluster.leader().await;
     let reverted = (leader + 1) % 3;
     cluster.stop(reverted).await;
@@ -184,7 +189,7 @@ async fn server_with_an_old_copy_of_its_directory_is_detected() {
     for number in 0..20 {
         cluster.write(&format!("n{number}")).await;
     }
-    cluster.everywhere("n19").await;
+    cluster.wait_applied_everywhere("n19").await;
     let before = cluster.leader().await;
     cluster.kill(reverted);
     // It stops once virtual time advances.
@@ -193,9 +198,9 @@ async fn server_with_an_old_copy_of_its_directory_is_detected() {
     std::fs::rename(&copy, &directory).unwrap();
     cluster.revive(reverted).await;
     assert_eq!(cluster.leader().await, before, "the leader that knows what it acknowledged still leads");
-    wait_until("it is found out", || cluster.nodes[reverted].raft().refused().is_some()).await;
-    let reported = cluster.nodes[reverted].raft().refused().unwrap();
-    assert!(reported.contains("lost entries that it had acknowledged"), "{reported}");
+    wait_until("it is excluded", || cluster.nodes[reverted].raft().refused().is_some()).await;
+    let reason = cluster.nodes[reverted].raft().refused().unwrap();
+    assert!(reason.contains("lost entries that it had acknowledged"), "{reason}");
     cluster.write("the others go on").await;
 }
 
@@ -220,11 +225,12 @@ async fn old_copy_from_single_server_days_does_not_lead() {
     for (id, server) in &list[1..] {
         first.add_learner(*id, server.clone()).await.unwrap();
     }
-    wait_until("both are heard", || first.health().iter().all(|peer| peer.last_contact.is_some())).await;
+    wait_until("the leader is in contact with both", || first.health().iter().all(|peer| peer.last_contact.is_some()))
+        .await;
     first.promote(&[list[1].0, list[2].0]).await.unwrap();
     drop(first);
     cluster.write("together").await;
-    cluster.everywhere("together").await;
+    cluster.wait_applied_everywhere("together").await;
     cluster.kill(0);
     cluster.stop(2).await;
     // It stops once virtual time advances.
@@ -240,20 +246,21 @@ async fn old_copy_from_single_server_days_does_not_lead() {
     assert!(error.contains("old copy of its data directory"), "{error}");
     // Once they have a leader, it learns that it is excluded.
     cluster.start(2).await;
-    wait_until("it is found out", || old.refused().is_some() && !old.leads()).await;
-    let reported = old.refused().unwrap();
-    assert!(reported.contains("is an old copy"), "{reported}");
+    wait_until("it is excluded", || old.refused().is_some() && !old.leads()).await;
+    let reason = old.refused().unwrap();
+    assert!(reason.contains("is an old copy"), "{reason}");
     cluster.write("without it").await;
-    let has_all = |at: usize| ["together", "without it"].iter().all(|name| has(cluster.nodes[at].raft(), name));
+    let has_all =
+        |at: usize| ["together", "without it"].iter().all(|name| has_namespace(cluster.nodes[at].raft(), name));
     wait_until("the others go on", || has_all(1) && has_all(2)).await;
-    assert!(!has(&old, "without it"));
+    assert!(!has_namespace(&old, "without it"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn copied_directory_is_rejected_and_the_original_continues() {
     let mut cluster = Cluster::of(3, |_| {}).await;
     cluster.write("before").await;
-    cluster.everywhere("before").await;
+    cluster.wait_applied_everywhere("before").await;
     let leader = cluster.leader().await;
     let original = (leader + 1) % 3;
     cluster.stop(original).await;
@@ -265,19 +272,19 @@ async fn copied_directory_is_rejected_and_the_original_continues() {
     assert!(std::process::Command::new("cp").arg("-a").arg(&from).arg(&to).status().unwrap().success());
     cluster.start(original).await;
     cluster.write("original is back").await;
-    cluster.everywhere("original is back").await;
+    cluster.wait_applied_everywhere("original is back").await;
     cluster.start(copied).await;
     assert_eq!(cluster.nodes[copied].raft().id(), cluster.nodes[original].raft().id());
     let leader = cluster.leader().await;
     let (id, server) = (cluster.nodes[copied].raft().id(), cluster.nodes[copied].server.clone());
     let error = cluster.nodes[leader].raft().update_address(id, server).await.unwrap_err();
     assert!(matches!(error, MembershipError::Cloned { .. }), "{error}");
-    wait_until("the copy is told", || cluster.nodes[copied].raft().refused().is_some()).await;
-    let reported = cluster.nodes[copied].raft().refused().unwrap();
-    assert!(reported.contains("was copied"), "{reported}");
+    wait_until("the copy is excluded", || cluster.nodes[copied].raft().refused().is_some()).await;
+    let reason = cluster.nodes[copied].raft().refused().unwrap();
+    assert!(reason.contains("was copied"), "{reason}");
     assert!(cluster.nodes[original].raft().refused().is_none());
     cluster.write("after").await;
-    wait_until("the original has it", || has(cluster.nodes[original].raft(), "after")).await;
+    wait_until("the original has it", || has_namespace(cluster.nodes[original].raft(), "after")).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -292,7 +299,7 @@ async fn a_server_that_moved_is_reached_at_its_new_address() {
     let (id, server) = (cluster.nodes[moved].raft().id(), cluster.nodes[moved].server.clone());
     cluster.nodes[leader].raft().update_address(id, server).await.unwrap();
     cluster.write("there").await;
-    cluster.everywhere("there").await;
+    cluster.wait_applied_everywhere("there").await;
     assert!(cluster.nodes[moved].raft().refused().is_none());
 }
 
@@ -317,7 +324,7 @@ async fn servers_that_have_all_moved_elect_a_leader_once_they_look_for_each_othe
     for (id, server) in list {
         cluster.nodes[leader].raft().update_address(id, server).await.unwrap();
     }
-    cluster.everywhere("there").await;
+    cluster.wait_applied_everywhere("there").await;
 
     // A discovered address applies only until a leader records another one, even if the server returns to its first
     // address.
@@ -330,7 +337,7 @@ async fn servers_that_have_all_moved_elect_a_leader_once_they_look_for_each_othe
         let (id, server) = cluster.list()[moved].clone();
         cluster.nodes[leader].raft().update_address(id, server).await.unwrap();
         cluster.write(name).await;
-        cluster.everywhere(name).await;
+        cluster.wait_applied_everywhere(name).await;
     }
 }
 
@@ -349,7 +356,7 @@ async fn a_leader_that_moved_says_so_itself() {
     let (id, server) = cluster.list()[1].clone();
     raft.add_learner(id, server).await.unwrap();
     cluster.write("there").await;
-    cluster.everywhere("there").await;
+    cluster.wait_applied_everywhere("there").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -379,18 +386,18 @@ async fn a_lost_quorum_is_recovered_with_peers_json_and_everything_acknowledged_
     let raft = cluster.nodes[leader].raft();
     assert!(raft.leadership().borrow().leading);
     assert_eq!(raft.configuration().members.len(), 1);
-    assert!((0..10).all(|number| has(raft, &format!("n{number}"))));
+    assert!((0..10).all(|number| has_namespace(raft, &format!("n{number}"))));
     raft.propose(upsert("after")).await.unwrap();
     cluster.stop(leader).await;
     cluster.start(leader).await;
-    assert!(has(cluster.nodes[leader].raft(), "after"));
+    assert!(has_namespace(cluster.nodes[leader].raft(), "after"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_of_three_recover_together_with_the_longer_log() {
     let mut cluster = Cluster::of(3, |_| {}).await;
     cluster.write("all").await;
-    cluster.everywhere("all").await;
+    cluster.wait_applied_everywhere("all").await;
     let leader = cluster.leader().await;
     let behind = (leader + 1) % 3;
     cluster.kill(behind);
@@ -413,10 +420,10 @@ async fn two_of_three_recover_together_with_the_longer_log() {
         cluster.revive(at).await;
     }
     cluster.write("after").await;
-    cluster.everywhere("after").await;
+    cluster.wait_applied_everywhere("after").await;
     for at in [leader, behind] {
         let raft = cluster.nodes[at].raft();
-        assert!((0..10).all(|number| has(raft, &format!("n{number}"))));
+        assert!((0..10).all(|number| has_namespace(raft, &format!("n{number}"))));
         assert_eq!(raft.configuration().members.len(), 2);
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use nomadd_raft::{ProposeError, Role};
 
 use crate::cluster::Cluster;
-use crate::support::{DEADLINE, described, has, upsert, wait_until};
+use crate::support::{DEADLINE, has_namespace, upsert, upsert_with_description, wait_until};
 
 #[tokio::test(start_paused = true)]
 async fn three_servers_become_a_cluster_replicate_and_restart_with_everything() {
@@ -27,7 +27,7 @@ async fn three_servers_become_a_cluster_replicate_and_restart_with_everything() 
     for number in 0..20 {
         cluster.write(&format!("n{number}")).await;
     }
-    cluster.everywhere("n19").await;
+    cluster.wait_applied_everywhere("n19").await;
     let follower = (leader + 1) % 3;
     let error = cluster.nodes[follower].raft().propose(upsert("refused")).await.unwrap_err();
     let ProposeError::NotLeader { leader: Some(result) } = &error else { panic!("{error}") };
@@ -37,8 +37,8 @@ async fn three_servers_become_a_cluster_replicate_and_restart_with_everything() 
     assert_eq!(raft.read_barrier().await.unwrap(), raft.applied_index());
     wait_until("the leader has heard from all", || {
         let health = raft.health();
-        let received = |since: Duration| since.as_secs() < 2;
-        health.len() == 3 && health.iter().all(|peer| peer.voter && peer.last_contact.is_some_and(received))
+        let is_recent = |since: Duration| since.as_secs() < 2;
+        health.len() == 3 && health.iter().all(|peer| peer.voter && peer.last_contact.is_some_and(is_recent))
     })
     .await;
     assert_eq!(cluster.nodes[follower].raft().stats().role, Role::Follower);
@@ -49,8 +49,8 @@ async fn three_servers_become_a_cluster_replicate_and_restart_with_everything() 
         cluster.start(at).await;
     }
     cluster.write("after").await;
-    cluster.everywhere("after").await;
-    assert!(cluster.nodes.iter().all(|node| (0..20).all(|number| has(node.raft(), &format!("n{number}")))));
+    cluster.wait_applied_everywhere("after").await;
+    assert!(cluster.nodes.iter().all(|node| (0..20).all(|number| has_namespace(node.raft(), &format!("n{number}")))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -63,11 +63,11 @@ async fn a_killed_leader_is_replaced_and_comes_back_as_a_follower() {
         cluster.kill(leader);
         gaps.push(cluster.write(&format!("after-{round}")).await);
         cluster.revive(leader).await;
-        cluster.everywhere(&format!("after-{round}")).await;
+        cluster.wait_applied_everywhere(&format!("after-{round}")).await;
     }
     eprintln!("from the kill of the leader to a write that is taken: {gaps:?}");
     let names = (0..5).flat_map(|round| [format!("before-{round}"), format!("after-{round}")]);
-    assert!(names.into_iter().all(|name| cluster.nodes.iter().all(|node| has(node.raft(), &name))));
+    assert!(names.into_iter().all(|name| cluster.nodes.iter().all(|node| has_namespace(node.raft(), &name))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,7 +78,7 @@ async fn a_leader_that_is_cut_off_acknowledges_nothing_and_says_so() {
     cluster.partition(&[old]);
     let lost = cluster.nodes[old].raft().propose(upsert("lost"));
     let (lost, _) = tokio::join!(lost, async {
-        let new = cluster.leader_but(Some(old)).await;
+        let new = cluster.leader_other_than(Some(old)).await;
         cluster.nodes[new].raft().propose(upsert("kept")).await.unwrap();
         wait_until("the old leader no longer says that it leads", || {
             let raft = cluster.nodes[old].raft();
@@ -90,10 +90,12 @@ async fn a_leader_that_is_cut_off_acknowledges_nothing_and_says_so() {
         cluster.links.heal();
     });
     assert!(lost.is_err(), "{lost:?}");
-    cluster.everywhere("kept").await;
+    cluster.wait_applied_everywhere("kept").await;
     cluster.write("after").await;
-    cluster.everywhere("after").await;
-    assert!(cluster.nodes.iter().all(|node| !has(node.raft(), "lost") && !has(node.raft(), "refused")));
+    cluster.wait_applied_everywhere("after").await;
+    assert!(
+        cluster.nodes.iter().all(|node| !has_namespace(node.raft(), "lost") && !has_namespace(node.raft(), "refused"))
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -133,13 +135,13 @@ async fn writes_and_reads_wait_for_a_slow_quorum() {
 async fn large_entry_is_sent_once_over_a_slow_link() {
     let cluster = Cluster::of(3, |_| {}).await;
     let raft = cluster.nodes[cluster.leader().await].raft();
-    cluster.links.timing.store(2 << 20, Ordering::Relaxed);
-    let large = described("large", &"x".repeat(10 << 20));
+    cluster.links.bandwidth.store(2 << 20, Ordering::Relaxed);
+    let large = upsert_with_description("large", &"x".repeat(10 << 20));
     let both = async { tokio::join!(raft.propose(large), raft.propose(upsert("next"))) };
     let written = tokio::time::timeout(DEADLINE, both).await;
     assert!(matches!(written, Ok((Ok(_), Ok(_)))), "{written:?}");
-    cluster.everywhere("next").await;
-    let sent = cluster.links.on_consensus.load(Ordering::Relaxed);
+    cluster.wait_applied_everywhere("next").await;
+    let sent = cluster.links.consensus_bytes.load(Ordering::Relaxed);
     assert!(sent < 30 << 20, "each of the two others needs 10 MiB: {sent}");
 }
 
@@ -154,20 +156,20 @@ async fn five_servers_live_with_two_dead_and_wait_with_three() {
     cluster.write("three").await;
     // A commit needs only two of the three, and the third may be queried below.
     wait_until("all three have it", || {
-        cluster.nodes.iter().filter_map(|node| node.raft.as_ref()).all(|raft| has(raft, "three"))
+        cluster.nodes.iter().filter_map(|node| node.raft.as_ref()).all(|raft| has_namespace(raft, "three"))
     })
     .await;
     let leader = cluster.leader().await;
     cluster.kill(leader);
     let left: Vec<usize> = (0..5).filter(|at| cluster.nodes[*at].raft.is_some()).collect();
-    wait_until("nobody leads, and nobody is said to", || {
+    wait_until("no server leads or reports a leader", || {
         let named = |at: &usize| cluster.nodes[*at].raft().configuration().members.iter().any(|member| member.leader);
         cluster.leading().is_empty() && !left.iter().any(named)
     })
     .await;
     for at in &left {
         assert!(cluster.nodes[*at].raft().propose(upsert("refused")).await.is_err());
-        assert!(has(cluster.nodes[*at].raft(), "three"), "reads continue");
+        assert!(has_namespace(cluster.nodes[*at].raft(), "three"), "reads continue");
     }
     for at in 0..5 {
         if cluster.nodes[at].raft.is_none() {
@@ -175,8 +177,8 @@ async fn five_servers_live_with_two_dead_and_wait_with_three() {
         }
     }
     cluster.write("again").await;
-    cluster.everywhere("again").await;
-    assert!(cluster.nodes.iter().all(|node| has(node.raft(), "five") && has(node.raft(), "three")));
+    cluster.wait_applied_everywhere("again").await;
+    assert!(cluster.nodes.iter().all(|node| has_namespace(node.raft(), "five") && has_namespace(node.raft(), "three")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -206,7 +208,7 @@ async fn a_server_far_behind_gets_a_snapshot_over_the_bulk_connection_while_the_
     }
     cluster.write("last").await;
     cluster.revive(away).await;
-    cluster.everywhere("last").await;
+    cluster.wait_applied_everywhere("last").await;
     assert!(cluster.links.bulk.load(Ordering::Relaxed) > 0);
     let raft = cluster.nodes[away].raft().clone();
     assert!(raft.stats().last_snapshot_index > 100, "{:?}", raft.stats());
@@ -214,7 +216,7 @@ async fn a_server_far_behind_gets_a_snapshot_over_the_bulk_connection_while_the_
     cluster.stop(away).await;
     cluster.start(away).await;
     cluster.write("after").await;
-    cluster.everywhere("after").await;
+    cluster.wait_applied_everywhere("after").await;
     assert_eq!(cluster.nodes[away].directory.count("snapshots"), 1);
 }
 
@@ -230,7 +232,7 @@ async fn graceful_shutdown_transfers_leadership_first() {
         cluster.write(&format!("after-{round}")).await;
         gaps.push(started.elapsed());
         cluster.start(leader).await;
-        cluster.everywhere(&format!("after-{round}")).await;
+        cluster.wait_applied_everywhere(&format!("after-{round}")).await;
     }
     eprintln!("from a graceful stop of the leader to a write that is taken: {gaps:?}");
     let leader = cluster.leader().await;
@@ -254,7 +256,7 @@ async fn a_leader_that_hands_over_says_so_before_it_refuses_writes() {
     };
     let ((), moved) = tokio::join!(write, raft.transfer(Some(to)));
     moved.unwrap();
-    cluster.everywhere("on its way").await;
+    cluster.wait_applied_everywhere("on its way").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -262,20 +264,20 @@ async fn leadership_moves_to_a_server_with_disk_space() {
     // One of the two is the first that is asked to lead, the other the second.
     for other in [1, 2] {
         let cluster = Cluster::of(3, |config| config.limits.free = 1).await;
-        let roomy = (cluster.leader().await + other) % 3;
-        for (_, node) in cluster.nodes.iter().enumerate().filter(|(at, _)| *at != roomy) {
+        let with_space = (cluster.leader().await + other) % 3;
+        for (_, node) in cluster.nodes.iter().enumerate().filter(|(at, _)| *at != with_space) {
             node.faults.free.store(0, Ordering::SeqCst);
         }
-        wait_until("the one with room leads", || cluster.leading() == [roomy]).await;
-        cluster.nodes[roomy].raft().propose(upsert("written")).await.unwrap();
-        cluster.everywhere("written").await;
+        wait_until("the one with room leads", || cluster.leading() == [with_space]).await;
+        cluster.nodes[with_space].raft().propose(upsert("written")).await.unwrap();
+        cluster.wait_applied_everywhere("written").await;
         // A server with a full disk leads again after more than a minute, as when the server with free space restarts.
         tokio::time::sleep(Duration::from_secs(62)).await;
-        let full = (roomy + 1) % 3;
-        cluster.nodes[roomy].raft().transfer(Some(cluster.nodes[full].raft().id())).await.unwrap();
+        let full = (with_space + 1) % 3;
+        cluster.nodes[with_space].raft().transfer(Some(cluster.nodes[full].raft().id())).await.unwrap();
         wait_until("one without room leads", || cluster.leading() == [full]).await;
-        let again = wait_until("the one with room leads again", || cluster.leading() == [roomy]);
-        tokio::time::timeout(Duration::from_secs(60), again).await.expect("soon");
+        let again = wait_until("the one with room leads again", || cluster.leading() == [with_space]);
+        tokio::time::timeout(Duration::from_secs(60), again).await.expect("leadership moves back within a minute");
     }
 }
 
@@ -294,9 +296,9 @@ async fn a_snapshot_is_restored_on_every_server() {
     let mut events = cluster.nodes[follower].raft().events();
     let restored = cluster.nodes[leader].raft().snapshot_restore(std::fs::File::open(&path).unwrap()).await.unwrap();
     cluster.write("after").await;
-    cluster.everywhere("after").await;
-    while !events.try_recv().expect("who follows the events of a follower is told").replaced {}
-    assert!(cluster.nodes.iter().all(|node| has(node.raft(), "kept") && !has(node.raft(), "gone")));
+    cluster.wait_applied_everywhere("after").await;
+    while !events.try_recv().expect("a follower's subscribers see the restore").replaced {}
+    assert!(cluster.nodes.iter().all(|node| has_namespace(node.raft(), "kept") && !has_namespace(node.raft(), "gone")));
     for at in 0..3 {
         cluster.kill(at);
     }
@@ -304,8 +306,8 @@ async fn a_snapshot_is_restored_on_every_server() {
         cluster.revive(at).await;
     }
     cluster.write("again").await;
-    cluster.everywhere("again").await;
-    assert!(cluster.nodes.iter().all(|node| has(node.raft(), "kept") && !has(node.raft(), "gone")));
+    cluster.wait_applied_everywhere("again").await;
+    assert!(cluster.nodes.iter().all(|node| has_namespace(node.raft(), "kept") && !has_namespace(node.raft(), "gone")));
     assert!(cluster.nodes.iter().all(|node| node.raft().state().oldest_table_index() == restored));
 }
 
@@ -347,7 +349,7 @@ async fn indexes_go_on_above_those_of_a_restored_snapshot() {
         cluster.revive(at).await;
     }
     cluster.write("again").await;
-    cluster.everywhere("again").await;
+    cluster.wait_applied_everywhere("again").await;
     for node in &cluster.nodes {
         let state = node.raft().wait_for(written + 1).await;
         assert_eq!(state.namespace("after").unwrap().modify_index, written);

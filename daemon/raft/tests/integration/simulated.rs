@@ -8,7 +8,7 @@ use nomadd_raft::{Config, Durability, Raft};
 use nomadd_runtime::Runtime;
 
 use crate::cluster::Cluster;
-use crate::support::{described, has, upsert, wait_until};
+use crate::support::{has_namespace, upsert, upsert_with_description, wait_until};
 
 /// A single-threaded runtime whose time advances only when all tasks are idle.
 fn virtual_time() -> tokio::runtime::Runtime {
@@ -16,7 +16,7 @@ fn virtual_time() -> tokio::runtime::Runtime {
 }
 
 /// A bootstrapped cluster of three servers.
-async fn three(seed: u64) -> Cluster {
+async fn three_servers(seed: u64) -> Cluster {
     let mut cluster = Cluster::waiting(0, |_| {}).await;
     cluster.simulated = Some(seed);
     for name in ["s0", "s1", "s2"] {
@@ -30,15 +30,15 @@ async fn three(seed: u64) -> Cluster {
 fn history(seed: u64) -> Vec<String> {
     virtual_time().block_on(async {
         let started = tokio::time::Instant::now();
-        let mut happened = Vec::new();
-        let cluster = three(seed).await;
+        let mut events = Vec::new();
+        let cluster = three_servers(seed).await;
         for round in 0..6 {
             let leader = cluster.settle().await;
             let raft = cluster.nodes[leader].raft();
             let committed = raft.propose(upsert(&format!("n{round}"))).await.unwrap();
             let term = raft.leadership().borrow().term;
             let at = started.elapsed().as_millis();
-            happened.push(format!("{at} ms: s{leader} leads term {term}, wrote index {}", committed.index));
+            events.push(format!("{at} ms: s{leader} leads term {term}, wrote index {}", committed.index));
             cluster.partition(&[leader]);
             tokio::time::sleep(Duration::from_secs(2)).await;
             cluster.links.heal();
@@ -47,10 +47,13 @@ fn history(seed: u64) -> Vec<String> {
         cluster.nodes[leader].raft().propose(upsert("last")).await.unwrap();
         tokio::time::sleep(Duration::from_secs(2)).await;
         for node in &cluster.nodes {
-            assert!(has(node.raft(), "last") && (0..6).all(|round| has(node.raft(), &format!("n{round}"))));
-            happened.push(format!("{} applied {}", node.server.name, node.raft().applied_index()));
+            assert!(
+                has_namespace(node.raft(), "last")
+                    && (0..6).all(|round| has_namespace(node.raft(), &format!("n{round}")))
+            );
+            events.push(format!("{} applied {}", node.server.name, node.raft().applied_index()));
         }
-        happened
+        events
     })
 }
 
@@ -64,7 +67,7 @@ fn the_same_seed_gives_the_same_history_and_another_seed_another() {
 #[test]
 fn partitioned_server_does_not_disrupt_the_cluster_on_return() {
     virtual_time().block_on(async {
-        let cluster = three(1).await;
+        let cluster = three_servers(1).await;
         let leader = cluster.settle().await;
         let term = cluster.nodes[leader].raft().leadership().borrow().term;
         cluster.partition(&[(leader + 1) % 3]);
@@ -74,7 +77,7 @@ fn partitioned_server_does_not_disrupt_the_cluster_on_return() {
         // Time for many elections.
         tokio::time::sleep(Duration::from_secs(20)).await;
         cluster.links.heal();
-        cluster.everywhere("n9").await;
+        cluster.wait_applied_everywhere("n9").await;
         tokio::time::sleep(Duration::from_secs(20)).await;
         for node in &cluster.nodes {
             let now = node.raft().leadership().borrow().clone();
@@ -86,7 +89,7 @@ fn partitioned_server_does_not_disrupt_the_cluster_on_return() {
 #[test]
 fn a_server_that_is_back_at_once_at_another_address_is_not_taken_for_its_own_copy() {
     virtual_time().block_on(async {
-        let mut cluster = three(9).await;
+        let mut cluster = three_servers(9).await;
         let moved = (cluster.settle().await + 1) % 3;
         cluster.stop(moved).await;
         cluster.nodes[moved].server.address = "s9:4647".into();
@@ -98,12 +101,12 @@ fn a_server_that_is_back_at_once_at_another_address_is_not_taken_for_its_own_cop
         let leader = cluster.settle().await;
         cluster.nodes[leader].raft().update_address(id, server).await.unwrap();
         cluster.write("there").await;
-        cluster.everywhere("there").await;
+        cluster.wait_applied_everywhere("there").await;
     });
 }
 
 /// Checks every leadership change of a server while it runs.
-async fn leads_with_all_that_was_before(raft: &Raft) {
+async fn check_leadership_changes(raft: &Raft) {
     let mut leadership = raft.leadership();
     while leadership.changed().await.is_ok() {
         let now = leadership.borrow_and_update().clone();
@@ -115,7 +118,7 @@ async fn leads_with_all_that_was_before(raft: &Raft) {
 #[test]
 fn reported_leader_has_applied_an_entry_of_its_term() {
     virtual_time().block_on(async {
-        let cluster = three(2).await;
+        let cluster = three_servers(2).await;
         let elections = async {
             for _ in 0..6 {
                 cluster.partition(&[cluster.settle().await]);
@@ -123,7 +126,7 @@ fn reported_leader_has_applied_an_entry_of_its_term() {
                 cluster.links.heal();
             }
         };
-        let [first, second, third] = [0, 1, 2].map(|at| leads_with_all_that_was_before(cluster.nodes[at].raft()));
+        let [first, second, third] = [0, 1, 2].map(|at| check_leadership_changes(cluster.nodes[at].raft()));
         tokio::select! {
             () = elections => {}
             _ = async { tokio::join!(first, second, third) } => panic!("a server ended"),
@@ -133,7 +136,7 @@ fn reported_leader_has_applied_an_entry_of_its_term() {
 
 #[test]
 fn a_single_server_runs_inline_and_keeps_everything() {
-    let directory = crate::support::Folder::new();
+    let directory = crate::support::TempDirectory::new();
     virtual_time().block_on(async {
         let config = || {
             let server = nomadd_raft::Server { name: "one.global".into(), address: "one:4647".into() };
@@ -152,24 +155,25 @@ fn a_single_server_runs_inline_and_keeps_everything() {
         raft.propose(upsert("after")).await.unwrap();
         raft.shutdown().await;
         let (raft, _) = Raft::open(config()).await.unwrap();
-        assert!(has(&raft, "after") && (0..50).all(|number| has(&raft, &format!("n{number}"))));
+        assert!(has_namespace(&raft, "after") && (0..50).all(|number| has_namespace(&raft, &format!("n{number}"))));
     });
 }
 
 /// Three servers, with a follower that catches up while its disk fails. It still applies the entries, because a quorum
 /// has them.
 async fn applied_and_not_written(seed: u64) -> (Cluster, usize) {
-    let cluster = three(seed).await;
+    let cluster = three_servers(seed).await;
     let away = (cluster.settle().await + 1) % 3;
     cluster.write("before").await;
-    cluster.everywhere("before").await;
+    cluster.wait_applied_everywhere("before").await;
     cluster.partition(&[away]);
     for number in 0..20 {
         cluster.write(&format!("n{number}")).await;
     }
     cluster.nodes[away].faults.fail_write.store(true, Ordering::SeqCst);
     cluster.links.heal();
-    wait_until("the follower applies what its disk did not take", || has(cluster.nodes[away].raft(), "n19")).await;
+    wait_until("the follower applies what its disk did not take", || has_namespace(cluster.nodes[away].raft(), "n19"))
+        .await;
     wait_until("its disk is found to have failed", || {
         let refused = cluster.nodes[away].raft().stats().role == nomadd_raft::Role::Stopped;
         refused && cluster.nodes[away].raft().stats().restarts == 0
@@ -195,7 +199,7 @@ fn a_follower_that_applied_more_than_its_failed_disk_took_goes_on_in_the_running
             assert!(error.contains("cannot write a snapshot of the applied entries"), "{error}");
             std::fs::rename(&aside, &snapshots).unwrap();
             cluster.write("after").await;
-            cluster.everywhere("after").await;
+            cluster.wait_applied_everywhere("after").await;
             let stats = cluster.nodes[away].raft().stats();
             assert!(stats.restarts == 1 && stats.last_snapshot_index > 20, "{stats:?}");
             assert_eq!(cluster.nodes[away].raft().refused(), None);
@@ -206,8 +210,8 @@ fn a_follower_that_applied_more_than_its_failed_disk_took_goes_on_in_the_running
             cluster.kill(away);
             cluster.revive(away).await;
             cluster.write("last").await;
-            cluster.everywhere("last").await;
-            assert!((0..20).all(|number| has(cluster.nodes[away].raft(), &format!("n{number}"))));
+            cluster.wait_applied_everywhere("last").await;
+            assert!((0..20).all(|number| has_namespace(cluster.nodes[away].raft(), &format!("n{number}"))));
             assert_eq!(cluster.nodes[away].raft().refused(), None);
         });
     }
@@ -223,25 +227,25 @@ fn restart_during_a_disk_failure_recovers_from_disk() {
         // It lost nothing that it had synced, so it remains a member.
         assert_eq!(cluster.nodes[away].raft().refused(), None);
         cluster.write("after").await;
-        cluster.everywhere("after").await;
-        assert!(has(cluster.nodes[away].raft(), "before"));
-        assert!((0..20).all(|number| has(cluster.nodes[away].raft(), &format!("n{number}"))));
+        cluster.wait_applied_everywhere("after").await;
+        assert!(has_namespace(cluster.nodes[away].raft(), "before"));
+        assert!((0..20).all(|number| has_namespace(cluster.nodes[away].raft(), &format!("n{number}"))));
     });
 }
 
 #[test]
 fn follower_that_lost_synced_entries_stays_out_with_an_error() {
     virtual_time().block_on(async {
-        let cluster = three(8).await;
+        let cluster = three_servers(8).await;
         let follower = (cluster.settle().await + 1) % 3;
         cluster.write("first").await;
-        cluster.everywhere("first").await;
+        cluster.wait_applied_everywhere("first").await;
         let log = cluster.nodes[follower].directory.newest("log");
         let earlier = std::fs::read(&log).unwrap();
         for number in 0..20 {
             cluster.write(&format!("n{number}")).await;
         }
-        cluster.everywhere("n19").await;
+        cluster.wait_applied_everywhere("n19").await;
         let faults = Arc::clone(&cluster.nodes[follower].faults);
         faults.fail_write.store(true, Ordering::SeqCst);
         cluster.write("missed").await;
@@ -252,7 +256,7 @@ fn follower_that_lost_synced_entries_stays_out_with_an_error() {
         let raft = cluster.nodes[follower].raft();
         let error = raft.propose(upsert("refused")).await.unwrap_err().to_string();
         assert!(error.contains("was acknowledged") && error.contains("lost synced data"), "{error}");
-        assert!(raft.stats().restarts == 0 && has(raft, "n19"), "reads continue");
+        assert!(raft.stats().restarts == 0 && has_namespace(raft, "n19"), "reads continue");
         cluster.write("without it").await;
     });
 }
@@ -288,11 +292,11 @@ fn idle_server_snapshots_large_entries_even_from_a_previous_run() {
         cluster.nodes[0].raft().bootstrap(cluster.list()).await.unwrap();
         cluster.settle().await;
         let large: String = (0..3000_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
-        cluster.nodes[0].raft().propose(described("first", &large)).await.unwrap();
+        cluster.nodes[0].raft().propose(upsert_with_description("first", &large)).await.unwrap();
         // By size alone, the next snapshot comes after eight times as many bytes.
         cluster.nodes[0].raft().snapshot_now().await.unwrap();
         for name in ["second", "third"] {
-            let written = cluster.nodes[0].raft().propose(described(name, &large)).await.unwrap().index;
+            let written = cluster.nodes[0].raft().propose(upsert_with_description(name, &large)).await.unwrap().index;
             if name == "third" {
                 cluster.stop(0).await;
                 cluster.start(0).await;

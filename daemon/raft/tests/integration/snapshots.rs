@@ -7,9 +7,9 @@ use std::time::Duration;
 use nomadd_raft::{Config, OpenError, Raft, SnapshotError, archive};
 use nomadd_state::{Table, WatchKey};
 
-use crate::support::{Folder, config, has, open, upsert, wait_until};
+use crate::support::{TempDirectory, config, has_namespace, open, upsert, wait_until};
 
-fn compacting(directory: &Folder) -> Config {
+fn compacting_config(directory: &TempDirectory) -> Config {
     let mut config = config(directory);
     config.limits.segment = 4096;
     config.limits.snapshot_threshold = 50;
@@ -26,8 +26,8 @@ async fn fill(raft: &Raft, from: u32, to: u32) {
 
 #[tokio::test]
 async fn the_log_is_dropped_behind_snapshots_and_both_together_hold_everything() {
-    let directory = Folder::new();
-    let (raft, _) = open(compacting(&directory)).await.unwrap();
+    let directory = TempDirectory::new();
+    let (raft, _) = open(compacting_config(&directory)).await.unwrap();
     fill(&raft, 0, 1000).await;
     wait_until("a snapshot of nearly everything", || raft.stats().last_snapshot_index + 50 > raft.applied_index())
         .await;
@@ -35,16 +35,16 @@ async fn the_log_is_dropped_behind_snapshots_and_both_together_hold_everything()
     wait_until("two snapshots and a short log", || directory.count("snapshots") == 2 && directory.count("log") < 12)
         .await;
     raft.shutdown().await;
-    let (raft, recovered) = open(compacting(&directory)).await.unwrap();
+    let (raft, recovered) = open(compacting_config(&directory)).await.unwrap();
     assert!(recovered.snapshot_index.is_some() && recovered.replayed < 400, "{recovered:?}");
-    assert!((0..1200).all(|number| has(&raft, &format!("name-{number}"))));
+    assert!((0..1200).all(|number| has_namespace(&raft, &format!("name-{number}"))));
     raft.propose(upsert("more")).await.unwrap();
     raft.shutdown().await;
 }
 
 #[tokio::test]
 async fn growth_alone_makes_a_snapshot_without_waiting_for_the_interval() {
-    let directory = Folder::new();
+    let directory = TempDirectory::new();
     let mut config = config(&directory);
     config.limits.snapshot_bytes = 20_000;
     let (raft, _) = open(config).await.unwrap();
@@ -55,7 +55,7 @@ async fn growth_alone_makes_a_snapshot_without_waiting_for_the_interval() {
 
 #[tokio::test]
 async fn a_damaged_snapshot_stops_the_server_and_the_one_before_it_still_serves() {
-    let directory = Folder::new();
+    let directory = TempDirectory::new();
     let (raft, _) = open(config(&directory)).await.unwrap();
     fill(&raft, 0, 30).await;
     let older = raft.snapshot_now().await.unwrap();
@@ -70,11 +70,11 @@ async fn a_damaged_snapshot_stops_the_server_and_the_one_before_it_still_serves(
         files.retain(|path| path.extension().is_some_and(|extension| extension == "snapshot"));
         files.into_iter().max().unwrap()
     };
-    let sound = std::fs::read(&newest).unwrap();
-    for place in [0, 7, 20, sound.len() / 2, sound.len() - 1] {
-        let mut bent = sound.clone();
-        bent[place] ^= 1;
-        std::fs::write(&newest, &bent).unwrap();
+    let intact = std::fs::read(&newest).unwrap();
+    for offset in [0, 7, 20, intact.len() / 2, intact.len() - 1] {
+        let mut corrupted = intact.clone();
+        corrupted[offset] ^= 1;
+        std::fs::write(&newest, &corrupted).unwrap();
         let error = open(config(&directory)).await.unwrap_err();
         let text = error.to_string();
         assert!(matches!(error, OpenError::Snapshot { .. }), "{text}");
@@ -83,19 +83,22 @@ async fn a_damaged_snapshot_stops_the_server_and_the_one_before_it_still_serves(
             "{text}"
         );
     }
-    std::fs::write(&newest, &sound[..sound.len() - 5]).unwrap();
-    assert!(matches!(open(config(&directory)).await, Err(OpenError::Snapshot { .. })), "a cut one");
+    std::fs::write(&newest, &intact[..intact.len() - 5]).unwrap();
+    assert!(
+        matches!(open(config(&directory)).await, Err(OpenError::Snapshot { .. })),
+        "a truncated snapshot is rejected"
+    );
     std::fs::remove_file(&newest).unwrap();
     let (raft, recovered) = open(config(&directory)).await.unwrap();
     assert_eq!(recovered.snapshot_index, Some(older));
-    assert!((0..70).all(|number| has(&raft, &format!("name-{number}"))));
+    assert!((0..70).all(|number| has_namespace(&raft, &format!("name-{number}"))));
     assert_eq!(directory.count("snapshots"), 1, "the leftover is gone");
     raft.shutdown().await;
 }
 
 #[tokio::test]
 async fn damaged_older_snapshot_is_tolerated_and_replaced() {
-    let directory = Folder::new();
+    let directory = TempDirectory::new();
     let (raft, _) = open(config(&directory)).await.unwrap();
     fill(&raft, 0, 10).await;
     raft.snapshot_now().await.unwrap();
@@ -114,8 +117,8 @@ async fn damaged_older_snapshot_is_tolerated_and_replaced() {
 
 #[tokio::test]
 async fn a_log_that_does_not_reach_back_to_the_snapshot_is_refused() {
-    let directory = Folder::new();
-    let (raft, _) = open(compacting(&directory)).await.unwrap();
+    let directory = TempDirectory::new();
+    let (raft, _) = open(compacting_config(&directory)).await.unwrap();
     fill(&raft, 0, 500).await;
     wait_until("a snapshot of nearly everything", || raft.stats().last_snapshot_index + 50 > raft.applied_index())
         .await;
@@ -124,7 +127,7 @@ async fn a_log_that_does_not_reach_back_to_the_snapshot_is_refused() {
     wait_until("a short log", || directory.count("snapshots") == 2 && directory.count("log") < 12).await;
     raft.shutdown().await;
     std::fs::remove_dir_all(directory.0.join("snapshots")).unwrap();
-    let error = open(compacting(&directory)).await.unwrap_err();
+    let error = open(compacting_config(&directory)).await.unwrap_err();
     assert!(matches!(error, OpenError::Gap { index: 0, .. }), "{error}");
 }
 
@@ -146,7 +149,7 @@ fn reader(bytes: &[u8]) -> impl Read + Send + 'static {
 
 #[tokio::test]
 async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() {
-    let directory = Folder::new();
+    let directory = TempDirectory::new();
     let (raft, _) = open(config(&directory)).await.unwrap();
     fill(&raft, 0, 30).await;
     let saved = Buffer::default();
@@ -168,27 +171,27 @@ async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() 
     for bad in [&saved[..saved.len() - 1], &saved[1..], &[][..]] {
         assert!(raft.snapshot_restore(reader(bad)).await.is_err());
     }
-    let mut bent = saved.clone();
-    let middle = bent.len() / 2;
-    bent[middle] ^= 1;
-    assert!(matches!(raft.snapshot_restore(reader(&bent)).await, Err(SnapshotError::Damaged(_))));
-    bent = saved.clone();
-    bent[7] = 9;
-    assert!(matches!(raft.snapshot_restore(reader(&bent)).await, Err(SnapshotError::Version { found: 9, .. })));
-    assert!(raft.applied_index() == before && has(&raft, "name-39"), "nothing changed");
+    let mut corrupted = saved.clone();
+    let middle = corrupted.len() / 2;
+    corrupted[middle] ^= 1;
+    assert!(matches!(raft.snapshot_restore(reader(&corrupted)).await, Err(SnapshotError::Damaged(_))));
+    corrupted = saved.clone();
+    corrupted[7] = 9;
+    assert!(matches!(raft.snapshot_restore(reader(&corrupted)).await, Err(SnapshotError::Version { found: 9, .. })));
+    assert!(raft.applied_index() == before && has_namespace(&raft, "name-39"), "nothing changed");
 
     let watcher = raft.watch([WatchKey::Table(Table::Namespaces)]);
     let mut events = raft.events();
     let index = raft.snapshot_restore(reader(&saved)).await.unwrap();
     watcher.changed().await;
-    let mut reported = events.recv().await.unwrap();
+    let mut event = events.recv().await.unwrap();
     // The last writer gets its response slightly before this is published.
-    while !reported.replaced {
-        reported = events.recv().await.unwrap();
+    while !event.replaced {
+        event = events.recv().await.unwrap();
     }
-    assert!(reported.index == index, "who follows the events is told in their order: {reported:?}");
+    assert!(event.index == index, "subscribers see the restore in order: {event:?}");
     assert!(index > before && raft.applied_index() >= index);
-    assert!(has(&raft, "name-29") && !has(&raft, "name-30"));
+    assert!(has_namespace(&raft, "name-29") && !has_namespace(&raft, "name-30"));
     assert_eq!(raft.state().oldest_table_index(), index, "all of it is newer than what anybody has seen");
     raft.propose(upsert("after")).await.unwrap();
     assert!(raft.leadership().borrow().leading);
@@ -197,20 +200,20 @@ async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() 
 
     let (raft, recovered) = open(config(&directory)).await.unwrap();
     assert_eq!(recovered.snapshot_index, Some(index));
-    assert!(has(&raft, "name-29") && !has(&raft, "name-30") && has(&raft, "after"));
+    assert!(has_namespace(&raft, "name-29") && !has_namespace(&raft, "name-30") && has_namespace(&raft, "after"));
     raft.shutdown().await;
 
-    let elsewhere = Folder::new();
+    let elsewhere = TempDirectory::new();
     let (raft, _) = open(config(&elsewhere)).await.unwrap();
     raft.snapshot_restore(reader(&saved)).await.unwrap();
-    assert!(has(&raft, "name-29"));
+    assert!(has_namespace(&raft, "name-29"));
     assert!(raft.configuration().members.iter().all(|member| member.id == raft.id()), "the servers are this cluster's");
     raft.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_snapshot_larger_than_allowed_is_refused_before_anything_changes() {
-    let directory = Folder::new();
+    let directory = TempDirectory::new();
     let (raft, _) = open(config(&directory)).await.unwrap();
     fill(&raft, 0, 300).await;
     let saved = Buffer::default();
@@ -224,7 +227,7 @@ async fn a_snapshot_larger_than_allowed_is_refused_before_anything_changes() {
         let (raft, _) = open(config).await.unwrap();
         let error = raft.snapshot_restore(reader(&saved)).await.unwrap_err();
         assert!(matches!(error, SnapshotError::TooLarge(_)), "{error}");
-        assert!(has(&raft, "name-299"));
+        assert!(has_namespace(&raft, "name-299"));
         raft.shutdown().await;
     }
 }

@@ -14,29 +14,29 @@ use nomadd_state::{Command, NamespaceUpsert};
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
 /// A temporary directory that is removed on drop.
-pub struct Folder(pub PathBuf);
+pub struct TempDirectory(pub PathBuf);
 
-impl Folder {
+impl TempDirectory {
     pub fn new() -> Self {
         let unique = format!("nomadd-room-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         Self(std::env::temp_dir().join(unique))
     }
     /// The newest file in a subdirectory.
-    pub fn newest(&self, inside: &str) -> PathBuf {
-        let files = std::fs::read_dir(self.0.join(inside)).unwrap();
+    pub fn newest(&self, subdirectory: &str) -> PathBuf {
+        let files = std::fs::read_dir(self.0.join(subdirectory)).unwrap();
         files.map(|file| file.unwrap().path()).max().unwrap()
     }
-    pub fn count(&self, inside: &str) -> usize {
-        std::fs::read_dir(self.0.join(inside)).unwrap().count()
+    pub fn count(&self, subdirectory: &str) -> usize {
+        std::fs::read_dir(self.0.join(subdirectory)).unwrap().count()
     }
 }
-impl Drop for Folder {
+impl Drop for TempDirectory {
     fn drop(&mut self) {
         let _gone = std::fs::remove_dir_all(&self.0);
     }
 }
 
-pub fn config(directory: &Folder) -> Config {
+pub fn config(directory: &TempDirectory) -> Config {
     config_at(&directory.0)
 }
 
@@ -48,7 +48,7 @@ pub fn config_at(directory: &Path) -> Config {
 }
 
 /// A configuration whose disk fails on demand.
-pub fn faulty(directory: &Folder) -> (Config, Arc<Faults>) {
+pub fn faulty_config(directory: &TempDirectory) -> (Config, Arc<Faults>) {
     let faults = Arc::new(Faults::default());
     let mut config = config(directory);
     config.disk = Arc::new(FaultyDisk::new(Arc::new(RealDisk::default()), Arc::clone(&faults)));
@@ -70,15 +70,15 @@ pub async fn open(config: Config) -> Result<(Raft, Recovered), OpenError> {
 }
 
 pub fn upsert(name: &str) -> Command {
-    described(name, "")
+    upsert_with_description(name, "")
 }
 
-pub fn described(name: &str, description: &str) -> Command {
+pub fn upsert_with_description(name: &str, description: &str) -> Command {
     let namespace = Namespace { name: name.into(), description: description.into(), ..Namespace::default() };
     Command::NamespaceUpsert(NamespaceUpsert { namespaces: vec![namespace] })
 }
 
-pub fn has(raft: &Raft, name: &str) -> bool {
+pub fn has_namespace(raft: &Raft, name: &str) -> bool {
     raft.state().namespace(name).is_some()
 }
 
@@ -86,10 +86,10 @@ pub fn has(raft: &Raft, name: &str) -> bool {
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Polls until a condition holds.
-pub async fn wait_until(what: &str, mut so: impl FnMut() -> bool) {
+pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + DEADLINE;
-    while !so() {
-        assert!(Instant::now() < deadline, "{what} did not come");
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

@@ -71,7 +71,7 @@ impl tower_service::Service<http::Request<Body>> for Route {
         Box::pin(async move {
             let mut may_retry = true;
             loop {
-                let live = slot.live(&shared).await.map_err(Unconnected)?;
+                let live = slot.get_or_dial(&shared).await.map_err(Unconnected)?;
                 *used.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&live));
                 let mut error = match live.send.clone().try_send_request(request).await {
                     Ok(response) => return Ok(response),
@@ -101,7 +101,7 @@ impl Route {
             return error;
         }
         if let Some(Unconnected(failure)) = source(&status) {
-            return failure.clone().at(&self.slot.address);
+            return failure.clone().into_rpc_error(&self.slot.address);
         }
         match status.code() {
             Code::OutOfRange => RpcError::Refused(format!("a message is too large: {}", status.message())),
@@ -109,14 +109,14 @@ impl Route {
                 "the peer does not support this kind of call ({}): does it run another release?",
                 status.message()
             )),
-            _ => self.failure(status.message()).await.at(&self.slot.address),
+            _ => self.failure(status.message()).await.into_rpc_error(&self.slot.address),
         }
     }
 
     /// Why the call's connection closed, falling back to the given message.
-    async fn failure(&self, output: &str) -> Failure {
+    async fn failure(&self, message: &str) -> Failure {
         let live = self.used.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let otherwise = || Failure::Lost(output.to_owned());
+        let otherwise = || Failure::Lost(message.to_owned());
         match live {
             Some(live) => live.failure(otherwise).await,
             None => otherwise(),
@@ -216,7 +216,7 @@ impl Dialed {
     }
 }
 
-fn checked(method: Method, request: Vec<u8>) -> Result<Bytes, RpcError> {
+fn check_request_size(method: Method, request: Vec<u8>) -> Result<Bytes, RpcError> {
     let (size, limit) = (request.len(), method.request_limit());
     if size > limit {
         return Err(RpcError::Refused(format!("a request of {method} has {size} bytes; at most {limit} are allowed")));
@@ -227,7 +227,7 @@ fn checked(method: Method, request: Vec<u8>) -> Result<Bytes, RpcError> {
 #[async_trait]
 impl Connection for Dialed {
     async fn call(&self, method: Method, request: Vec<u8>) -> Result<Vec<u8>, RpcError> {
-        let request = checked(method, request)?;
+        let request = check_request_size(method, request)?;
         let _permit = self.slot.calls.try_acquire().map_err(|_| RpcError::Busy)?;
         if let Some(multiplexer) = self.multiplexer(request.len()) {
             let answer = timeout(self.limit(), multiplexer.request_response(method.as_str(), request.clone())).await;
@@ -236,7 +236,7 @@ impl Connection for Dialed {
                 Some(Ok(Part { tag, body, .. })) => {
                     return Err(wire::read(&tag, String::from_utf8_lossy(&body).into_owned(), &self.slot.address));
                 }
-                Some(Err(failure)) => return Err(failure.at(&self.slot.address)),
+                Some(Err(failure)) => return Err(failure.into_rpc_error(&self.slot.address)),
                 None => {}
             }
         }
@@ -250,7 +250,7 @@ impl Connection for Dialed {
     }
 
     async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<Updates, RpcError> {
-        let request = self.request(method.as_str(), checked(method, request)?)?;
+        let request = self.request(method.as_str(), check_request_size(method, request)?)?;
         let watch = (method == Method::NodeWatch).then(|| Arc::clone(&self.slot.watches).try_acquire_owned());
         let watch = watch.transpose().map_err(|_| {
             let limit = self.shared.config.limits.watches_per_connection;

@@ -25,7 +25,7 @@ use super::multiplex;
 use super::refusal::{self, Refusal};
 use super::{Limits, Shared, Spawn, Upgrade, WINDOW};
 use crate::error::{Reachability, RpcError};
-use crate::tls::{not_tls, refused_by_dialer};
+use crate::tls::{explain_dialer_error, not_tls};
 use crate::tunnel::Tunnel;
 
 /// Why a connection failed or closed.
@@ -44,7 +44,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    pub(crate) fn at(self, address: &str) -> RpcError {
+    pub(crate) fn into_rpc_error(self, address: &str) -> RpcError {
         let address = address.to_owned();
         match self {
             Self::Refused => RpcError::ConnectionRefused { address },
@@ -58,9 +58,9 @@ impl Failure {
         }
     }
     pub(crate) fn reach(&self) -> Reachability {
-        self.clone().at("").reach()
+        self.clone().into_rpc_error("").reach()
     }
-    fn of_connecting(error: &io::Error) -> Self {
+    fn from_connect_error(error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::ConnectionRefused => Self::Refused,
             io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable => {
@@ -109,7 +109,9 @@ impl OpenConnection {
             (None, _) if first.starts_with(b"HTTP/1") => {
                 Failure::Security("this is an HTTP server: use the RPC port (ports.rpc), not the HTTP port".to_owned())
             }
-            (None, Some(CloseReason::Failed { tls: Some(error), .. })) => Failure::Security(refused_by_dialer(&error)),
+            (None, Some(CloseReason::Failed { tls: Some(error), .. })) => {
+                Failure::Security(explain_dialer_error(&error))
+            }
             (None, Some(CloseReason::Failed { text, .. })) => Failure::Lost(text),
             (None, Some(CloseReason::Closed)) => Failure::Lost("the peer closed it".to_owned()),
             (None, Some(CloseReason::Silent)) => Failure::Silent,
@@ -167,9 +169,9 @@ impl Slot {
     ///
     /// The attempt continues after its callers time out. A vote request's timeout is shorter than the time needed to
     /// skip an unresponsive address of a name, so votes could otherwise never get through.
-    pub(crate) async fn live(self: &Arc<Self>, shared: &Arc<Shared>) -> Result<Arc<OpenConnection>, Failure> {
-        let asked = Instant::now();
-        *self.used.lock().unwrap_or_else(PoisonError::into_inner) = asked;
+    pub(crate) async fn get_or_dial(self: &Arc<Self>, shared: &Arc<Shared>) -> Result<Arc<OpenConnection>, Failure> {
+        let requested_at = Instant::now();
+        *self.used.lock().unwrap_or_else(PoisonError::into_inner) = requested_at;
         if let Some(live) = self.open_connection() {
             return Ok(live);
         }
@@ -178,7 +180,7 @@ impl Slot {
             return Ok(live);
         }
         if let Some((when, failure)) = &*last
-            && *when >= asked
+            && *when >= requested_at
         {
             return Err(failure.clone());
         }
@@ -226,7 +228,7 @@ pub(crate) async fn connect(shared: &Shared, address: &str, lookup: &PendingLook
     for address in resolve(shared, address, lookup).await? {
         failure = match timeout(limits.connect, sockets.connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => Failure::of_connecting(&error),
+            Ok(Err(error)) => Failure::from_connect_error(&error),
             Err(_) => Failure::Silent,
         };
     }
@@ -243,7 +245,7 @@ async fn encrypt(shared: &Shared, stream: Tunnel, region: &str) -> Result<Tunnel
         Ok(Ok(stream)) => Ok(Box::new(stream)),
         Ok(Err(error)) => Err(match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
             Some(rustls::Error::InvalidMessage(_) | rustls::Error::InappropriateMessage { .. }) => Failure::NotTls,
-            Some(error) => Failure::Security(refused_by_dialer(error)),
+            Some(error) => Failure::Security(explain_dialer_error(error)),
             None => Failure::Lost(format!("during the TLS handshake: {error}")),
         }),
     }

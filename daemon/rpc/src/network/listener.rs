@@ -21,7 +21,7 @@ use super::sockets::{Accept, TcpAccept};
 use super::{Network, Shared, Spawn, Upgrade, WINDOW};
 use crate::connection::Service;
 use crate::peer::{Identity, Link, LinkEnd, Peer, Role};
-use crate::tls::{CertificateRole, Trust, named, names, refused_by_listener};
+use crate::tls::{CertificateRole, Trust, certificate_role, explain_listener_error, names};
 use crate::tunnel::Tunnel;
 
 /// The RPC port cannot be bound.
@@ -83,7 +83,7 @@ impl RpcListener {
             loop {
                 match self.0.accept().await {
                     Ok((stream, from)) => {
-                        let connection = Arc::clone(&inner).connection(stream, from);
+                        let connection = Arc::clone(&inner).handle_connection(stream, from);
                         drop(tasks.spawn(TaskKind::RpcConnection, connection));
                     }
                     Err(error) => {
@@ -109,16 +109,16 @@ struct Acceptor {
 struct ConnectionGuard(Arc<Acceptor>, IpAddr);
 
 impl ConnectionGuard {
-    fn new(listening: &Arc<Acceptor>, address: IpAddr) -> Option<Self> {
-        let max = listening.shared.config.limits.connections_per_address;
-        let mut counts = listening.per_address.lock().unwrap_or_else(PoisonError::into_inner);
+    fn new(acceptor: &Arc<Acceptor>, address: IpAddr) -> Option<Self> {
+        let max = acceptor.shared.config.limits.connections_per_address;
+        let mut counts = acceptor.per_address.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(address).or_default();
         if max > 0 && *count >= max {
             return None;
         }
         *count += 1;
         drop(counts);
-        Some(Self(Arc::clone(listening), address))
+        Some(Self(Arc::clone(acceptor), address))
     }
 }
 impl Drop for ConnectionGuard {
@@ -156,7 +156,7 @@ impl Acceptor {
         self.shared.log_limiter.warn(from.ip(), reason, explanation);
     }
 
-    async fn connection(self: Arc<Self>, stream: Tunnel, from: SocketAddr) {
+    async fn handle_connection(self: Arc<Self>, stream: Tunnel, from: SocketAddr) {
         let Ok(_permit) = Arc::clone(&self.connections).try_acquire_owned() else {
             self.log_rejection(from, "too many connections", "there are too many connections");
             return refuse(stream, Refusal::Busy, "too many connections").await;
@@ -227,7 +227,7 @@ impl Acceptor {
             Ok(stream) => stream,
             Err((error, stream)) => {
                 if let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-                    let (reason, explanation) = refused_by_listener(error);
+                    let (reason, explanation) = explain_listener_error(error);
                     self.log_rejection(from, reason, &explanation);
                     // Let the TLS alert reach the peer.
                     linger(stream).await;
@@ -238,7 +238,7 @@ impl Acceptor {
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let names = certificate.map(names).unwrap_or_default();
         let region = &self.shared.config.region;
-        let wrong = match named(&names, region) {
+        let rejection = match certificate_role(&names, region) {
             CertificateRole::Agent(identity) if identity.role == Role::Client && identity.region != *region => Some((
                 "region",
                 format!(
@@ -265,7 +265,7 @@ impl Acceptor {
             )),
             CertificateRole::Unrecognized => None,
         };
-        match wrong {
+        match rejection {
             None => Some((Box::new(stream), None)),
             Some((reason, explanation)) => {
                 self.log_rejection(from, reason, &explanation);
@@ -278,12 +278,12 @@ impl Acceptor {
     async fn serve(&self, stream: Tunnel, from: SocketAddr, identity: Option<Identity>, trust: Arc<Trust>) {
         let limits = self.shared.config.limits;
         let (stream, stats) = MonitoredStream::new(stream, Silence(limits.silence), trust);
-        let (ends, link) = Link::of(Arc::clone(&stats));
+        let (closer, link) = Link::for_connection(Arc::clone(&stats));
         let peer = Arc::new(Peer { address: from, identity, link });
         let dispatcher = Arc::clone(&self.dispatcher);
         let service = hyper::service::service_fn(move |request| {
             let (dispatcher, peer) = (Arc::clone(&dispatcher), Arc::clone(&peer));
-            async move { Ok::<_, std::convert::Infallible>(dispatcher.answer(peer, request).await) }
+            async move { Ok::<_, std::convert::Infallible>(dispatcher.handle_request(peer, request).await) }
         });
         let mut builder = Builder::new(Spawn(self.runtime.clone()));
         builder
@@ -300,6 +300,6 @@ impl Acceptor {
             tracing::debug!(%error, peer = %from, "a connection from another agent closed");
         }
         let silent = matches!(stats.close_reason(), Some(CloseReason::Silent));
-        ends.end(if silent { LinkEnd::Silent } else { LinkEnd::Closed });
+        closer.end(if silent { LinkEnd::Silent } else { LinkEnd::Closed });
     }
 }

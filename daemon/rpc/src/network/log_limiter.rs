@@ -65,11 +65,11 @@ mod tests {
     #[test]
     fn repeated_warnings_are_suppressed_in_bounded_memory() {
         let log_limiter = LogLimiter::default();
-        let (home, now): (IpAddr, _) = ([127, 0, 0, 1].into(), Instant::now());
-        assert_eq!(log_limiter.due(home, "a", now), Some(0));
-        assert_eq!(log_limiter.due(home, "a", now), None);
-        assert_eq!(log_limiter.due(home, "b", now), Some(0));
-        assert_eq!(log_limiter.due(home, "a", now + WARNING_INTERVAL), Some(1));
+        let (loopback, now): (IpAddr, _) = ([127, 0, 0, 1].into(), Instant::now());
+        assert_eq!(log_limiter.due(loopback, "a", now), Some(0));
+        assert_eq!(log_limiter.due(loopback, "a", now), None);
+        assert_eq!(log_limiter.due(loopback, "b", now), Some(0));
+        assert_eq!(log_limiter.due(loopback, "a", now + WARNING_INTERVAL), Some(1));
         for address in 0..10_000_u32 {
             let _ = log_limiter.due(IpAddr::V4(address.into()), "a", now);
         }

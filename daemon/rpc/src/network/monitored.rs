@@ -38,26 +38,26 @@ pub(crate) enum CloseReason {
 pub(crate) struct ConnectionStats {
     close_reason: Mutex<Option<CloseReason>>,
     first: Mutex<Vec<u8>>,
-    begun: Instant,
-    /// When data was last received, in milliseconds since `begun`.
-    heard: AtomicU64,
+    opened_at: Instant,
+    /// When data was last received, in milliseconds since `opened_at`.
+    last_received: AtomicU64,
 }
 
 impl Default for ConnectionStats {
     fn default() -> Self {
         let (close_reason, first) = <_>::default();
-        Self { close_reason, first, begun: Instant::now(), heard: AtomicU64::new(0) }
+        Self { close_reason, first, opened_at: Instant::now(), last_received: AtomicU64::new(0) }
     }
 }
 
 impl ConnectionStats {
     /// The time since data was last received.
     pub(crate) fn quiet(&self) -> Duration {
-        self.begun.elapsed().saturating_sub(Duration::from_millis(self.heard.load(Ordering::Relaxed)))
+        self.opened_at.elapsed().saturating_sub(Duration::from_millis(self.last_received.load(Ordering::Relaxed)))
     }
-    fn heard(&self, now: Instant) {
-        let since = now.saturating_duration_since(self.begun).as_millis();
-        self.heard.store(u64::try_from(since).unwrap_or(u64::MAX), Ordering::Relaxed);
+    fn record_receive(&self, now: Instant) {
+        let since = now.saturating_duration_since(self.opened_at).as_millis();
+        self.last_received.store(u64::try_from(since).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
     /// The close reason, if the connection has closed.
     pub(crate) fn close_reason(&self) -> Option<CloseReason> {
@@ -67,7 +67,7 @@ impl ConnectionStats {
     pub(crate) fn first(&self) -> Vec<u8> {
         self.first.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
-    fn note(&self, close_reason: CloseReason) {
+    fn record_close(&self, close_reason: CloseReason) {
         self.close_reason.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(close_reason);
     }
 }
@@ -84,7 +84,7 @@ pub(crate) struct MonitoredStream {
     inner: Tunnel,
     stats: Arc<ConnectionStats>,
     silence: Duration,
-    heard: Instant,
+    last_received: Instant,
     timer: Pin<Box<Sleep>>,
     /// How many more of the first bytes to record.
     prefix_remaining: usize,
@@ -95,39 +95,39 @@ pub(crate) struct MonitoredStream {
 impl MonitoredStream {
     pub(crate) fn new(inner: Tunnel, silence: Silence, trust: Arc<Trust>) -> (Self, Arc<ConnectionStats>) {
         let stats = Arc::<ConnectionStats>::default();
-        let heard = Instant::now();
-        let timer = Box::pin(tokio::time::sleep_until(heard + silence.0));
-        let watched = Self {
+        let last_received = Instant::now();
+        let timer = Box::pin(tokio::time::sleep_until(last_received + silence.0));
+        let stream = Self {
             inner,
             stats: Arc::clone(&stats),
             silence: silence.0,
-            heard,
+            last_received,
             timer,
             prefix_remaining: MAX_REFUSAL,
             trust,
         };
-        (watched, stats)
+        (stream, stats)
     }
 
     /// Called while I/O is pending. Returns an error once the peer has been silent for too long.
-    fn silent(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
+    fn poll_silence(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
         while self.timer.as_mut().poll(cx).is_ready() {
-            let (now, due) = (Instant::now(), self.heard + self.silence);
+            let (now, due) = (Instant::now(), self.last_received + self.silence);
             if now < due {
                 self.timer.as_mut().reset(due);
             } else if now > self.timer.deadline() + LOCAL_STALL {
                 self.timer.as_mut().reset(now + LOCAL_STALL);
             } else {
-                self.stats.note(CloseReason::Silent);
+                self.stats.record_close(CloseReason::Silent);
                 return Some(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding"));
             }
         }
         None
     }
 
-    fn failed(&self, error: io::Error) -> io::Error {
+    fn record_failure(&self, error: io::Error) -> io::Error {
         let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()).cloned();
-        self.stats.note(CloseReason::Failed { text: error.to_string(), tls });
+        self.stats.record_close(CloseReason::Failed { text: error.to_string(), tls });
         error
     }
 }
@@ -138,17 +138,17 @@ impl AsyncRead for MonitoredStream {
         // Checked at least once a second, when a ping arrives.
         if this.trust.is_revoked() {
             let reason = "a CA was removed from tls.ca_file after the connection was opened";
-            return Poll::Ready(Err(this.failed(io::Error::new(io::ErrorKind::PermissionDenied, reason))));
+            return Poll::Ready(Err(this.record_failure(io::Error::new(io::ErrorKind::PermissionDenied, reason))));
         }
         let before = buf.filled().len();
         match Pin::new(&mut this.inner).poll_read(cx, buf) {
             Poll::Ready(Ok(())) => {
                 let new = buf.filled().get(before..).unwrap_or_default();
                 if new.is_empty() {
-                    this.stats.note(CloseReason::Closed);
+                    this.stats.record_close(CloseReason::Closed);
                 } else {
-                    this.heard = Instant::now();
-                    this.stats.heard(this.heard);
+                    this.last_received = Instant::now();
+                    this.stats.record_receive(this.last_received);
                     if this.prefix_remaining > 0 {
                         let count = new.len().min(this.prefix_remaining);
                         this.prefix_remaining -= count;
@@ -158,8 +158,8 @@ impl AsyncRead for MonitoredStream {
                 }
                 Poll::Ready(Ok(()))
             }
-            Poll::Ready(Err(error)) => Poll::Ready(Err(this.failed(error))),
-            Poll::Pending => this.silent(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
+            Poll::Ready(Err(error)) => Poll::Ready(Err(this.record_failure(error))),
+            Poll::Pending => this.poll_silence(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
         }
     }
 }
@@ -168,22 +168,22 @@ impl AsyncWrite for MonitoredStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         match Pin::new(&mut this.inner).poll_write(cx, buf) {
-            Poll::Ready(done) => Poll::Ready(done.map_err(|error| this.failed_writing(error))),
-            Poll::Pending => this.silent(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
+            Poll::Ready(result) => Poll::Ready(result.map_err(|error| this.record_write_failure(error))),
+            Poll::Pending => this.poll_silence(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
         }
     }
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         match Pin::new(&mut this.inner).poll_flush(cx) {
-            Poll::Ready(done) => Poll::Ready(done.map_err(|error| this.failed_writing(error))),
-            Poll::Pending => this.silent(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
+            Poll::Ready(result) => Poll::Ready(result.map_err(|error| this.record_write_failure(error))),
+            Poll::Pending => this.poll_silence(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
         }
     }
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         match Pin::new(&mut this.inner).poll_shutdown(cx) {
-            Poll::Pending => this.silent(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
-            done => done,
+            Poll::Pending => this.poll_silence(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
+            result => result,
         }
     }
     fn poll_write_vectored(
@@ -193,8 +193,8 @@ impl AsyncWrite for MonitoredStream {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         match Pin::new(&mut this.inner).poll_write_vectored(cx, bufs) {
-            Poll::Ready(done) => Poll::Ready(done.map_err(|error| this.failed_writing(error))),
-            Poll::Pending => this.silent(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
+            Poll::Ready(result) => Poll::Ready(result.map_err(|error| this.record_write_failure(error))),
+            Poll::Pending => this.poll_silence(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
         }
     }
     fn is_write_vectored(&self) -> bool {
@@ -205,12 +205,12 @@ impl AsyncWrite for MonitoredStream {
 impl MonitoredStream {
     /// After a failed write, first reads what the peer sent before it closed, because that explains more than the write
     /// error.
-    fn failed_writing(&mut self, error: io::Error) -> io::Error {
+    fn record_write_failure(&mut self, error: io::Error) -> io::Error {
         let mut space = [0_u8; MAX_REFUSAL];
         let mut buf = ReadBuf::new(&mut space);
         let mut cx = Context::from_waker(std::task::Waker::noop());
         drop(Pin::new(&mut *self).poll_read(&mut cx, &mut buf));
-        self.failed(error)
+        self.record_failure(error)
     }
 }
 

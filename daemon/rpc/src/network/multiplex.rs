@@ -130,11 +130,11 @@ impl Multiplexer {
     }
 
     /// Delivers a response to its caller.
-    pub(crate) fn complete(&self, answer: Part) {
-        let waiting = self.open().as_mut().and_then(|open| open.waiting.remove(&answer.number));
+    pub(crate) fn complete(&self, response: Part) {
+        let waiting = self.open().as_mut().and_then(|open| open.waiting.remove(&response.number));
         if let Some(waiting) = waiting {
             // The caller may have timed out.
-            let _gone = waiting.send(Ok(answer));
+            let _gone = waiting.send(Ok(response));
         }
     }
 

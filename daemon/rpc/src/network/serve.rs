@@ -73,17 +73,22 @@ impl Budget {
     }
 
     fn metered(&self, request: Request<Incoming>) -> (Request<Metered>, BudgetPermit) {
-        let held = BudgetPermit::default();
+        let budget_permit = BudgetPermit::default();
         let budget = Arc::clone(&self.bytes);
-        let request = request.map(|inner| Metered { inner, prefix: Vec::new(), budget, held: Arc::clone(&held) });
-        (request, held)
+        let request = request.map(|inner| Metered {
+            inner,
+            prefix: Vec::new(),
+            budget,
+            budget_permit: Arc::clone(&budget_permit),
+        });
+        (request, budget_permit)
     }
 }
 
 fn refused(explanation: impl Into<String>) -> RpcError {
     RpcError::Refused(explanation.into())
 }
-fn security(reason: String) -> RpcError {
+fn security_error(reason: String) -> RpcError {
     RpcError::Security { address: String::new(), reason }
 }
 
@@ -103,12 +108,12 @@ impl Dispatcher {
     /// The budget for a call. A client never uses the servers' budget, whichever method it names.
     fn budget(&self, peer: &Peer, method: Option<Method>) -> &Budget {
         let is_client = peer.identity.as_ref().is_some_and(|identity| identity.role == Role::Client);
-        let of_servers = !is_client && method.is_some_and(|method| !method.roles().contains(&Role::Client));
-        if of_servers { &self.servers } else { &self.nodes }
+        let uses_server_budget = !is_client && method.is_some_and(|method| !method.roles().contains(&Role::Client));
+        if uses_server_budget { &self.servers } else { &self.nodes }
     }
 
     /// Handles one HTTP/2 request.
-    pub(crate) async fn answer(self: Arc<Self>, peer: Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
+    pub(crate) async fn handle_request(self: Arc<Self>, peer: Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
         let address = peer.address;
         let answer = match request.uri().path() {
             wire::CALL => self.call(peer, request).await,
@@ -158,23 +163,25 @@ impl Dispatcher {
         if method.kind() != kind {
             return Err(refused(format!("{method} is a {:?}, not a {kind:?}", method.kind())));
         }
-        let own = &self.shared.config.region;
-        if wanted_region != &**own && !method.crosses_regions() {
-            return Err(security(format!(
-                "this agent is in region {own}, but the caller wants region {wanted_region}: check the caller's region, \
-                 server_join and retry_join"
+        let local_region = &self.shared.config.region;
+        if wanted_region != &**local_region && !method.crosses_regions() {
+            return Err(security_error(format!(
+                "this agent is in region {local_region}, but the caller wants region {wanted_region}: check the \
+                 caller's region, server_join and retry_join"
             )));
         }
         if let Some(identity) = &peer.identity {
             if !method.roles().contains(&identity.role) {
-                return Err(security(format!(
-                    "a {} may not call {method}: set tls.cert_file of the caller to a certificate for server.{own}.nomad",
+                return Err(security_error(format!(
+                    "a {} may not call {method}: set tls.cert_file of the caller to a certificate for \
+                     server.{local_region}.nomad",
                     identity.role
                 )));
             }
-            if identity.region != *own && !method.crosses_regions() {
-                return Err(security(format!(
-                    "the caller's certificate is for {}.{}.nomad and {method} is for region {own} only: check region and tls.cert_file of the caller",
+            if identity.region != *local_region && !method.crosses_regions() {
+                return Err(security_error(format!(
+                    "the caller's certificate is for {}.{}.nomad and {method} is for region {local_region} only: \
+                     check region and tls.cert_file of the caller",
                     identity.role, identity.region
                 )));
             }
@@ -186,13 +193,13 @@ impl Dispatcher {
         let method = self.admit_request(&peer, request.headers(), Kind::Call)?;
         let budget = self.budget(&peer, Some(method));
         let permit = budget.try_acquire()?;
-        let (request, held) = budget.metered(request);
-        let answer = CallHandler { service: Arc::clone(&self.service), peer, method, held };
+        let (request, budget_permit) = budget.metered(request);
+        let answer = CallHandler { service: Arc::clone(&self.service), peer, method, budget_permit };
         let mut grpc =
             Grpc::new(Raw).max_decoding_message_size(method.request_limit()).max_encoding_message_size(MAX_MESSAGE);
-        let answered = timeout(self.shared.config.limits.call, grpc.unary(answer, request)).await;
+        let result = timeout(self.shared.config.limits.call, grpc.unary(answer, request)).await;
         drop(permit);
-        answered.map_err(|_| RpcError::Deadline { address: "the server".to_owned() })
+        result.map_err(|_| RpcError::Deadline { address: "the server".to_owned() })
     }
 
     async fn calls(self: &Arc<Self>, peer: Arc<Peer>, request: Request<Incoming>) -> Result<Response<Body>, RpcError> {
@@ -205,15 +212,15 @@ impl Dispatcher {
     }
 
     /// Handles one multiplexed call.
-    async fn part(&self, peer: &Peer, region: &str, request: &Part) -> Part {
+    async fn handle_part(&self, peer: &Peer, region: &str, request: &Part) -> Part {
         let limit = self.shared.config.limits.call;
         let answer = async {
             let name = std::str::from_utf8(&request.tag).unwrap_or_default();
             let method = self
                 .admit(peer, name, region, Kind::Call)
                 .inspect_err(|error| self.log_rejection(peer.address, error))?;
-            let answered = timeout(limit, self.service.call(peer, method, &request.body)).await;
-            answered.map_err(|_| RpcError::Deadline { address: "the server".to_owned() })?
+            let result = timeout(limit, self.service.call(peer, method, &request.body)).await;
+            result.map_err(|_| RpcError::Deadline { address: "the server".to_owned() })?
         };
         response_part(request.number, answer.await)
     }
@@ -222,8 +229,9 @@ impl Dispatcher {
         let method = self.admit_request(&peer, request.headers(), Kind::Subscription)?;
         let semaphore = if method == Method::NodeWatch { &self.watches } else { &self.streams };
         let permit = Arc::clone(semaphore).try_acquire_owned().map_err(|_| RpcError::Busy)?;
-        let (request, held) = self.budget(&peer, Some(method)).metered(request);
-        let subscribe = Subscribe { service: Arc::clone(&self.service), peer, method, held, permit: Some(permit) };
+        let (request, budget_permit) = self.budget(&peer, Some(method)).metered(request);
+        let subscribe =
+            Subscribe { service: Arc::clone(&self.service), peer, method, budget_permit, permit: Some(permit) };
         let mut grpc =
             Grpc::new(Raw).max_decoding_message_size(method.request_limit()).max_encoding_message_size(MAX_MESSAGE);
         let opened = timeout(self.shared.config.limits.call, grpc.server_streaming(subscribe, request)).await;
@@ -232,12 +240,12 @@ impl Dispatcher {
 
     async fn tunnel(self: &Arc<Self>, peer: Arc<Peer>, request: Request<Incoming>) -> Result<Response<Body>, RpcError> {
         Self::check_format(request.headers())?;
-        let own = &self.shared.config.region;
+        let local_region = &self.shared.config.region;
         let wanted_region = header(request.headers(), wire::REGION);
-        if wanted_region != &**own {
-            return Err(security(format!(
-                "this agent is in region {own}, but the caller wants region {wanted_region}: check the caller's region and \
-                 server addresses"
+        if wanted_region != &**local_region {
+            return Err(security_error(format!(
+                "this agent is in region {local_region}, but the caller wants region {wanted_region}: check the \
+                 caller's region and server addresses"
             )));
         }
         let permit = Arc::clone(&self.streams).try_acquire_owned().map_err(|_| RpcError::Busy)?;
@@ -257,7 +265,7 @@ struct Metered {
     /// gRPC's message prefix: a flag and the length. The budget is charged once it is complete.
     prefix: Vec<u8>,
     budget: Arc<Semaphore>,
-    held: BudgetPermit,
+    budget_permit: BudgetPermit,
 }
 
 const PREFIX: usize = 5;
@@ -282,7 +290,7 @@ impl HttpBody for Metered {
                 if size > MAX_UNMETERED {
                     let permit = Arc::clone(&this.budget).try_acquire_many_owned((size >> 10) + 1);
                     let permit = permit.map_err(|_| wire::to_status(&RpcError::Busy))?;
-                    *this.held.lock().unwrap_or_else(PoisonError::into_inner) = Some(permit);
+                    *this.budget_permit.lock().unwrap_or_else(PoisonError::into_inner) = Some(permit);
                 }
             }
         }
@@ -299,7 +307,7 @@ struct CallHandler {
     service: Arc<dyn Service>,
     peer: Arc<Peer>,
     method: Method,
-    held: BudgetPermit,
+    budget_permit: BudgetPermit,
 }
 
 impl UnaryService<Bytes> for CallHandler {
@@ -307,10 +315,10 @@ impl UnaryService<Bytes> for CallHandler {
     type Future = ResponseFuture<Bytes>;
     fn call(&mut self, request: tonic::Request<Bytes>) -> Self::Future {
         let (service, peer, method) = (Arc::clone(&self.service), Arc::clone(&self.peer), self.method);
-        let held = Arc::clone(&self.held);
+        let budget_permit = Arc::clone(&self.budget_permit);
         Box::pin(async move {
             let answer = service.call(&peer, method, request.get_ref()).await;
-            drop(held);
+            drop(budget_permit);
             answer.map(|bytes| tonic::Response::new(Bytes::from(bytes))).map_err(|error| wire::to_status(&error))
         })
     }
@@ -358,7 +366,7 @@ impl StreamingService<Bytes> for OpenCalls {
                     let responses = responses.clone();
                     drop(tasks.spawn(TaskKind::RpcStream, async move {
                         tokio::select! {
-                            answer = dispatcher.part(&peer, &region, &part) => {
+                            answer = dispatcher.handle_part(&peer, &region, &part) => {
                                 // A caller that does not read its responses must not hold slots for long.
                                 drop(timeout(SEND_TIMEOUT, responses.send(answer)).await);
                             }
@@ -383,7 +391,7 @@ struct Subscribe {
     service: Arc<dyn Service>,
     peer: Arc<Peer>,
     method: Method,
-    held: BudgetPermit,
+    budget_permit: BudgetPermit,
     permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -393,13 +401,13 @@ impl ServerStreamingService<Bytes> for Subscribe {
     type Future = ResponseFuture<Self::ResponseStream>;
     fn call(&mut self, request: tonic::Request<Bytes>) -> Self::Future {
         let (service, peer, method) = (Arc::clone(&self.service), Arc::clone(&self.peer), self.method);
-        let (held, permit) = (Arc::clone(&self.held), self.permit.take());
+        let (budget_permit, permit) = (Arc::clone(&self.budget_permit), self.permit.take());
         Box::pin(async move {
-            let (updates, pushed) = mpsc::channel(UPDATES_IN_FLIGHT);
+            let (updates, receiver) = mpsc::channel(UPDATES_IN_FLIGHT);
             let opened = service.subscribe(&peer, method, request.get_ref(), updates).await;
-            drop(held);
+            drop(budget_permit);
             opened.map_err(|error| wire::to_status(&error))?;
-            let messages = ReceiverStream::new(pushed).map(move |bytes| {
+            let messages = ReceiverStream::new(receiver).map(move |bytes| {
                 let _held_while_it_lives = &permit;
                 Ok(Bytes::from(bytes))
             });
@@ -422,14 +430,14 @@ impl OpenTunnel {
     ) -> Result<super::stream::Outgoing, RpcError> {
         let hello = incoming.message().await.map_err(|status| refused(status.message()))?;
         let hello: TunnelHello = decode(&hello.unwrap_or_default())?;
-        let own = &dispatcher.shared.config.region;
+        let local_region = &dispatcher.shared.config.region;
         if let Some(identity) = &peer.identity
-            && identity.region != *own
+            && identity.region != *local_region
             && (identity.role, hello) != (Role::Server, TunnelHello::Http)
         {
-            return Err(security(format!(
-                "the caller's certificate is for {}.{}.nomad, but this agent is in region {own}: check the caller's \
-                 region and tls.cert_file",
+            return Err(security_error(format!(
+                "the caller's certificate is for {}.{}.nomad, but this agent is in region {local_region}: check the \
+                 caller's region and tls.cert_file",
                 identity.role, identity.region
             )));
         }

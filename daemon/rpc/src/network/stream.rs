@@ -22,7 +22,7 @@ pub(crate) type Outgoing = mpsc::Receiver<Bytes>;
 /// One end of a tunnel.
 pub(crate) struct StreamTunnel {
     incoming: Streaming<Bytes>,
-    left: Bytes,
+    unread: Bytes,
     outgoing: PollSender<Bytes>,
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn outgoing() -> (mpsc::Sender<Bytes>, Outgoing) {
 
 impl StreamTunnel {
     pub(crate) fn new(incoming: Streaming<Bytes>, outgoing: mpsc::Sender<Bytes>) -> Self {
-        Self { incoming, left: Bytes::new(), outgoing: PollSender::new(outgoing) }
+        Self { incoming, unread: Bytes::new(), outgoing: PollSender::new(outgoing) }
     }
 }
 
@@ -43,15 +43,15 @@ fn lost(status: &Status) -> io::Error {
 
 impl AsyncRead for StreamTunnel {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        while self.left.is_empty() {
+        while self.unread.is_empty() {
             match ready!(Pin::new(&mut self.incoming).poll_next(cx)) {
-                Some(Ok(bytes)) => self.left = bytes,
+                Some(Ok(bytes)) => self.unread = bytes,
                 Some(Err(status)) => return Poll::Ready(Err(lost(&status))),
                 None => return Poll::Ready(Ok(())),
             }
         }
-        let count = self.left.len().min(buf.remaining());
-        let piece = self.left.split_to(count);
+        let count = self.unread.len().min(buf.remaining());
+        let piece = self.unread.split_to(count);
         buf.put_slice(piece.chunk());
         Poll::Ready(Ok(()))
     }

@@ -89,7 +89,7 @@ fn alert(alert: AlertDescription) -> String {
 }
 
 /// Explains why others will reject the agent's own certificate. The text follows the file name.
-pub(super) fn refused_by_others(error: &webpki::Error, ca: &Path) -> String {
+pub(super) fn explain_local_certificate_error(error: &webpki::Error, ca: &Path) -> String {
     match error {
         webpki::Error::CertExpired { not_after, .. } => {
             format!("expired at {}: replace it (nomadctl tls cert create) and reload", date(not_after))
@@ -111,7 +111,7 @@ pub(super) fn refused_by_others(error: &webpki::Error, ca: &Path) -> String {
 }
 
 /// Explains a handshake error on the dialing side.
-pub(crate) fn refused_by_dialer(error: &Error) -> String {
+pub(crate) fn explain_dialer_error(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(error) => certificate("its", error),
         Error::AlertReceived(description) => alert(*description),
@@ -128,7 +128,7 @@ pub(crate) fn not_tls() -> String {
 }
 
 /// Explains a handshake error on the listening side. Returns a rate-limiting key and the message.
-pub(crate) fn refused_by_listener(error: &Error) -> (&'static str, String) {
+pub(crate) fn explain_listener_error(error: &Error) -> (&'static str, String) {
     match error {
         Error::InvalidCertificate(error) => ("certificate", certificate("the caller's", error)),
         Error::NoCertificatesPresented => {

@@ -8,9 +8,9 @@ use std::time::Duration;
 use rustls::pki_types::UnixTime;
 use webpki::{EndEntityCert, KeyUsage};
 
-use super::diagnosis::refused_by_others;
+use super::diagnosis::explain_local_certificate_error;
 use super::files::{Material, TlsError, TlsFiles};
-use super::names::{CertificateRole, named, names};
+use super::names::{CertificateRole, certificate_role, names};
 use super::rules;
 use crate::peer::{Identity, Role};
 
@@ -29,7 +29,7 @@ pub(crate) struct LocalIdentity {
 impl LocalIdentity {
     /// Returns an error that says why other agents would reject the certificate at time `now`.
     pub(super) fn check(&self, files: &TlsFiles, material: &Material, now: UnixTime) -> Result<(), TlsError> {
-        let Some((certificate, between)) = material.chain.split_first() else { return Ok(()) };
+        let Some((certificate, intermediates)) = material.chain.split_first() else { return Ok(()) };
         let refused = |reason: String| TlsError::Refused { file: files.cert.clone(), reason };
         let Identity { role, region } = &self.identity;
 
@@ -40,14 +40,14 @@ impl LocalIdentity {
         let verify_at = |now: UnixTime, usage: KeyUsage| -> Result<(), webpki::Error> {
             let certificate = EndEntityCert::try_from(certificate)?;
             let algorithms = provider.signature_verification_algorithms.all;
-            certificate.verify_for_usage(algorithms, &material.roots.roots, between, now, usage, None, None)?;
+            certificate.verify_for_usage(algorithms, &material.roots.roots, intermediates, now, usage, None, None)?;
             Ok(())
         };
         let verify = |usage: KeyUsage| match verify_at(now, usage) {
             // Clocks differ slightly between hosts, and not every issuer backdates certificates.
             Err(webpki::Error::CertNotValidYet { .. }) => {
-                let soon = Duration::from_secs(now.as_secs()).saturating_add(MAX_CLOCK_SKEW);
-                verify_at(UnixTime::since_unix_epoch(soon), usage)
+                let skewed = Duration::from_secs(now.as_secs()).saturating_add(MAX_CLOCK_SKEW);
+                verify_at(UnixTime::since_unix_epoch(skewed), usage)
             }
             verdict => verdict,
         };
@@ -56,11 +56,11 @@ impl LocalIdentity {
             .into_iter()
             .flatten()
             .try_for_each(verify)
-            .map_err(|error| refused(refused_by_others(&error, &files.ca)))?;
+            .map_err(|error| refused(explain_local_certificate_error(&error, &files.ca)))?;
 
         let names = names(certificate);
         // Listeners enforce an agent name in a certificate even if `verify_server_hostname` is off.
-        let is_refused = match named(&names, region) {
+        let is_refused = match certificate_role(&names, region) {
             // A server may do all that a client may.
             CertificateRole::Agent(found) => {
                 found.region != *region || (found.role != *role && found.role != Role::Server)
@@ -109,9 +109,9 @@ mod tests {
 
         let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(Into::into);
         let files = TlsFiles { ca, cert, key, rules: TlsRules::default() };
-        let own =
+        let local =
             LocalIdentity { identity: Identity { role: Role::Client, region: "global".into() }, check_name: true };
-        let check = |time: u64| own.check(&files, &material, UnixTime::since_unix_epoch(Duration::from_secs(time)));
+        let check = |time: u64| local.check(&files, &material, UnixTime::since_unix_epoch(Duration::from_secs(time)));
         let begin = 1_577_836_800;
         check(begin - 300).unwrap();
         let error = check(begin - 301).unwrap_err().to_string();

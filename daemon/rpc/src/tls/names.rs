@@ -23,15 +23,15 @@ pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Classifies a certificate for an agent in region `own`. With several roles the most privileged wins. With several
-/// regions (Nomad adds `global`) `own` wins.
-pub(crate) fn named(names: &[String], own: &str) -> CertificateRole {
-    let role = |word: &str| {
+/// Classifies a certificate for an agent in `local_region`. With several roles the most privileged wins. With several
+/// regions (Nomad adds `global`) `local_region` wins.
+pub(crate) fn certificate_role(names: &[String], local_region: &str) -> CertificateRole {
+    let role = |role_name: &str| {
         let region =
-            |name: &String| Some(name.strip_prefix(word)?.strip_prefix('.')?.strip_suffix(".nomad")?.to_owned());
+            |name: &String| Some(name.strip_prefix(role_name)?.strip_prefix('.')?.strip_suffix(".nomad")?.to_owned());
         let mut regions = names.iter().filter_map(region).filter(|region| !region.is_empty());
         let first = regions.next()?;
-        Some(if regions.any(|region| region == own) { own.to_owned() } else { first })
+        Some(if regions.any(|region| region == local_region) { local_region.to_owned() } else { first })
     };
     let agent = |role, region: String| CertificateRole::Agent(Identity { role, region: Text::from(region.as_str()) });
     if let Some(region) = role("server") {
@@ -53,7 +53,7 @@ mod tests {
     fn names_stand_for_a_role_and_a_region() {
         let check = |names: &[&str], expected: CertificateRole| {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-            assert_eq!(named(&names, "global"), expected, "{names:?}");
+            assert_eq!(certificate_role(&names, "global"), expected, "{names:?}");
         };
         let agent = |role, region: &str| CertificateRole::Agent(Identity { role, region: region.into() });
         check(&["localhost", "server.global.nomad"], agent(Role::Server, "global"));

@@ -21,7 +21,7 @@ fn name(suite: &SupportedCipherSuite) -> String {
     format!("{:?}", suite.suite()).replace("TLS13_", "TLS_")
 }
 
-fn is_newest(suite: &SupportedCipherSuite) -> bool {
+fn is_tls13(suite: &SupportedCipherSuite) -> bool {
     suite.version().version == ProtocolVersion::TLSv1_3
 }
 
@@ -35,8 +35,8 @@ pub(super) fn provider(rules: &TlsRules) -> Arc<CryptoProvider> {
     let mut provider = ring::default_provider();
     if !rules.suites.is_empty() {
         let is_named = |suite: &SupportedCipherSuite| rules.suites.contains(&name(suite));
-        let names_newest = provider.cipher_suites.iter().any(|suite| is_newest(suite) && is_named(suite));
-        provider.cipher_suites.retain(|suite| is_named(suite) || (is_newest(suite) && !names_newest));
+        let names_tls13_suite = provider.cipher_suites.iter().any(|suite| is_tls13(suite) && is_named(suite));
+        provider.cipher_suites.retain(|suite| is_named(suite) || (is_tls13(suite) && !names_tls13_suite));
     }
     Arc::new(provider)
 }
@@ -50,8 +50,8 @@ pub(super) fn check(files: &TlsFiles, key: &PrivateKeyDer<'static>) -> Result<Re
         _ => "ECDSA",
     };
     let fits = |name: &String| name.contains(&format!("_{kind}_"));
-    let older: Vec<String> = provider.cipher_suites.iter().filter(|suite| !is_newest(suite)).map(name).collect();
-    if files.rules.min_version == MinTlsVersion::Tls13 || older.is_empty() || older.iter().any(fits) {
+    let tls12_suites: Vec<String> = provider.cipher_suites.iter().filter(|suite| !is_tls13(suite)).map(name).collect();
+    if files.rules.min_version == MinTlsVersion::Tls13 || tls12_suites.is_empty() || tls12_suites.iter().any(fits) {
         return Ok(Ok(()));
     }
     let example = cipher_suites().into_iter().rev().find(fits).unwrap_or_default();

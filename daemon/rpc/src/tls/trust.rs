@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 #[derive(Debug, Default)]
 pub struct Trust {
     is_revoked: AtomicBool,
-    ends: Notify,
+    revocation: Notify,
 }
 
 impl Trust {
@@ -23,14 +23,14 @@ impl Trust {
     /// Resolves when one of the CAs is removed.
     pub async fn revoked(&self) {
         // Register before checking, so that no notification is missed.
-        let ends = self.ends.notified();
+        let revocation = self.revocation.notified();
         if !self.is_revoked() {
-            ends.await;
+            revocation.await;
         }
     }
-    fn end(&self) {
+    fn revoke(&self) {
         self.is_revoked.store(true, Ordering::Release);
-        self.ends.notify_waiters();
+        self.revocation.notify_waiters();
     }
 }
 
@@ -48,7 +48,7 @@ impl Roots {
         let mut roots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (old, trust) = &mut *roots;
         if old.iter().flat_map(|old| &old.roots).any(|root| !new.roots.contains(root)) {
-            std::mem::take(trust).end();
+            std::mem::take(trust).revoke();
         }
         *old = Some(new);
     }

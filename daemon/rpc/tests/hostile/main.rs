@@ -17,9 +17,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use certificates::Ca;
-use harness::{Acceptor, ask, dial, quick};
+use harness::{EchoServer, dial, echo_call, with_short_timeouts};
 
-fn resident() -> usize {
+fn resident_bytes() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
     statm.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
 }
@@ -64,7 +64,7 @@ fn call(stream: u32, path: &str) -> Vec<u8> {
 }
 
 /// A call that claims a message of 64 MiB and sends a few bytes of it.
-fn lie(stream: u32) -> Vec<u8> {
+fn call_with_false_length(stream: u32) -> Vec<u8> {
     [call(stream, "/nomadd.Rpc/Call"), frame(0, 0, stream, &[0, 4, 0, 0, 0, 1, 2, 3])].concat()
 }
 
@@ -78,7 +78,7 @@ fn broken_calls(stream: u32) -> Vec<u8> {
 }
 
 /// The bytes of a hostile connection, different for each number.
-fn poison(number: u32) -> Vec<u8> {
+fn hostile_bytes(number: u32) -> Vec<u8> {
     let mut noise = number.wrapping_mul(2_654_435_761).wrapping_add(1);
     let mut random = |count: usize| -> Vec<u8> {
         (0..count)
@@ -98,7 +98,8 @@ fn poison(number: u32) -> Vec<u8> {
         3 => with(&[PREFACE, &random(4096)]),
         4 => with(&[PREFACE, SETTINGS, &frame(1, 4, 1, &random(512))]),
         5 => with(&[PREFACE, SETTINGS, &frame(1, 0, 1, &vec![0; 16_000]), &frame(9, 0, 1, &vec![0; 16_000])]),
-        6 => (0..200).fold(with(&[PREFACE, SETTINGS]), |bytes, number| [bytes, lie(number * 2 + 1)].concat()),
+        6 => (0..200)
+            .fold(with(&[PREFACE, SETTINGS]), |bytes, number| [bytes, call_with_false_length(number * 2 + 1)].concat()),
         7 => {
             (0..500).fold(with(&[PREFACE, SETTINGS]), |bytes, _| [bytes, frame(4, 0, 0, &[0, 3, 0, 0, 0, 1])].concat())
         }
@@ -110,7 +111,7 @@ fn poison(number: u32) -> Vec<u8> {
 
 async fn attack(address: SocketAddr, number: u32) {
     let Ok(mut stream) = TcpStream::connect(address).await else { return };
-    let sent = tokio::time::timeout(std::time::Duration::from_secs(5), stream.write_all(&poison(number))).await;
+    let sent = tokio::time::timeout(std::time::Duration::from_secs(5), stream.write_all(&hostile_bytes(number))).await;
     if number.is_multiple_of(3) && matches!(sent, Ok(Ok(()))) {
         let mut answer = [0; 4096];
         drop(tokio::time::timeout(std::time::Duration::from_millis(20), stream.read(&mut answer)).await);
@@ -123,55 +124,55 @@ fn seconds() -> std::time::Duration {
     std::time::Duration::from_secs(seconds.unwrap_or(0) / 2)
 }
 
-async fn withstands(listening: NetworkConfig, dialing: NetworkConfig) {
-    let listening = Acceptor::start(listening).await;
+async fn withstands(listener: NetworkConfig, dialing: NetworkConfig) {
+    let listener = EchoServer::start(listener).await;
     let mut before = 0;
     let end = std::time::Instant::now() + seconds();
     let mut round = 0;
     while round < 5 || std::time::Instant::now() < end {
         for batch in 0..10 {
-            let numbers = (0..20).map(|number| attack(listening.address, round * 200 + batch * 20 + number));
+            let numbers = (0..20).map(|number| attack(listener.address, round * 200 + batch * 20 + number));
             futures_util::future::join_all(numbers).await;
         }
-        let connection = dial(dialing.clone(), listening.address);
-        assert!(ask(&*connection).await.is_ok(), "after round {round}");
+        let connection = dial(dialing.clone(), listener.address);
+        assert!(echo_call(&*connection).await.is_ok(), "after round {round}");
         // Drain the record, so that the test's own memory does not count as growth of the listener.
-        let served = listening.echo.peers.lock().unwrap().drain(..).count();
+        let served = listener.echo.peers.lock().unwrap().drain(..).count();
         assert_eq!(served, 1, "a call of the hostile peer was served in round {round}");
         if round == 0 {
-            before = resident();
+            before = resident_bytes();
         }
         round += 1;
     }
-    let grown = resident().saturating_sub(before);
+    let grown = resident_bytes().saturating_sub(before);
     println!("rpc: {} hostile connections, grown by {} KiB", round * 200, grown / 1024);
     assert!(grown <= 5 << 20, "the listener grew by {grown} bytes");
 }
 
 #[tokio::test]
 async fn garbage_does_no_harm() {
-    withstands(quick(NetworkConfig::plain("global")), NetworkConfig::plain("global")).await;
+    withstands(with_short_timeouts(NetworkConfig::plain("global")), NetworkConfig::plain("global")).await;
     let ca = Ca::new();
     let config = |files| NetworkConfig::with_tls("global", files);
-    withstands(quick(config(ca.server())), config(ca.client())).await;
+    withstands(with_short_timeouts(config(ca.server())), config(ca.client())).await;
     connections_of_one_address_are_bounded().await;
 }
 
 async fn connections_of_one_address_are_bounded() {
     let limits = Limits { connections_per_address: 3, ..Limits::default() };
-    let listening = Acceptor::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
+    let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
     let mut idle = Vec::new();
     for _ in 0..3 {
-        let mut stream = TcpStream::connect(listening.address).await.unwrap();
+        let mut stream = TcpStream::connect(listener.address).await.unwrap();
         stream.write_all(&[PREFACE, SETTINGS].concat()).await.unwrap();
         stream.read_u8().await.unwrap();
         idle.push(stream);
     }
-    let connection = dial(NetworkConfig::plain("global"), listening.address);
-    let error = ask(&*connection).await.unwrap_err();
+    let connection = dial(NetworkConfig::plain("global"), listener.address);
+    let error = echo_call(&*connection).await.unwrap_err();
     assert!(matches!(error, nomadd_rpc::RpcError::Busy), "{error:?}");
     drop(idle);
-    while ask(&*connection).await.is_err() {
+    while echo_call(&*connection).await.is_err() {
         tokio::task::yield_now().await;
     }
 }

@@ -21,7 +21,7 @@ pub struct Echo {
     /// Calls of `NodeEvents` wait for one of these.
     pub gate: Semaphore,
     /// Signals that a subscriber has disconnected.
-    pub left: Notify,
+    pub unsubscribed: Notify,
 }
 
 #[async_trait]
@@ -50,7 +50,7 @@ impl Service for Echo {
             updates.try_send(encode(&number).unwrap()).unwrap();
         }
         updates.closed().await;
-        self.left.notify_one();
+        self.unsubscribed.notify_one();
         Ok(())
     }
     async fn tunnel(&self, _: &Peer, hello: TunnelHello, stream: Tunnel) -> Result<(), RpcError> {
@@ -67,10 +67,10 @@ impl Service for Echo {
 }
 
 /// A `Service` serves each subscription in its own task.
-pub struct Spawned(pub Arc<Echo>);
+pub struct SpawningService(pub Arc<Echo>);
 
 #[async_trait]
-impl Service for Spawned {
+impl Service for SpawningService {
     async fn call(&self, peer: &Peer, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
         self.0.call(peer, method, request).await
     }
@@ -93,14 +93,14 @@ impl Service for Spawned {
 }
 
 /// Port 0 on a loopback address unique to this test, so that a released port stays free.
-pub fn free() -> SocketAddr {
+pub fn unique_address() -> SocketAddr {
     static LAST: AtomicU16 = AtomicU16::new(0);
     let [high, low] = LAST.fetch_add(1, Ordering::Relaxed).to_be_bytes();
     ([127, 21, high, low], 0).into()
 }
 
 /// An agent that listens.
-pub struct Acceptor {
+pub struct EchoServer {
     pub address: SocketAddr,
     pub echo: Arc<Echo>,
     pub network: Network,
@@ -108,7 +108,7 @@ pub struct Acceptor {
 }
 
 /// Both ends are in this process and stall together, which must not count as silence.
-fn patient(mut config: NetworkConfig) -> NetworkConfig {
+fn with_long_timeouts(mut config: NetworkConfig) -> NetworkConfig {
     let usual = Limits::default();
     let Limits { silence, handshake, .. } = &mut config.limits;
     for (limit, usual) in [(silence, usual.silence), (handshake, usual.handshake)] {
@@ -119,22 +119,22 @@ fn patient(mut config: NetworkConfig) -> NetworkConfig {
     config
 }
 
-impl Acceptor {
+impl EchoServer {
     pub async fn start(config: NetworkConfig) -> Self {
-        Self::start_at(config, free()).await
+        Self::start_at(config, unique_address()).await
     }
     pub async fn start_at(config: NetworkConfig, address: SocketAddr) -> Self {
         let runtime = Runtime::real(1);
-        let network = Network::new(patient(config), runtime.clone()).unwrap();
+        let network = Network::new(with_long_timeouts(config), runtime.clone()).unwrap();
         let listener = RpcListener::bind(address).await.unwrap();
         let address = listener.address();
         let echo = Arc::new(Echo {
             runtime: runtime.clone(),
             peers: Mutex::default(),
             gate: Semaphore::new(0),
-            left: Notify::new(),
+            unsubscribed: Notify::new(),
         });
-        listener.serve(&network, Arc::new(Spawned(Arc::clone(&echo))), &runtime);
+        listener.serve(&network, Arc::new(SpawningService(Arc::clone(&echo))), &runtime);
         Self { address, echo, network, runtime }
     }
     pub fn peer(&self) -> Peer {
@@ -148,7 +148,7 @@ impl Acceptor {
 
 /// An agent that dials.
 pub fn dialer(config: NetworkConfig) -> Network {
-    Network::new(patient(config), Runtime::real(1)).unwrap()
+    Network::new(with_long_timeouts(config), Runtime::real(1)).unwrap()
 }
 
 /// A connection of an agent that dials, to an address.
@@ -157,7 +157,7 @@ pub fn dial(config: NetworkConfig, address: SocketAddr) -> Arc<dyn Connection> {
 }
 
 /// Limits that detect a dead peer quickly but tolerate a briefly overloaded machine.
-pub fn quick(config: NetworkConfig) -> NetworkConfig {
+pub fn with_short_timeouts(config: NetworkConfig) -> NetworkConfig {
     let limits = Limits {
         ping: Duration::from_millis(500),
         silence: Duration::from_secs(4),
@@ -169,15 +169,15 @@ pub fn quick(config: NetworkConfig) -> NetworkConfig {
 }
 
 /// A call that is echoed.
-pub async fn ask(connection: &dyn Connection) -> Result<Vec<u8>, RpcError> {
+pub async fn echo_call(connection: &dyn Connection) -> Result<Vec<u8>, RpcError> {
     connection.call(Method::NodeHeartbeat, b"hello".to_vec()).await
 }
 
 /// The log lines of this thread since capture started.
 #[derive(Clone, Default)]
-pub struct Logged(Arc<Mutex<Vec<u8>>>);
+pub struct LogCapture(Arc<Mutex<Vec<u8>>>);
 
-impl Logged {
+impl LogCapture {
     pub fn listen() -> (Self, tracing::subscriber::DefaultGuard) {
         let logged = Self::default();
         let writer = logged.clone();
@@ -192,7 +192,7 @@ impl Logged {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
     }
 }
-impl Write for Logged {
+impl Write for LogCapture {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.lock().unwrap().write(bytes)
     }

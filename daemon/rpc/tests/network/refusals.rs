@@ -7,25 +7,25 @@ use nomadd_rpc::{Class, Method, NetworkConfig, Role, RpcError, TunnelHello, Upgr
 use tokio::net::TcpStream;
 
 use crate::certificates::Ca;
-use crate::harness::{Acceptor, Logged, ask, dial, dialer};
+use crate::harness::{EchoServer, LogCapture, dial, dialer, echo_call};
 
 /// Asserts that the call is rejected, and that the dialer's error and the listener's log explain it.
-async fn check(listening: NetworkConfig, dialing: NetworkConfig, method: Method, result: &str, logged: &str) {
-    let listening = Acceptor::start(listening).await;
-    let connection = dial(dialing, listening.address);
+async fn check(listener: NetworkConfig, dialing: NetworkConfig, method: Method, expected_error: &str, logged: &str) {
+    let listener = EchoServer::start(listener).await;
+    let connection = dial(dialing, listener.address);
     // Ignore the warnings that agents log about their own certificates at startup.
-    let (log, _guard) = Logged::listen();
+    let (log, _guard) = LogCapture::listen();
     let error = connection.call(method, Vec::new()).await.unwrap_err();
     assert!(matches!(error, RpcError::Security { .. }), "{error:?}");
     let text = error.to_string();
-    assert!(text.contains(result), "told: {text}");
-    assert!(text.contains(&listening.address.to_string()), "without an address: {text}");
+    assert!(text.contains(expected_error), "the dialer's error: {text}");
+    assert!(text.contains(&listener.address.to_string()), "without an address: {text}");
     assert!(!error.is_transient());
     while !log.text().contains(logged) {
         assert!(log.text().is_empty(), "logged: {}", log.text());
         tokio::task::yield_now().await;
     }
-    assert!(listening.echo.peers.lock().unwrap().is_empty(), "the service saw a call");
+    assert!(listener.echo.peers.lock().unwrap().is_empty(), "the service saw a call");
     // A repeated warning is suppressed.
     drop(connection.call(method, Vec::new()).await.unwrap_err());
     assert_eq!(log.text().lines().count(), usize::from(!logged.is_empty()), "{}", log.text());
@@ -34,7 +34,7 @@ async fn check(listening: NetworkConfig, dialing: NetworkConfig, method: Method,
 fn tls(files: nomadd_rpc::TlsFiles) -> NetworkConfig {
     NetworkConfig::with_tls("global", files)
 }
-fn loose(files: nomadd_rpc::TlsFiles) -> NetworkConfig {
+fn without_name_check(files: nomadd_rpc::TlsFiles) -> NetworkConfig {
     NetworkConfig { verify_server_hostname: false, ..tls(files) }
 }
 
@@ -44,7 +44,7 @@ async fn a_client_may_not_call_what_servers_call() {
     for method in [Method::RaftAppend, Method::PlanSubmit, Method::EvaluationDequeue, Method::KeyringWrap] {
         let explanation = "certificate for server.global.nomad";
         check(tls(ca.server()), tls(ca.client()), method, explanation, explanation).await;
-        check(loose(ca.server()), loose(ca.client()), method, explanation, explanation).await;
+        check(without_name_check(ca.server()), without_name_check(ca.client()), method, explanation, explanation).await;
     }
 }
 
@@ -79,11 +79,11 @@ fn a_client_may_call_what_nodes_need_and_nothing_else() {
 #[tokio::test]
 async fn a_dialer_expects_a_server_of_the_region() {
     let ca = Ca::new();
-    let result = "certificate is for client.global.nomad, localhost, not for server.global.nomad";
+    let expected_error = "certificate is for client.global.nomad, localhost, not for server.global.nomad";
     let logged = "does not accept this agent's certificate";
-    check(tls(ca.client()), tls(ca.server()), Method::RaftVote, result, logged).await;
-    let result = "certificate is for server.west.nomad, not for server.global.nomad";
-    check(tls(ca.issue(&["server.west.nomad"])), tls(ca.server()), Method::RaftVote, result, logged).await;
+    check(tls(ca.client()), tls(ca.server()), Method::RaftVote, expected_error, logged).await;
+    let expected_error = "certificate is for server.west.nomad, not for server.global.nomad";
+    check(tls(ca.issue(&["server.west.nomad"])), tls(ca.server()), Method::RaftVote, expected_error, logged).await;
 }
 
 #[tokio::test]
@@ -109,9 +109,9 @@ async fn agents_of_another_region_are_refused() {
 #[tokio::test]
 async fn servers_of_another_region_may_say_hello_and_forward() {
     let ca = Ca::new();
-    let listening = Acceptor::start(tls(ca.server())).await;
+    let listener = EchoServer::start(tls(ca.server())).await;
     let network = dialer(NetworkConfig::with_tls("west", ca.issue(&["server.west.nomad"])));
-    let connection = network.to_region(&listening.address.to_string(), Class::Calls, &"global".into());
+    let connection = network.to_region(&listener.address.to_string(), Class::Calls, &"global".into());
     assert!(connection.call(Method::ServerHello, Vec::new()).await.is_ok());
     assert!(connection.tunnel(TunnelHello::Http).await.is_ok());
     assert!(connection.call(Method::NodeHeartbeat, Vec::new()).await.is_err());
@@ -123,64 +123,65 @@ async fn a_certificate_of_the_command_line_or_without_a_role_is_refused() {
     let explanation = "is for the command line";
     let cli = ca.issue(&["cli.global.nomad"]);
     check(tls(ca.server()), tls(cli.clone()), Method::NodeHeartbeat, explanation, explanation).await;
-    check(loose(ca.server()), loose(cli), Method::NodeHeartbeat, explanation, explanation).await;
+    check(without_name_check(ca.server()), without_name_check(cli), Method::NodeHeartbeat, explanation, explanation)
+        .await;
     let nobody = ca.issue(&["web.example"]);
     let explanation = "web.example, which is neither server.global.nomad nor client.global.nomad";
     check(tls(ca.server()), tls(nobody.clone()), Method::NodeHeartbeat, explanation, explanation).await;
     // Without `verify_server_hostname` any certificate of the CA will do, on both sides.
-    let listening = Acceptor::start(loose(nobody.clone())).await;
-    assert!(ask(&*dial(loose(nobody), listening.address)).await.is_ok());
-    assert!(listening.peer().identity.is_none());
+    let listener = EchoServer::start(without_name_check(nobody.clone())).await;
+    assert!(echo_call(&*dial(without_name_check(nobody), listener.address)).await.is_ok());
+    assert!(listener.peer().identity.is_none());
 }
 
 #[tokio::test]
 async fn certificates_of_another_ca_are_refused_on_both_sides() {
     let (ours, theirs) = (Ca::new(), Ca::new());
-    let result = "its certificate was issued by another CA: tls.ca_file must be the CA of all agents";
+    let expected_error = "its certificate was issued by another CA: tls.ca_file must be the CA of all agents";
     let logged = "the caller does not trust the CA";
-    check(tls(ours.server()), tls(theirs.client()), Method::NodeHeartbeat, result, logged).await;
+    check(tls(ours.server()), tls(theirs.client()), Method::NodeHeartbeat, expected_error, logged).await;
     // A caller that trusts our CA but has a certificate from another.
     let mixed = nomadd_rpc::TlsFiles { ca: ours.server().ca, ..theirs.client() };
-    let result = "this agent's certificate was issued by another CA";
+    let expected_error = "this agent's certificate was issued by another CA";
     let logged = "the caller's certificate was issued by another CA";
-    check(tls(ours.server()), tls(mixed), Method::NodeHeartbeat, result, logged).await;
+    check(tls(ours.server()), tls(mixed), Method::NodeHeartbeat, expected_error, logged).await;
 }
 
 #[tokio::test]
 async fn expired_certificates_are_refused_on_both_sides() {
     let ca = Ca::new();
     let old = ca.issue_until(&["server.global.nomad"], 2020);
-    let result = "its certificate expired at 2020-01-01T00:00:00Z: renew its tls.cert_file";
+    let expected_error = "its certificate expired at 2020-01-01T00:00:00Z: renew its tls.cert_file";
     let logged = "this agent's certificate has expired: renew tls.cert_file here";
-    check(tls(old), tls(ca.client()), Method::NodeHeartbeat, result, logged).await;
+    check(tls(old), tls(ca.client()), Method::NodeHeartbeat, expected_error, logged).await;
     let old = ca.issue_until(&["client.global.nomad"], 2020);
-    let result = "this agent's certificate has expired: renew tls.cert_file here";
+    let expected_error = "this agent's certificate has expired: renew tls.cert_file here";
     let logged = "the caller's certificate expired at 2020-01-01T00:00:00Z";
-    check(tls(ca.server()), tls(old), Method::NodeHeartbeat, result, logged).await;
+    check(tls(ca.server()), tls(old), Method::NodeHeartbeat, expected_error, logged).await;
 }
 
 #[tokio::test]
 async fn plain_and_tls_do_not_meet() {
     let ca = Ca::new();
-    let result = "accepts only TLS connections: set tls { rpc = true }";
+    let expected_error = "accepts only TLS connections: set tls { rpc = true }";
     let logged = "the caller does not use TLS: set tls { rpc = true }";
-    check(tls(ca.server()), NetworkConfig::plain("global"), Method::NodeHeartbeat, result, logged).await;
-    let result = "does not use TLS on this port: set tls { rpc = true } there";
+    check(tls(ca.server()), NetworkConfig::plain("global"), Method::NodeHeartbeat, expected_error, logged).await;
+    let expected_error = "does not use TLS on this port: set tls { rpc = true } there";
     let logged = "the caller uses TLS and this agent does not";
-    check(NetworkConfig::plain("global"), tls(ca.client()), Method::NodeHeartbeat, result, logged).await;
+    check(NetworkConfig::plain("global"), tls(ca.client()), Method::NodeHeartbeat, expected_error, logged).await;
 }
 
 #[tokio::test]
 async fn in_upgrade_mode_plain_and_tls_meet() {
     let ca = Ca::new();
     let mixed = |files| NetworkConfig { upgrade: Upgrade::Mixed, ..tls(files) };
-    let listening = Acceptor::start(mixed(ca.server())).await;
-    assert!(ask(&*dial(NetworkConfig::plain("global"), listening.address)).await.is_ok());
-    assert!(listening.peer().identity.is_none());
-    assert!(ask(&*dial(tls(ca.client()), listening.address)).await.is_ok());
-    assert!(listening.peer().identity.is_some());
-    let plain = Acceptor::start(NetworkConfig::plain("global")).await;
-    assert!(ask(&*dial(mixed(ca.client()), plain.address)).await.is_ok());
+    let listener = EchoServer::start(mixed(ca.server())).await;
+    assert!(echo_call(&*dial(NetworkConfig::plain("global"), listener.address)).await.is_ok());
+    assert!(listener.peer().identity.is_none());
+    assert!(echo_call(&*dial(tls(ca.client()), listener.address)).await.is_ok());
+    assert!(listener.peer().identity.is_some());
+    let plain = EchoServer::start(NetworkConfig::plain("global")).await;
+    assert!(echo_call(&*dial(mixed(ca.client()), plain.address)).await.is_ok());
 }
 
 /// A message of gRPC.
@@ -198,9 +199,9 @@ impl http_body::Body for Message {
 
 #[tokio::test]
 async fn another_format_an_unknown_method_and_a_tunnel_with_large_messages_are_refused() {
-    let (log, _guard) = Logged::listen();
-    let listening = Acceptor::start(NetworkConfig::plain("global")).await;
-    let stream = TokioIo::new(TcpStream::connect(listening.address).await.unwrap());
+    let (log, _guard) = LogCapture::listen();
+    let listener = EchoServer::start(NetworkConfig::plain("global")).await;
+    let stream = TokioIo::new(TcpStream::connect(listener.address).await.unwrap());
     let (mut send, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
     let connection = tokio::spawn(connection);
     for (path, format, method, size, explanation) in [

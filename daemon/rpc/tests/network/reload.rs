@@ -11,45 +11,45 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::certificates::{Ca, replace};
-use crate::harness::{Acceptor, Logged, ask, dial, dialer};
+use crate::harness::{EchoServer, LogCapture, dial, dialer, echo_call};
 
 /// The source port of a connection. A call that finds the connection closed may fail; the next one redials.
-async fn port(listening: &Acceptor, connection: &dyn Connection) -> u16 {
-    drop(ask(connection).await);
-    ask(connection).await.unwrap();
-    listening.peer().address.port()
+async fn port(listener: &EchoServer, connection: &dyn Connection) -> u16 {
+    drop(echo_call(connection).await);
+    echo_call(connection).await.unwrap();
+    listener.peer().address.port()
 }
 
 #[tokio::test]
 async fn new_connections_use_new_certificates_and_old_ones_stay_as_long_as_their_ca_counts() {
     let (old, new) = (Ca::new(), Ca::new());
     let (server, client) = (old.server(), old.client());
-    let listening = Acceptor::start(NetworkConfig::with_tls("global", server.clone())).await;
+    let listener = EchoServer::start(NetworkConfig::with_tls("global", server.clone())).await;
     let network = dialer(NetworkConfig::with_tls("global", client.clone()));
-    let before = network.to(&listening.address.to_string(), Class::Calls);
-    let first = port(&listening, &*before).await;
+    let before = network.to(&listener.address.to_string(), Class::Calls);
+    let first = port(&listener, &*before).await;
 
     // Both CAs are trusted, and the certificates come from the new one.
     let both = [&old, &new].map(|ca| std::fs::read_to_string(ca.path("ca.pem")).unwrap()).concat();
     replace(&server, &new.server());
     replace(&client, &new.client());
     std::fs::write(&server.ca, both).unwrap();
-    listening.network.reload(&server).unwrap();
-    assert_eq!(port(&listening, &*before).await, first, "an old connection broke");
-    let fresh = network.to(&listening.address.to_string(), Class::Bulk);
-    let error = ask(&*fresh).await.unwrap_err();
+    listener.network.reload(&server).unwrap();
+    assert_eq!(port(&listener, &*before).await, first, "an old connection broke");
+    let fresh = network.to(&listener.address.to_string(), Class::Bulk);
+    let error = echo_call(&*fresh).await.unwrap_err();
     assert!(error.to_string().contains("issued by another CA"), "{error}");
     network.reload(&client).unwrap();
-    assert!(ask(&*fresh).await.is_ok());
-    assert_eq!(port(&listening, &*before).await, first, "an old connection broke");
+    assert!(echo_call(&*fresh).await.is_ok());
+    assert_eq!(port(&listener, &*before).await, first, "an old connection broke");
 
     // Peers authenticated by the old CA must reconnect, on both the listening and the dialing side.
     std::fs::copy(new.path("ca.pem"), &server.ca).unwrap();
-    listening.network.reload(&server).unwrap();
-    let second = port(&listening, &*before).await;
+    listener.network.reload(&server).unwrap();
+    let second = port(&listener, &*before).await;
     assert_ne!(second, first, "a caller with a certificate of a CA that is gone stayed");
     network.reload(&client).unwrap();
-    assert_ne!(port(&listening, &*before).await, second, "a server with a certificate of a CA that is gone stayed");
+    assert_ne!(port(&listener, &*before).await, second, "a server with a certificate of a CA that is gone stayed");
 }
 
 fn agent(role: Role, files: TlsFiles) -> NetworkConfig {
@@ -59,17 +59,17 @@ fn agent(role: Role, files: TlsFiles) -> NetworkConfig {
 #[tokio::test]
 async fn a_certificate_that_others_would_refuse_is_not_taken() {
     let (ca, other) = (Ca::new(), Ca::new());
-    let listening = Acceptor::start(agent(Role::Server, ca.server())).await;
+    let listener = EchoServer::start(agent(Role::Server, ca.server())).await;
     let client = dialer(agent(Role::Client, ca.client()));
     let foreign = |files: TlsFiles| TlsFiles { ca: ca.path("ca.pem"), ..files };
     let none_of = "was issued by none of the CAs in tls.ca_file";
     for (network, files, explanation) in [
-        (&listening.network, foreign(other.server()), none_of),
+        (&listener.network, foreign(other.server()), none_of),
         (&client, foreign(other.client()), none_of),
-        (&listening.network, ca.issue_until(&["server.global.nomad"], 2020), "expired at 2020-01-01T00:00:00Z"),
+        (&listener.network, ca.issue_until(&["server.global.nomad"], 2020), "expired at 2020-01-01T00:00:00Z"),
         (&client, ca.issue_until(&["client.global.nomad"], 2020), "expired at 2020-01-01T00:00:00Z"),
-        (&listening.network, ca.client(), "is for client.global.nomad, localhost, not for server.global.nomad"),
-        (&listening.network, ca.issue(&["server.west.nomad"]), "nomadctl tls cert create -server -region global"),
+        (&listener.network, ca.client(), "is for client.global.nomad, localhost, not for server.global.nomad"),
+        (&listener.network, ca.issue(&["server.west.nomad"]), "nomadctl tls cert create -server -region global"),
         (&client, ca.issue(&["client.west.nomad"]), "is for client.west.nomad, not for client.global.nomad"),
         (&client, ca.issue(&["cli.global.nomad"]), "is for cli.global.nomad, not for client.global.nomad"),
         (&client, ca.issue(&["web.example"]), "is for web.example, not for client.global.nomad"),
@@ -78,7 +78,7 @@ async fn a_certificate_that_others_would_refuse_is_not_taken() {
         assert!(matches!(&error, TlsError::Refused { file, .. } if *file == files.cert), "{error:?}");
         assert!(error.to_string().contains(explanation), "{error}");
     }
-    assert!(ask(&*client.to(&listening.address.to_string(), Class::Calls)).await.is_ok());
+    assert!(echo_call(&*client.to(&listener.address.to_string(), Class::Calls)).await.is_ok());
 
     // A client may use a server certificate, and without `verify_server_hostname` one without an agent name.
     client.reload(&ca.server()).unwrap();
@@ -116,7 +116,7 @@ async fn every_step_of_a_ca_rotation_is_accepted() {
 #[tokio::test]
 async fn an_agent_starts_with_an_expired_certificate_and_says_so() {
     let ca = Ca::new();
-    let (log, _guard) = Logged::listen();
+    let (log, _guard) = LogCapture::listen();
     drop(dialer(agent(Role::Server, ca.server())));
     assert_eq!(log.text(), "");
     drop(dialer(agent(Role::Server, ca.issue_until(&["server.global.nomad"], 2020))));
@@ -127,37 +127,37 @@ async fn an_agent_starts_with_an_expired_certificate_and_says_so() {
 async fn files_that_are_wrong_are_named_and_change_nothing() {
     let ca = Ca::new();
     let good = ca.server();
-    let listening = Acceptor::start(NetworkConfig::with_tls("global", good.clone())).await;
+    let listener = EchoServer::start(NetworkConfig::with_tls("global", good.clone())).await;
     let missing = TlsFiles { ca: ca.path("nope.pem"), ..good.clone() };
-    let error = listening.network.reload(&missing).unwrap_err();
+    let error = listener.network.reload(&missing).unwrap_err();
     assert!(matches!(error, TlsError::File { setting: "tls.ca_file", .. }), "{error:?}");
     assert!(error.to_string().contains("nope.pem"), "{error}");
     for endless in
         [TlsFiles { ca: "/dev/zero".into(), ..good.clone() }, TlsFiles { key: "/dev/zero".into(), ..good.clone() }]
     {
-        let error = listening.network.reload(&endless).unwrap_err();
+        let error = listener.network.reload(&endless).unwrap_err();
         assert!(format!("{error:?}").contains("larger than the limit of 4 MiB"), "{error:?}");
     }
     let empty = TlsFiles { cert: good.key.clone(), ..good.clone() };
-    let error = listening.network.reload(&empty).unwrap_err();
+    let error = listener.network.reload(&empty).unwrap_err();
     assert!(error.to_string().contains("holds no certificate"), "{error}");
     let other = TlsFiles { key: ca.client().key, ..good.clone() };
-    let error = listening.network.reload(&other).unwrap_err();
+    let error = listener.network.reload(&other).unwrap_err();
     assert!(matches!(error, TlsError::Unusable { .. }), "{error:?}");
     let none = TlsFiles { key: good.cert.clone(), ..good.clone() };
-    let error = listening.network.reload(&none).unwrap_err();
+    let error = listener.network.reload(&none).unwrap_err();
     assert!(error.to_string().contains("holds no private key"), "{error}");
-    let connection = dial(NetworkConfig::with_tls("global", ca.client()), listening.address);
+    let connection = dial(NetworkConfig::with_tls("global", ca.client()), listener.address);
     assert!(connection.call(Method::NodeHeartbeat, Vec::new()).await.is_ok());
 }
 
 /// Whether HTTPS serves a caller with these certificates, or with none.
 async fn https_answers(https: &Https, ca: &TlsFiles, with: Option<&TlsFiles>) -> bool {
-    https_speaks(https, ca, with, rustls::ALL_VERSIONS).await.is_some()
+    https_negotiates(https, ca, with, rustls::ALL_VERSIONS).await.is_some()
 }
 
 /// The version and the suite that a caller of these versions and HTTPS agree on.
-async fn https_speaks(
+async fn https_negotiates(
     https: &Https,
     ca: &TlsFiles,
     with: Option<&TlsFiles>,
@@ -213,7 +213,7 @@ async fn only_the_versions_and_suites_of_the_configuration_are_spoken() {
     };
     let agreed = async |files: TlsFiles, versions: &[&'static rustls::SupportedProtocolVersion]| {
         let https = Https::new(&files, HttpsClients::Anyone).unwrap();
-        https_speaks(&https, &files, None, versions).await
+        https_negotiates(&https, &files, None, versions).await
     };
     let everything = with(MinTlsVersion::Tls12, &[]);
     assert_eq!(agreed(everything.clone(), &[&TLS12]).await.unwrap().0, TLSv1_2);
@@ -229,13 +229,13 @@ async fn only_the_versions_and_suites_of_the_configuration_are_spoken() {
     assert_eq!(agreed(other.clone(), &[&TLS12]).await, None);
     assert_eq!(agreed(other.clone(), &[&TLS13]).await.unwrap().1, "TLS13_CHACHA20_POLY1305_SHA256");
     // RPC too: agents without a common suite cannot connect.
-    let listening = Acceptor::start(NetworkConfig::with_tls("global", other)).await;
+    let listener = EchoServer::start(NetworkConfig::with_tls("global", other)).await;
     let caller = |suite: &str| {
         let rules = TlsRules { suites: vec![suite.to_owned()], ..TlsRules::default() };
-        dial(NetworkConfig::with_tls("global", TlsFiles { rules, ..ca.client() }), listening.address)
+        dial(NetworkConfig::with_tls("global", TlsFiles { rules, ..ca.client() }), listener.address)
     };
-    assert!(ask(&*caller("TLS_CHACHA20_POLY1305_SHA256")).await.is_ok());
-    let error = ask(&*caller("TLS_AES_128_GCM_SHA256")).await.unwrap_err().to_string();
+    assert!(echo_call(&*caller("TLS_CHACHA20_POLY1305_SHA256")).await.is_ok());
+    let error = echo_call(&*caller("TLS_AES_128_GCM_SHA256")).await.unwrap_err().to_string();
     assert!(error.contains("tls_cipher_suites"), "{error}");
     // A key that fits none of the suites is rejected at startup.
     let useless = with(MinTlsVersion::Tls12, &["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]);

@@ -67,9 +67,9 @@ impl RotatedFile {
 
     fn rotate(&mut self, now: Time) {
         let (stem, extension) = self.name_parts();
-        let closed = self.path.with_file_name(format!("{stem}-{}{extension}", now.unix_nanos()));
+        let rotated = self.path.with_file_name(format!("{stem}-{}{extension}", now.unix_nanos()));
         // If the file was removed or moved, open a new one: writes to a deleted file would use disk space invisibly.
-        if fs::rename(&self.path, closed).is_err_and(|error| error.kind() != std::io::ErrorKind::NotFound) {
+        if fs::rename(&self.path, rotated).is_err_and(|error| error.kind() != std::io::ErrorKind::NotFound) {
             return;
         }
         if let Ok(file) = OpenOptions::new().create(true).append(true).open(&self.path) {
@@ -82,7 +82,7 @@ impl RotatedFile {
         let (stem, extension) = self.name_parts();
         let prefix = format!("{stem}-");
         let Some(entries) = self.path.parent().and_then(|directory| fs::read_dir(directory).ok()) else { return };
-        let mut closed: Vec<PathBuf> = entries
+        let mut rotated: Vec<PathBuf> = entries
             .flatten()
             .map(|entry| entry.path())
             .filter(|path| {
@@ -91,9 +91,9 @@ impl RotatedFile {
                 middle.is_some_and(|time| !time.is_empty() && time.bytes().all(|c| c.is_ascii_digit()))
             })
             .collect();
-        closed.sort();
-        let surplus = if self.max_files == 0 { 0 } else { closed.len().saturating_sub(self.max_files) };
-        for path in closed.into_iter().take(surplus) {
+        rotated.sort();
+        let surplus = if self.max_files == 0 { 0 } else { rotated.len().saturating_sub(self.max_files) };
+        for path in rotated.into_iter().take(surplus) {
             // The next rotation retries.
             let _still_there = fs::remove_file(path);
         }

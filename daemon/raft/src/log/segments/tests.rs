@@ -46,13 +46,13 @@ fn last_index(found: &Found) -> Option<u64> {
 fn a_write_torn_at_any_byte_is_cut_off_and_the_log_goes_on() {
     let scratch = Scratch::new("torn");
     let (path, ends) = three_batches(&scratch);
-    let whole = written(&path, &ends);
+    let intact = written(&path, &ends);
     for cut in ends[2]..ends[3] {
         for zeros in [false, true] {
-            let mut torn = whole[..cut as usize].to_vec();
+            let mut torn = intact[..cut as usize].to_vec();
             if zeros {
                 // The rest of the preallocated space is still zero.
-                torn.resize(whole.len() + 99, 0);
+                torn.resize(intact.len() + 99, 0);
             }
             std::fs::write(&path, &torn).unwrap();
             let (mut log, found) = open(&scratch).unwrap();
@@ -70,11 +70,11 @@ fn a_write_torn_at_any_byte_is_cut_off_and_the_log_goes_on() {
 fn bit_flip_before_the_last_batch_stops_the_server() {
     let scratch = Scratch::new("flipped");
     let (path, ends) = three_batches(&scratch);
-    let whole = written(&path, &ends);
+    let intact = written(&path, &ends);
     for bit in 0..ends[3] * 8 {
-        let mut bent = whole.clone();
-        bent[(bit / 8) as usize] ^= 1 << (bit % 8);
-        std::fs::write(&path, &bent).unwrap();
+        let mut corrupted = intact.clone();
+        corrupted[(bit / 8) as usize] ^= 1 << (bit % 8);
+        std::fs::write(&path, &corrupted).unwrap();
         match open(&scratch) {
             Err(LogError::Damaged { path: named, .. }) => {
                 assert!(bit / 8 < ends[2], "bit {bit}");
@@ -107,18 +107,18 @@ fn segments_follow_each_other_and_a_missing_or_shortened_one_is_named() {
     drop(log);
 
     let second = scratch.0.join("0000000002.log");
-    let mut kept = std::fs::read(&second).unwrap();
-    kept.truncate(kept.iter().rposition(|byte| *byte != 0).unwrap() + 1);
+    let mut original = std::fs::read(&second).unwrap();
+    original.truncate(original.iter().rposition(|byte| *byte != 0).unwrap() + 1);
     std::fs::remove_file(&second).unwrap();
     assert!(matches!(open(&scratch), Err(LogError::Missing { number: 2, .. })));
-    std::fs::write(&second, &kept[..kept.len() / 2]).unwrap();
+    std::fs::write(&second, &original[..original.len() / 2]).unwrap();
     assert!(matches!(open(&scratch), Err(LogError::Damaged { .. })));
     // Truncated exactly between two batches: the next segment's header reveals the gap.
-    let salt = Header::decode(&kept).unwrap().salt;
-    let first = frame::batch(&kept, HEADER, salt).unwrap().end;
-    std::fs::write(&second, &kept[..first]).unwrap();
+    let salt = Header::decode(&original).unwrap().salt;
+    let first = frame::batch(&original, HEADER, salt).unwrap().end;
+    std::fs::write(&second, &original[..first]).unwrap();
     assert!(matches!(open(&scratch), Err(LogError::Damaged { .. })));
-    std::fs::write(&second, &kept).unwrap();
+    std::fs::write(&second, &original).unwrap();
 
     let (mut log, _) = open(&scratch).unwrap();
     let first = log.drop_through(30).unwrap();
@@ -155,7 +155,7 @@ fn truncated_entries_are_gone_and_others_take_their_place() {
     let scratch = Scratch::new("truncated");
     let (mut log, _) = open(&scratch).unwrap();
     log.write(&(0..10).map(|index| entry(index, 20)).collect::<Vec<_>>()).unwrap();
-    log.write(&[Change::Truncate { stay: 4, last: Some(log_id(1, 3)) }, entry(4, 30), entry(5, 30)]).unwrap();
+    log.write(&[Change::Truncate { retained_count: 4, last: Some(log_id(1, 3)) }, entry(4, 30), entry(5, 30)]).unwrap();
     drop(log);
     let (_, found) = open(&scratch).unwrap();
     assert_eq!((last_index(&found), found.positions.len()), (Some(5), 6));
@@ -170,7 +170,7 @@ fn a_truncation_is_understood_when_what_it_cut_off_was_dropped_with_its_segments
     }
     let newest = log.newest();
     // The truncation reaches into older segments, and new entries follow in the newest.
-    log.write(&[Change::Truncate { stay: 9, last: Some(log_id(1, 8)) }]).unwrap();
+    log.write(&[Change::Truncate { retained_count: 9, last: Some(log_id(1, 8)) }]).unwrap();
     for index in 9..40 {
         log.write(&[entry(index, 500)]).unwrap();
     }
