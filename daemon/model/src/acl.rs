@@ -160,11 +160,11 @@ impl AclToken {
 impl JobAcl {
     /// Whether the policy is attached to this workload.
     pub fn matches(&self, workload: &Workload) -> bool {
-        let fits = |wanted: &Text, actual: &Text| wanted.is_empty() || wanted == actual;
+        let field_matches = |pattern: &Text, actual: &Text| pattern.is_empty() || pattern == actual;
         self.namespace == workload.namespace
-            && fits(&self.job_id, &workload.job_id)
-            && fits(&self.group, &workload.group)
-            && fits(&self.task, &workload.task)
+            && field_matches(&self.job_id, &workload.job_id)
+            && field_matches(&self.group, &workload.group)
+            && field_matches(&self.task, &workload.task)
     }
 }
 

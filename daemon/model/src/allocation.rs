@@ -82,7 +82,7 @@ api_struct! {
     /// The actions that servers request for an allocation.
     pub struct DesiredTransition {
         pub force_reschedule: Option<bool> = "ForceReschedule",
-        /// Not in Nomad: the client also stops poststop tasks, after their `kill_timeout`. Since command set 2.
+        /// Not in Nomad: the client also stops poststop tasks, after their `kill_timeout`. Since release 0.2.
         pub force_stop: Option<bool> = "ForceStop" [omit],
         pub migrate: Option<bool> = "Migrate",
         pub migrate_disable_placement: Option<bool> = "MigrateDisablePlacement",
@@ -107,8 +107,8 @@ impl Allocation {
 
     /// Whether any of its tasks has run, including those that are waiting to restart.
     pub fn has_run(&self) -> bool {
-        let tells_of_it = |event: &TaskEvent| matches!(event.kind, TaskEventKind::Started | TaskEventKind::Terminated);
+        let shows_it_ran = |event: &TaskEvent| matches!(event.kind, TaskEventKind::Started | TaskEventKind::Terminated);
         // Only the last events of a task are kept.
-        self.task_states.values().any(|task| task.started_at.0 != 0 || task.events.iter().any(tells_of_it))
+        self.task_states.values().any(|task| task.started_at.0 != 0 || task.events.iter().any(shows_it_ran))
     }
 }

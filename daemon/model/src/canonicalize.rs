@@ -42,14 +42,14 @@ pub enum CanonicalizeError {
 }
 
 /// Converts a submitted job to its canonical form.
-pub fn canonicalize(mut written: spec::Job, settings: &Settings) -> Result<Job, CanonicalizeError> {
-    if written.priority.unwrap_or_default() == 0 {
-        written.priority = Some(settings.priority);
+pub fn canonicalize(mut submitted: spec::Job, settings: &Settings) -> Result<Job, CanonicalizeError> {
+    if submitted.priority.unwrap_or_default() == 0 {
+        submitted.priority = Some(settings.priority);
     }
-    if written.namespace.as_deref().unwrap_or_default().is_empty() {
-        written.namespace = Some(settings.namespace.to_string());
+    if submitted.namespace.as_deref().unwrap_or_default().is_empty() {
+        submitted.namespace = Some(settings.namespace.to_string());
     }
-    written.fill_defaults();
+    submitted.fill_defaults();
     let spec::Job {
         region,
         namespace,
@@ -91,10 +91,10 @@ pub fn canonicalize(mut written: spec::Job, settings: &Settings) -> Result<Job, 
         modify_index,
         job_modify_index,
         version_tag,
-    } = written;
+    } = submitted;
     let kind = kind.unwrap_or_default();
     let kind: JobType = kind.parse().map_err(|_| CanonicalizeError::JobType(kind))?;
-    let place = JobContext {
+    let context = JobContext {
         namespace: namespace.unwrap_or_default().into(),
         job_id: id.clone().unwrap_or_default().into(),
         job: name.unwrap_or_default().into(),
@@ -118,13 +118,13 @@ pub fn canonicalize(mut written: spec::Job, settings: &Settings) -> Result<Job, 
         depends_on,
         dispatch_idempotency_token: dispatch_idempotency_token.unwrap_or_default(),
         dispatched,
-        id: place.job_id.clone(),
+        id: context.job_id.clone(),
         job_modify_index: job_modify_index.unwrap_or_default(),
         meta: meta.unwrap_or_default(),
         modify_index: modify_index.unwrap_or_default(),
         multiregion,
-        name: place.job.clone(),
-        namespace: place.namespace.clone(),
+        name: context.job.clone(),
+        namespace: context.namespace.clone(),
         node_pool: node_pool.filter(|pool| !pool.is_empty()).map_or_else(|| settings.node_pool.clone(), Text::from),
         nomad_token_id: nomad_token_id.unwrap_or_default(),
         parameterized_job,
@@ -139,13 +139,17 @@ pub fn canonicalize(mut written: spec::Job, settings: &Settings) -> Result<Job, 
         status_description: status_description.unwrap_or_default(),
         stop: stop.unwrap_or_default(),
         submit_time: submit_time.unwrap_or_default(),
-        task_groups: task_groups.unwrap_or_default().into_iter().map(|written| group::group(written, &place)).collect(),
+        task_groups: task_groups
+            .unwrap_or_default()
+            .into_iter()
+            .map(|submitted| group::group(submitted, &context))
+            .collect(),
         kind,
         ui: ui.map(|spec::JobUIConfig { description, links }| spec::JobUIConfig {
             description,
             links: links.filter(|links| !links.is_empty()),
         }),
-        update: Some(of_job(update)),
+        update: Some(job_level_update(update)),
         vault_namespace: vault_namespace.unwrap_or_default(),
         version: version.unwrap_or_default(),
         version_tag,
@@ -161,7 +165,7 @@ struct JobContext {
 }
 
 /// Servers keep only `stagger` and `max_parallel` of a job-level update block. The rest was merged into the groups.
-fn of_job(update: Option<spec::UpdateStrategy>) -> UpdateStrategy {
+fn job_level_update(update: Option<spec::UpdateStrategy>) -> UpdateStrategy {
     let spec::UpdateStrategy { stagger, max_parallel, .. } = update.unwrap_or_default();
     match max_parallel {
         Some(max_parallel @ 1..) => {
@@ -172,8 +176,8 @@ fn of_job(update: Option<spec::UpdateStrategy>) -> UpdateStrategy {
 }
 
 impl From<spec::PeriodicConfig> for PeriodicConfig {
-    fn from(written: spec::PeriodicConfig) -> Self {
-        let spec::PeriodicConfig { enabled, spec, specs, spec_type, prohibit_overlap, time_zone } = written;
+    fn from(submitted: spec::PeriodicConfig) -> Self {
+        let spec::PeriodicConfig { enabled, spec, specs, spec_type, prohibit_overlap, time_zone } = submitted;
         Self {
             enabled: enabled.unwrap_or(true),
             prohibit_overlap: prohibit_overlap.unwrap_or_default(),
@@ -186,7 +190,7 @@ impl From<spec::PeriodicConfig> for PeriodicConfig {
 }
 
 impl From<spec::UpdateStrategy> for UpdateStrategy {
-    fn from(written: spec::UpdateStrategy) -> Self {
+    fn from(submitted: spec::UpdateStrategy) -> Self {
         let spec::UpdateStrategy {
             stagger,
             max_parallel,
@@ -197,7 +201,7 @@ impl From<spec::UpdateStrategy> for UpdateStrategy {
             canary,
             auto_revert,
             auto_promote,
-        } = written;
+        } = submitted;
         Self {
             auto_promote: auto_promote.unwrap_or_default(),
             auto_revert: auto_revert.unwrap_or_default(),
@@ -290,18 +294,18 @@ impl From<&Job> for spec::Job {
             all_at_once: Some(*all_at_once),
             datacenters: Some(datacenters.iter().map(Text::to_string).collect()),
             node_pool: Some(node_pool.to_string()),
-            constraints: some_list(constraints),
-            affinities: some_each(affinities),
+            constraints: non_empty_list(constraints),
+            affinities: convert_non_empty(affinities),
             depends_on: depends_on.clone(),
-            task_groups: some_each(task_groups),
+            task_groups: convert_non_empty(task_groups),
             update: update.as_ref().map(spec::UpdateStrategy::from),
             multiregion: multiregion.clone(),
-            spreads: some_each(spreads),
+            spreads: convert_non_empty(spreads),
             periodic: periodic.as_ref().map(spec::PeriodicConfig::from),
             parameterized_job: parameterized_job.clone(),
             reschedule: None,
             migrate: None,
-            meta: some_map(meta),
+            meta: non_empty_map(meta),
             ui: ui.clone(),
             stop: Some(*stop),
             parent_id: Some(parent_id.to_string()),
@@ -339,22 +343,22 @@ impl From<&PeriodicConfig> for spec::PeriodicConfig {
 }
 
 /// Maps an empty list to `None`.
-fn some_list<T: Clone>(list: &[T]) -> Option<Vec<T>> {
+fn non_empty_list<T: Clone>(list: &[T]) -> Option<Vec<T>> {
     (!list.is_empty()).then(|| list.to_vec())
 }
 
-fn some_each<'a, T, U: From<&'a T>>(list: &'a [T]) -> Option<Vec<U>> {
+fn convert_non_empty<'a, T, U: From<&'a T>>(list: &'a [T]) -> Option<Vec<U>> {
     (!list.is_empty()).then(|| list.iter().map(U::from).collect())
 }
 
-fn some_map<K: Clone + Ord, V: Clone>(
+fn non_empty_map<K: Clone + Ord, V: Clone>(
     map: &std::collections::BTreeMap<K, V>,
 ) -> Option<std::collections::BTreeMap<K, V>> {
     (!map.is_empty()).then(|| map.clone())
 }
 
 /// Maps zero to `None`.
-fn some_number(number: i64) -> Option<i64> {
+fn non_zero(number: i64) -> Option<i64> {
     (number != 0).then_some(number)
 }
 

@@ -16,7 +16,7 @@ use crate::spec::{JobUIConfig, ParameterizedJobConfig, SpreadTarget};
 
 pub use annotate::annotate;
 
-use object::{Kind, edited, fields, flatten, plain, set, string_set};
+use object::{Kind, edited, fields, flatten, scalar_block, set, string_set};
 
 /// Job fields that servers set, and those that are compared separately.
 const SKIPPED_JOB_FIELDS: &[&str] = &[
@@ -64,12 +64,27 @@ fn objects(old: Option<&Job>, new: Option<&Job>, detail: Detail) -> Vec<ObjectDi
     let mut objects = Vec::new();
     let datacenters = |job: Option<&Job>| job.map(|job| job.datacenters.clone()).unwrap_or_default();
     objects.extend(string_set("Datacenters", &datacenters(old), &datacenters(new), detail));
-    objects.extend(set("Constraint", of(old, |job| &job.constraints), of(new, |job| &job.constraints), detail));
-    objects.extend(set("Affinity", of(old, |job| &job.affinities), of(new, |job| &job.affinities), detail));
-    objects.extend(set("DependsOn", of(old, |job| &job.depends_on), of(new, |job| &job.depends_on), detail));
-    objects.extend(spreads(of(old, |job| &job.spreads), of(new, |job| &job.spreads), detail));
+    objects.extend(set(
+        "Constraint",
+        list_field(old, |job| &job.constraints),
+        list_field(new, |job| &job.constraints),
+        detail,
+    ));
+    objects.extend(set(
+        "Affinity",
+        list_field(old, |job| &job.affinities),
+        list_field(new, |job| &job.affinities),
+        detail,
+    ));
+    objects.extend(set(
+        "DependsOn",
+        list_field(old, |job| &job.depends_on),
+        list_field(new, |job| &job.depends_on),
+        detail,
+    ));
+    objects.extend(spreads(list_field(old, |job| &job.spreads), list_field(new, |job| &job.spreads), detail));
     let periodic = |job: Option<&Job>| job.and_then(|job| job.periodic.clone());
-    objects.extend(plain("Periodic", periodic(old).as_ref(), periodic(new).as_ref(), &[], detail));
+    objects.extend(scalar_block("Periodic", periodic(old).as_ref(), periodic(new).as_ref(), &[], detail));
     let parameterized = |job: Option<&Job>| job.and_then(|job| job.parameterized_job.clone());
     objects.extend(parameterized_diff(parameterized(old).as_ref(), parameterized(new).as_ref(), detail));
     let ui = |job: Option<&Job>| job.and_then(|job| job.ui.clone());
@@ -81,8 +96,8 @@ fn objects(old: Option<&Job>, new: Option<&Job>, detail: Detail) -> Vec<ObjectDi
 }
 
 /// A list field of an optional block, or an empty slice.
-fn of<T, U>(whole: Option<&T>, part: impl FnOnce(&T) -> &Vec<U>) -> &[U] {
-    whole.map(|whole| part(whole).as_slice()).unwrap_or_default()
+fn list_field<T, U>(block: Option<&T>, field: impl FnOnce(&T) -> &Vec<U>) -> &[U] {
+    block.map(|block| field(block).as_slice()).unwrap_or_default()
 }
 
 fn parameterized_diff(

@@ -33,7 +33,7 @@ impl TaskGroup {
             None => (self.max_client_disconnect, self.stop_after_client_disconnect, !self.prevent_reschedule_on_lost),
         };
         // Nomad writes 0 for none.
-        let positive = |span: Option<Duration>| span.filter(|span| span.0 > 0);
+        let positive = |duration: Option<Duration>| duration.filter(|duration| duration.0 > 0);
         DisconnectRules { lost_after: positive(lost_after), stop_after: positive(stop_after), replace }
     }
 }
@@ -51,7 +51,7 @@ mod tests {
         };
         // Each case: the block, the three deprecated fields (the last is the inverse of `replace`), and the expected
         // rules.
-        for (disconnect, older, rules) in [
+        for (disconnect, deprecated, rules) in [
             (None, (None, None, false), (None, None, true)),
             (None, (hour, zero, false), (hour, None, true)),
             (None, (None, hour, true), (None, hour, false)),
@@ -61,14 +61,14 @@ mod tests {
         ] {
             let group = TaskGroup {
                 disconnect,
-                max_client_disconnect: older.0,
-                stop_after_client_disconnect: older.1,
-                prevent_reschedule_on_lost: older.2,
+                max_client_disconnect: deprecated.0,
+                stop_after_client_disconnect: deprecated.1,
+                prevent_reschedule_on_lost: deprecated.2,
                 ..TaskGroup::default()
             };
             let (lost_after, stop_after, replace) = rules;
             let expected = DisconnectRules { lost_after, stop_after, replace };
-            assert_eq!(group.disconnect_rules(), expected, "{:?} with {older:?}", group.disconnect);
+            assert_eq!(group.disconnect_rules(), expected, "{:?} with {deprecated:?}", group.disconnect);
         }
     }
 }

@@ -43,16 +43,16 @@ pub fn complete<T: Field + Default + Serialize>(object: &mut Object, key: &str) 
 pub struct Key<'de>(Cow<'de, str>);
 
 impl Key<'_> {
-    /// The position of the name in `known`, ignoring case, or `known.len()` if it is unknown. `next` is the expected
+    /// The position of the name in `field_names`, ignoring case, or their count if it is unknown. `next` is the expected
     /// position, because fields usually arrive in declaration order.
-    pub fn position_in(&self, known: &[&str], next: &mut usize) -> usize {
-        let (before, after) = known.split_at_checked(*next).unwrap_or((known, &[]));
-        let place = |names: &[&str]| names.iter().position(|name| *name == self.0);
-        let found = place(after).map(|at| before.len() + at).or_else(|| place(before));
-        let found = found.or_else(|| known.iter().position(|name| name.eq_ignore_ascii_case(&self.0)));
-        found.map_or(known.len(), |at| {
-            *next = at + 1;
-            at
+    pub fn position_in(&self, field_names: &[&str], next: &mut usize) -> usize {
+        let (before, after) = field_names.split_at_checked(*next).unwrap_or((field_names, &[]));
+        let find_in = |names: &[&str]| names.iter().position(|name| *name == self.0);
+        let found = find_in(after).map(|position| before.len() + position).or_else(|| find_in(before));
+        let found = found.or_else(|| field_names.iter().position(|name| name.eq_ignore_ascii_case(&self.0)));
+        found.map_or(field_names.len(), |position| {
+            *next = position + 1;
+            position
         })
     }
 }
@@ -90,7 +90,7 @@ pub fn read<'de, A: MapAccess<'de>, T: Deserialize<'de> + Default>(map: &mut A, 
 /// Parses a value from a borrowed string. serde's `Cow` would copy it first, and an allocation has a dozen such fields.
 pub fn parse_str<'de, D: Deserializer<'de>, T, E: std::fmt::Display>(
     deserializer: D,
-    make: fn(&str) -> Result<T, E>,
+    parse: fn(&str) -> Result<T, E>,
 ) -> Result<T, D::Error> {
     struct Visitor<T, E>(fn(&str) -> Result<T, E>);
     impl<T, E: std::fmt::Display> serde::de::Visitor<'_> for Visitor<T, E> {
@@ -102,7 +102,7 @@ pub fn parse_str<'de, D: Deserializer<'de>, T, E: std::fmt::Display>(
             (self.0)(text).map_err(F::custom)
         }
     }
-    deserializer.deserialize_str(Visitor(make))
+    deserializer.deserialize_str(Visitor(parse))
 }
 
 /// A zero-sized field that API clients expect. It always serializes as `""`.

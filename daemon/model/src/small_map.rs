@@ -34,15 +34,15 @@ impl<K: Ord, V> SmallMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.0.binary_search_by(|(known, _)| known.borrow().cmp(key))
+        self.0.binary_search_by(|(existing, _)| existing.borrow().cmp(key))
     }
     /// Builds a map from unsorted entries; the last value of a duplicate key wins. It sorts once, because inserting
     /// millions of entries in reverse order would take quadratic time.
     fn from_unsorted(mut entries: Vec<(K, V)>) -> Self {
-        if !entries.is_sorted_by(|(one, _), (next, _)| one < next) {
+        if !entries.is_sorted_by(|(left, _), (next, _)| left < next) {
             // After reversing, the last value of each key comes first and survives deduplication.
             entries.reverse();
-            entries.sort_by(|(one, _), (other, _)| one.cmp(other));
+            entries.sort_by(|(left, _), (right, _)| left.cmp(right));
             entries.dedup_by(|later, kept| later.0 == kept.0);
         }
         entries.shrink_to_fit();
@@ -61,14 +61,14 @@ impl<K: Ord, V> SmallMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.find(key).ok().and_then(|at| self.0.get(at)).map(|(_, value)| value)
+        self.find(key).ok().and_then(|position| self.0.get(position)).map(|(_, value)| value)
     }
     /// The stored key and its value.
     pub fn get_key_value<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
     where
         K: Borrow<Q>,
     {
-        self.find(key).ok().and_then(|at| self.0.get(at)).map(|(key, value)| (key, value))
+        self.find(key).ok().and_then(|position| self.0.get(position)).map(|(key, value)| (key, value))
     }
     /// A mutable reference to the value of a key.
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
@@ -76,7 +76,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         K: Borrow<Q>,
     {
         match self.find(key) {
-            Ok(at) => self.0.get_mut(at).map(|(_, value)| value),
+            Ok(position) => self.0.get_mut(position).map(|(_, value)| value),
             Err(_) => None,
         }
     }
@@ -90,32 +90,32 @@ impl<K: Ord, V> SmallMap<K, V> {
     /// Sets a value and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.find(&key) {
-            Ok(at) => Some(std::mem::replace(&mut self.0[at].1, value)),
-            Err(at) => {
+            Ok(position) => Some(std::mem::replace(&mut self.0[position].1, value)),
+            Err(position) => {
                 self.0.reserve_exact(1);
-                self.0.insert(at, (key, value));
+                self.0.insert(position, (key, value));
                 None
             }
         }
     }
     /// The value of a key, which is inserted if absent.
-    pub fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
-        let at = match self.find(&key) {
-            Ok(at) => at,
-            Err(at) => {
+    pub fn get_or_insert_with(&mut self, key: K, default: impl FnOnce() -> V) -> &mut V {
+        let position = match self.find(&key) {
+            Ok(position) => position,
+            Err(position) => {
                 self.0.reserve_exact(1);
-                self.0.insert(at, (key, make()));
-                at
+                self.0.insert(position, (key, default()));
+                position
             }
         };
-        &mut self.0[at].1
+        &mut self.0[position].1
     }
     /// Removes an entry.
     pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
     {
-        self.find(key).ok().map(|at| self.0.remove(at).1)
+        self.find(key).ok().map(|position| self.0.remove(position).1)
     }
     /// All entries in the order of their keys.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + ExactSizeIterator + Clone {
@@ -138,9 +138,9 @@ impl<K: Ord, V> SmallMap<K, V> {
         self.0.iter_mut().map(|(_, value)| value)
     }
     /// Replaces every key with an equal one, such as an interned string. The order must not change.
-    pub fn replace_keys(&mut self, mut share: impl FnMut(&K) -> K) {
+    pub fn replace_keys(&mut self, mut replace: impl FnMut(&K) -> K) {
         for (key, _) in &mut self.0 {
-            *key = share(key);
+            *key = replace(key);
         }
     }
 }
@@ -189,8 +189,8 @@ impl<K: Ord + Borrow<Q>, Q: Ord + ?Sized, V> std::ops::Index<&Q> for SmallMap<K,
     type Output = V;
     /// Panics where the key is absent, as a `BTreeMap` does; for tests.
     fn index(&self, key: &Q) -> &V {
-        let at = self.find(key).unwrap_or(usize::MAX);
-        &self.0[at].1
+        let position = self.find(key).unwrap_or(usize::MAX);
+        &self.0[position].1
     }
 }
 

@@ -134,12 +134,12 @@ impl Task {
             let value = self.config.get(key).unwrap_or(&Value::Null);
             value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
         };
-        let is_right = |name: &str| {
+        let is_network_capability = |name: &str| {
             let name = name.to_ascii_lowercase();
             matches!(name.strip_prefix("cap_").unwrap_or(&name), "net_admin" | "all")
         };
         let is_true = |value: &Value| matches!(value, Value::Bool(true)) || value == "true";
-        items("cap_add").iter().filter_map(Value::as_str).any(is_right)
+        items("cap_add").iter().filter_map(Value::as_str).any(is_network_capability)
             || items("sysctl").iter().filter_map(Value::as_object).flatten().any(|(name, _)| name.starts_with("net."))
             || items("privileged").iter().any(is_true)
     }

@@ -145,20 +145,20 @@ impl TaskEvent {
     /// The message shown to users.
     pub fn display_message(&self) -> String {
         use TaskEventKind as Kind;
-        let or = |key: &str, fallback: &str| match self.detail(key) {
+        let detail_or = |key: &str, fallback: &str| match self.detail(key) {
             "" => fallback.to_owned(),
             text => text.to_owned(),
         };
-        let span = |key: &str| Duration(self.number(key)).to_string();
+        let duration = |key: &str| Duration(self.number(key)).to_string();
         match self.kind {
             Kind::Received => "Task received by client".into(),
             Kind::Started => "Task started by client".into(),
-            Kind::SetupFailure => or(detail::SETUP_ERROR, "Task setup failed"),
-            Kind::FailedValidation => or(detail::VALIDATION_ERROR, "Validation of task failed"),
-            Kind::DriverFailure => or(detail::DRIVER_ERROR, "Failed to start task"),
+            Kind::SetupFailure => detail_or(detail::SETUP_ERROR, "Task setup failed"),
+            Kind::FailedValidation => detail_or(detail::VALIDATION_ERROR, "Validation of task failed"),
+            Kind::DriverFailure => detail_or(detail::DRIVER_ERROR, "Failed to start task"),
             Kind::DriverMessage => self.detail(detail::DRIVER_MESSAGE).to_owned(),
             Kind::DownloadingArtifacts => "Client is downloading artifacts".into(),
-            Kind::ArtifactDownloadFailed => or(detail::DOWNLOAD_ERROR, "Failed to download artifacts"),
+            Kind::ArtifactDownloadFailed => detail_or(detail::DOWNLOAD_ERROR, "Failed to download artifacts"),
             Kind::Terminated => {
                 let mut text = format!("Exit Code: {}", self.number(detail::EXIT_CODE));
                 if self.number(detail::SIGNAL) != 0 {
@@ -170,14 +170,14 @@ impl TaskEvent {
                 text
             }
             Kind::Restarting => {
-                let restarting = format!("Task restarting in {}", span(detail::START_DELAY));
+                let restarting = format!("Task restarting in {}", duration(detail::START_DELAY));
                 match self.detail(detail::RESTART_REASON) {
                     "" | "Restart within policy" => restarting,
                     reason => format!("{reason} - {restarting}"),
                 }
             }
-            Kind::NotRestarting => or(detail::RESTART_REASON, "Task exceeded restart policy"),
-            Kind::RestartSignal => or(detail::RESTART_REASON, "Task signaled to restart"),
+            Kind::NotRestarting => detail_or(detail::RESTART_REASON, "Task exceeded restart policy"),
+            Kind::RestartSignal => detail_or(detail::RESTART_REASON, "Task signaled to restart"),
             Kind::Signaling => match (self.detail(detail::TASK_SIGNAL), self.detail(detail::TASK_SIGNAL_REASON)) {
                 ("", "") => "Task being sent a signal".into(),
                 (signal, "") => format!("Task being sent signal {signal}"),
@@ -189,7 +189,7 @@ impl TaskEvent {
                 ("", timeout) => format!("Sent interrupt. Waiting {} before force killing", Duration(timeout)),
                 (reason, _) => reason.to_owned(),
             },
-            Kind::Killed => or(detail::KILL_ERROR, "Task successfully killed"),
+            Kind::Killed => detail_or(detail::KILL_ERROR, "Task successfully killed"),
             Kind::SiblingFailed => match self.detail(detail::FAILED_SIBLING) {
                 "" => "Task's sibling failed".into(),
                 name => format!("Task's sibling {name:?} failed"),
@@ -197,10 +197,10 @@ impl TaskEvent {
             Kind::LeaderDead => "Leader Task in Group dead".into(),
             Kind::MainDead => "Main tasks in the group died".into(),
             Kind::ShutdownDelay => {
-                format!("Waiting for shutdown_delay of {} before killing the task.", span(detail::DELAY))
+                format!("Waiting for shutdown_delay of {} before killing the task.", duration(detail::DELAY))
             }
             Kind::SkippedShutdownDelay => {
-                format!("Skipping shutdown_delay of {} before killing the task.", span(detail::DELAY))
+                format!("Skipping shutdown_delay of {} before killing the task.", duration(detail::DELAY))
             }
             Kind::ClientReconnected => "Client reconnected".into(),
             _ => self.detail(detail::MESSAGE).to_owned(),

@@ -35,29 +35,29 @@ impl std::fmt::Display for Difference {
 ///
 /// A group that one of the jobs does not have is a difference, called `group`.
 pub fn tasks_updated(old: &Job, new: &Job, group: &str) -> Option<Difference> {
-    let of_group = |what| Some(Difference { task: None, what });
-    let (Some(a), Some(b)) = (old.group(group), new.group(group)) else { return of_group("group") };
+    let group_difference = |what| Some(Difference { task: None, what });
+    let (Some(a), Some(b)) = (old.group(group), new.group(group)) else { return group_difference("group") };
     if a.tasks.len() != b.tasks.len() {
-        return of_group("number of tasks");
+        return group_difference("number of tasks");
     }
     let EphemeralDisk { migrate, size_mb, sticky } = &a.ephemeral_disk;
     if (migrate, size_mb, sticky) != (&b.ephemeral_disk.migrate, &b.ephemeral_disk.size_mb, &b.ephemeral_disk.sticky) {
-        return of_group("ephemeral_disk");
+        return group_difference("ephemeral_disk");
     }
     if networks_updated(&a.networks, &b.networks) {
-        return of_group("network");
+        return group_difference("network");
     }
     if consul_updated(a.consul.as_ref(), b.consul.as_ref()) {
-        return of_group("consul");
+        return group_difference("consul");
     }
     if a.volumes != b.volumes {
-        return of_group("volume");
+        return group_difference("volume");
     }
     if connect_updated(&a.services, &b.services) {
-        return of_group("service with connect");
+        return group_difference("service with connect");
     }
     if a.restart_policy.render_templates != b.restart_policy.render_templates {
-        return of_group("restart.render_templates");
+        return group_difference("restart.render_templates");
     }
     let new_tasks: BTreeMap<&Text, &Task> = b.tasks.iter().map(|task| (&task.name, task)).collect();
     a.tasks.iter().find_map(|task| {
@@ -126,7 +126,7 @@ fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGr
         vault,
         volume_mounts,
     } = a;
-    let renders = |task: &Task| task.restart_policy.as_ref().is_some_and(|restart| restart.render_templates);
+    let renders_templates = |task: &Task| task.restart_policy.as_ref().is_some_and(|restart| restart.render_templates);
     let is_container = CONTAINER_DRIVERS.contains(&driver.as_str());
     let different = [
         ("driver", *driver != b.driver),
@@ -148,7 +148,7 @@ fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGr
         // A container falls back to its image's STOPSIGNAL, which is resolved when it starts.
         ("kill_signal", is_container && kill_signal.is_empty() != b.kill_signal.is_empty()),
         ("vault_namespace", vault.is_some() && old.0.vault_namespace != new.0.vault_namespace),
-        ("restart.render_templates", renders(a) != renders(b)),
+        ("restart.render_templates", renders_templates(a) != renders_templates(b)),
         ("network", networks_updated(&resources.networks, &b.resources.networks)),
         ("resources", resources_updated(resources, &b.resources)),
     ];
@@ -244,7 +244,7 @@ fn mesh_updated(a: &ConsulConnect, b: &ConsulConnect) -> bool {
 
 /// Whether registering `new` over `old` creates a version, that is, whether any field that servers do not set differs.
 pub fn specification_changed(old: &Job, new: &Job) -> bool {
-    let same = Job {
+    let normalized = Job {
         create_index: old.create_index,
         modify_index: old.modify_index,
         job_modify_index: old.job_modify_index,
@@ -257,7 +257,7 @@ pub fn specification_changed(old: &Job, new: &Job) -> bool {
         nomad_token_id: old.nomad_token_id.clone(),
         ..new.clone()
     };
-    same != *old
+    normalized != *old
 }
 
 #[cfg(test)]
@@ -271,7 +271,7 @@ mod tests {
         Job { id: "j".into(), task_groups: vec![group], ..Job::default() }
     }
 
-    fn after(change: impl FnOnce(&mut Job)) -> Option<&'static str> {
+    fn destructive_change(change: impl FnOnce(&mut Job)) -> Option<&'static str> {
         let (old, mut new) = (job(), job());
         change(&mut new);
         tasks_updated(&old, &new, "g").map(|difference| difference.what)
@@ -279,25 +279,31 @@ mod tests {
 
     #[test]
     fn changing_start_time_settings_is_destructive() {
-        assert_eq!(after(|job| job.task_groups[0].tasks[0].driver = "exec".into()), Some("driver"));
-        assert_eq!(after(|job| job.task_groups[0].tasks[0].resources.cpu = 7), Some("resources"));
-        assert_eq!(after(|job| job.task_groups[0].tasks[0].log_config.disabled = true), Some("logs.disabled"));
+        assert_eq!(destructive_change(|job| job.task_groups[0].tasks[0].driver = "exec".into()), Some("driver"));
+        assert_eq!(destructive_change(|job| job.task_groups[0].tasks[0].resources.cpu = 7), Some("resources"));
         assert_eq!(
-            after(|job| job.task_groups[0].restart_policy.render_templates = true),
+            destructive_change(|job| job.task_groups[0].tasks[0].log_config.disabled = true),
+            Some("logs.disabled")
+        );
+        assert_eq!(
+            destructive_change(|job| job.task_groups[0].restart_policy.render_templates = true),
             Some("restart.render_templates")
         );
-        assert_eq!(after(|job| job.task_groups[0].ephemeral_disk.size_mb = 9), Some("ephemeral_disk"));
-        assert_eq!(after(|job| job.task_groups[0].tasks[0].name = "u".into()), Some("name"));
-        assert_eq!(after(|job| job.task_groups[0].name = "h".into()), Some("group"));
+        assert_eq!(destructive_change(|job| job.task_groups[0].ephemeral_disk.size_mb = 9), Some("ephemeral_disk"));
+        assert_eq!(destructive_change(|job| job.task_groups[0].tasks[0].name = "u".into()), Some("name"));
+        assert_eq!(destructive_change(|job| job.task_groups[0].name = "h".into()), Some("group"));
         let identity = WorkloadIdentity { env: true, ..WorkloadIdentity::default() };
-        assert_eq!(after(|job| job.task_groups[0].tasks[0].identity = Some(identity)), Some("identity"));
+        assert_eq!(destructive_change(|job| job.task_groups[0].tasks[0].identity = Some(identity)), Some("identity"));
     }
 
     #[test]
     fn settings_that_a_client_cannot_apply_to_a_running_task_are_destructive() {
-        assert_eq!(after(|job| job.task_groups[0].tasks[0].log_config.max_files = 3), Some("logs"));
-        assert_eq!(after(|job| job.task_groups[0].tasks[0].log_config.max_file_size_mb = 3), Some("logs"));
-        assert_eq!(after(|job| job.task_groups[0].tasks[0].lifecycle = Some(Default::default())), Some("lifecycle"));
+        assert_eq!(destructive_change(|job| job.task_groups[0].tasks[0].log_config.max_files = 3), Some("logs"));
+        assert_eq!(destructive_change(|job| job.task_groups[0].tasks[0].log_config.max_file_size_mb = 3), Some("logs"));
+        assert_eq!(
+            destructive_change(|job| job.task_groups[0].tasks[0].lifecycle = Some(Default::default())),
+            Some("lifecycle")
+        );
         let container = |signal: &str| {
             let mut job = job();
             job.task_groups[0].tasks[0].driver = "docker".into();
@@ -310,17 +316,17 @@ mod tests {
 
     #[test]
     fn scheduling_and_service_changes_are_in_place() {
-        assert_eq!(after(|job| job.priority = 70), None);
-        assert_eq!(after(|job| job.task_groups[0].count = 7), None);
-        assert_eq!(after(|job| job.task_groups[0].restart_policy.attempts = 9), None);
-        assert_eq!(after(|job| job.task_groups[0].tasks[0].kill_signal = "SIGHUP".into()), None);
-        assert_eq!(after(|job| job.task_groups[0].services.push(Service::default())), None);
-        assert_eq!(after(|job| job.task_groups[0].consul = Some(Consul::default())), None);
+        assert_eq!(destructive_change(|job| job.priority = 70), None);
+        assert_eq!(destructive_change(|job| job.task_groups[0].count = 7), None);
+        assert_eq!(destructive_change(|job| job.task_groups[0].restart_policy.attempts = 9), None);
+        assert_eq!(destructive_change(|job| job.task_groups[0].tasks[0].kill_signal = "SIGHUP".into()), None);
+        assert_eq!(destructive_change(|job| job.task_groups[0].services.push(Service::default())), None);
+        assert_eq!(destructive_change(|job| job.task_groups[0].consul = Some(Consul::default())), None);
     }
 
     #[test]
     fn meta_counts_as_the_task_sees_it() {
-        assert_eq!(after(|job| _ = job.meta.insert("a".into(), "1".into())), Some("meta"));
+        assert_eq!(destructive_change(|job| _ = job.meta.insert("a".into(), "1".into())), Some("meta"));
         let (mut old, mut new) = (job(), job());
         old.meta.insert("a".into(), "1".into());
         new.task_groups[0].tasks[0].meta.insert("a".into(), "1".into());

@@ -45,39 +45,39 @@ fn every_golden_job_survives_the_way_back_and_through_the_api() {
         return;
     }
     let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
-    let mut seen = 0;
+    let mut count = 0;
     for golden in read("manifest.json").as_array().unwrap().iter().filter_map(|entry| entry["golden"].as_str()) {
-        let written: spec::Job = serde_json::from_value(read(golden)).unwrap();
-        let job = canonicalize(written, &Settings::default()).unwrap();
-        let back = canonicalize(spec::Job::from(&job), &Settings::default()).unwrap();
-        assert!(job == back, "{golden}: the way back");
-        let through: spec::Job = serde_json::from_slice(&serde_json::to_vec(&job).unwrap()).unwrap();
-        assert!(job == canonicalize(through, &Settings::default()).unwrap(), "{golden}: through the API");
+        let submitted: spec::Job = serde_json::from_value(read(golden)).unwrap();
+        let job = canonicalize(submitted, &Settings::default()).unwrap();
+        let round_tripped = canonicalize(spec::Job::from(&job), &Settings::default()).unwrap();
+        assert!(job == round_tripped, "{golden}: round trip through the submitted form");
+        let via_api: spec::Job = serde_json::from_slice(&serde_json::to_vec(&job).unwrap()).unwrap();
+        assert!(job == canonicalize(via_api, &Settings::default()).unwrap(), "{golden}: through the API");
         let stored: Job = rmp_serde::from_slice(&rmp_serde::to_vec_named(&job).unwrap()).unwrap();
         assert!(job == stored, "{golden}: stored");
-        seen += 1;
+        count += 1;
     }
-    assert_eq!(seen, 193);
+    assert_eq!(count, 193);
 }
 
-fn of(job: Value) -> Job {
+fn canonical_job(job: Value) -> Job {
     let settings = Settings { region: "north".into(), namespace: "apps".into(), node_pool: "big".into(), priority: 40 };
     canonicalize(serde_json::from_value(job).unwrap(), &settings).unwrap()
 }
 
 #[test]
 fn a_server_fills_in_its_own_settings() {
-    let job = of(json!({"ID": "a", "Region": "global", "Type": "batch", "ParameterizedJob": {}}));
+    let job = canonical_job(json!({"ID": "a", "Region": "global", "Type": "batch", "ParameterizedJob": {}}));
     assert_eq!((&*job.region, &*job.namespace, &*job.node_pool, job.priority), ("north", "apps", "big", 40));
     assert_eq!(job.datacenters, ["*"]);
     assert_eq!(job.parameterized_job.unwrap().payload, "optional");
-    let job = of(json!({"ID": "a", "Region": "south", "Namespace": "n", "NodePool": "p", "Priority": 7}));
+    let job = canonical_job(json!({"ID": "a", "Region": "south", "Namespace": "n", "NodePool": "p", "Priority": 7}));
     assert_eq!((&*job.region, &*job.namespace, &*job.node_pool, job.priority), ("south", "n", "p", 7));
 }
 
 #[test]
 fn names_targets_and_tasks_are_filled_in_from_the_enclosing_block() {
-    let job = of(json!({"ID": "a", "TaskGroups": [{"Name": "g", "Count": 2, "Scaling": {"Max": 5},
+    let job = canonical_job(json!({"ID": "a", "TaskGroups": [{"Name": "g", "Count": 2, "Scaling": {"Max": 5},
         "Services": [{"Name": "${BASE}-x", "Checks": [{"Type": "tcp"}]}],
         "Tasks": [{"Name": "t", "ScalingPolicies": [{"Type": "vertical_cpu", "Max": 9}],
             "Services": [{"Name": "${JOB}.${TASKGROUP}.${TASK}", "Provider": "nomad", "Checks": [{}]}]}]}]}));
@@ -96,7 +96,7 @@ fn names_targets_and_tasks_are_filled_in_from_the_enclosing_block() {
 
 #[test]
 fn a_job_that_is_updated_at_once_has_no_pace_of_its_own() {
-    let job = of(json!({"ID": "a", "Update": {"MaxParallel": 0}, "TaskGroups": [{"Name": "g"}]}));
+    let job = canonical_job(json!({"ID": "a", "Update": {"MaxParallel": 0}, "TaskGroups": [{"Name": "g"}]}));
     assert_eq!(job.update, Some(UpdateStrategy::default()));
     let group = job.task_groups[0].update.as_ref().unwrap();
     assert_eq!((group.max_parallel, group.stagger), (0, Duration::from_secs(30)));
@@ -104,15 +104,17 @@ fn a_job_that_is_updated_at_once_has_no_pace_of_its_own() {
 
 #[test]
 fn only_an_unknown_type_has_no_canonical_form() {
-    let written = spec::Job { kind: Some("cron".into()), ..spec::Job::default() };
-    assert_eq!(canonicalize(written, &Settings::default()), Err(CanonicalizeError::JobType("cron".into())));
+    let submitted = spec::Job { kind: Some("cron".into()), ..spec::Job::default() };
+    assert_eq!(canonicalize(submitted, &Settings::default()), Err(CanonicalizeError::JobType("cron".into())));
     assert!(canonicalize(spec::Job::default(), &Settings::default()).is_ok());
 }
 
 #[test]
 fn references_that_lead_to_references_fill_no_memory() {
-    let job = of(json!({"ID": "a", "Name": "${TASKGROUP}".repeat(20), "TaskGroups": [{"Name": "${TASK}".repeat(30),
-        "Services": [{"Name": "${JOB}".repeat(40)}]}]}));
+    let job = canonical_job(
+        json!({"ID": "a", "Name": "${TASKGROUP}".repeat(20), "TaskGroups": [{"Name": "${TASK}".repeat(30),
+        "Services": [{"Name": "${JOB}".repeat(40)}]}]}),
+    );
     let name = &job.task_groups[0].services[0].name;
     assert!((64..4096).contains(&name.len()), "{name}");
 }

@@ -16,7 +16,7 @@ fn golden_jobs_are_fixed_points_of_the_defaults() {
         return;
     }
     let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
-    let mut seen = 0;
+    let mut count = 0;
     for entry in read("manifest.json").as_array().unwrap() {
         let Some(golden) = entry["golden"].as_str() else { continue };
         let golden_job: Job = serde_json::from_value(read(golden)).unwrap();
@@ -27,12 +27,12 @@ fn golden_jobs_are_fixed_points_of_the_defaults() {
         if entry.get("golden_note").is_some() {
             (job, golden_job) = (pruned(&job), pruned(&golden_job));
         }
-        let mut places = Vec::new();
-        differences("", &job, &golden_job, &mut places);
-        assert!(places.is_empty(), "{golden}: {places:?}");
-        seen += 1;
+        let mut paths = Vec::new();
+        differences("", &job, &golden_job, &mut paths);
+        assert!(paths.is_empty(), "{golden}: {paths:?}");
+        count += 1;
     }
-    assert_eq!(seen, 193);
+    assert_eq!(count, 193);
 }
 
 /// Treats null, zero, empty and absent as equal, because some golden files come from an older release without later
@@ -56,25 +56,25 @@ fn pruned(value: &Value) -> Value {
 }
 
 /// Lists the places where two values differ.
-fn differences(place: &str, a: &Value, b: &Value, places: &mut Vec<String>) {
+fn differences(path: &str, a: &Value, b: &Value, paths: &mut Vec<String>) {
     match (a, b) {
         (Value::Object(x), Value::Object(y)) => {
             let names: std::collections::BTreeSet<_> = x.keys().chain(y.keys()).collect();
             for name in names {
-                differences(&format!("{place}.{name}"), &a[name], &b[name], places);
+                differences(&format!("{path}.{name}"), &a[name], &b[name], paths);
             }
         }
         (Value::Array(x), Value::Array(y)) if x.len() == y.len() => {
             for (index, (x, y)) in x.iter().zip(y).enumerate() {
-                differences(&format!("{place}[{index}]"), x, y, places);
+                differences(&format!("{path}[{index}]"), x, y, paths);
             }
         }
-        _ if a != b => places.push(format!("{place}: {a} is not {b}")),
+        _ if a != b => paths.push(format!("{path}: {a} is not {b}")),
         _ => {}
     }
 }
 
-fn filled(job: Value) -> Value {
+fn with_defaults(job: Value) -> Value {
     let mut job: Job = serde_json::from_value(job).unwrap();
     job.fill_defaults();
     let once = serde_json::to_value(&job).unwrap();
@@ -85,7 +85,8 @@ fn filled(job: Value) -> Value {
 
 #[test]
 fn a_bare_service_job_gets_nomads_values() {
-    let job = filled(json!({"ID": "web", "TaskGroups": [{"Name": "g", "Tasks": [{"Name": "t", "Driver": "raw_exec"}],
+    let job =
+        with_defaults(json!({"ID": "web", "TaskGroups": [{"Name": "g", "Tasks": [{"Name": "t", "Driver": "raw_exec"}],
         "Services": [{"CheckRestart": {"Limit": 3}, "Checks": [{"Type": "tcp"}]}]}]}));
     assert_eq!((&job["Name"], &job["Type"], &job["Priority"]), (&json!("web"), &json!("service"), &json!(50)));
     let group = &job["TaskGroups"][0];
@@ -101,7 +102,7 @@ fn a_bare_service_job_gets_nomads_values() {
 
 #[test]
 fn a_group_keeps_what_it_wrote_and_takes_the_rest_from_its_job() {
-    let job = filled(json!({"ID": "b", "Type": "batch",
+    let job = with_defaults(json!({"ID": "b", "Type": "batch",
         "Update": {"MaxParallel": 4, "Canary": 2}, "Reschedule": {"Attempts": 9}, "Migrate": {"MaxParallel": 7},
         "TaskGroups": [{"Name": "g", "Update": {"MaxParallel": 2}, "ReschedulePolicy": {"Delay": 7_000_000_000_i64},
             "RestartPolicy": {"Attempts": 8}, "Scaling": {"Min": 3, "Max": 9},
@@ -128,14 +129,14 @@ fn a_group_keeps_what_it_wrote_and_takes_the_rest_from_its_job() {
 fn names_that_every_block_repeats_have_a_longest() {
     let (longest, longer) = ("x".repeat(1024), "x".repeat(1025));
     let check = |job: Value| serde_json::from_value::<Job>(job).unwrap().check_names().map_err(|long| long.length);
-    for place in [
+    for job_with in [
         |name: &str| json!({"ID": name}),
         |name: &str| json!({"Update": {"HealthCheck": name}}),
         |name: &str| json!({"TaskGroups": [{"RestartPolicy": {"Mode": name}}]}),
         |name: &str| json!({"TaskGroups": [{"Tasks": [{"Name": name}]}]}),
         |name: &str| json!({"TaskGroups": [{"Services": [{"Name": name}]}]}),
     ] {
-        assert_eq!((check(place(&longest)), check(place(&longer))), (Ok(()), Err(1025)), "{}", place("x"));
+        assert_eq!((check(job_with(&longest)), check(job_with(&longer))), (Ok(()), Err(1025)), "{}", job_with("x"));
     }
     assert_eq!(check(json!({"Meta": {"text": longer}})), Ok(()));
 }

@@ -12,17 +12,17 @@ use nomadd_model::diff::{Detail, annotate, diff};
 use nomadd_model::{Job, JobDiff, PlanAnnotations};
 use serde_json::{Value, json};
 
-fn canonical(written: &Value) -> Job {
-    canonicalize(serde_json::from_value(written.clone()).unwrap(), &Settings::default()).unwrap()
+fn canonical(submitted: &Value) -> Job {
+    canonicalize(serde_json::from_value(submitted.clone()).unwrap(), &Settings::default()).unwrap()
 }
 
 /// The diff of a recorded plan against `base`, and what was recorded.
-fn planned(base: &Job, path: &str) -> Option<(Value, Value)> {
-    let (request, answer) = peer::exchange(path)?;
-    let annotations: PlanAnnotations = serde_json::from_value(answer["Annotations"].clone()).unwrap();
+fn planned_diff(base: &Job, path: &str) -> Option<(Value, Value)> {
+    let (request, response) = peer::exchange(path)?;
+    let annotations: PlanAnnotations = serde_json::from_value(response["Annotations"].clone()).unwrap();
     let mut diff = diff(Some(base), Some(&canonical(&request["Job"])), Detail::Context);
     annotate(&mut diff, Some(&annotations));
-    Some((serde_json::to_value(&diff).unwrap(), answer["Diff"].clone()))
+    Some((serde_json::to_value(&diff).unwrap(), response["Diff"].clone()))
 }
 
 #[test]
@@ -48,24 +48,24 @@ fn recorded_plans_have_the_recorded_diffs() {
         "task-meta",
         "update-block",
     ] {
-        let (found, recorded) = planned(&base, &format!("plan/plan-{name}.http")).unwrap();
-        assert_eq!(found, recorded, "{name}");
+        let (actual, recorded) = planned_diff(&base, &format!("plan/plan-{name}.http")).unwrap();
+        assert_eq!(actual, recorded, "{name}");
     }
     let (request, _) = peer::exchange("job/plan-nochange.http").unwrap();
     let base = canonical(&request["Job"]);
     for name in ["nochange", "count", "destructive"] {
-        let (found, recorded) = planned(&base, &format!("job/plan-{name}.http")).unwrap();
-        assert_eq!(found, recorded, "{name}");
+        let (actual, recorded) = planned_diff(&base, &format!("job/plan-{name}.http")).unwrap();
+        assert_eq!(actual, recorded, "{name}");
     }
 }
 
 #[test]
 fn recorded_versions_have_the_recorded_diffs() {
-    let Some((_, answer)) = peer::exchange("job/versions-diffs-three.http") else { return };
-    let versions: Vec<Job> = serde_json::from_value(answer["Versions"].clone()).unwrap();
+    let Some((_, response)) = peer::exchange("job/versions-diffs-three.http") else { return };
+    let versions: Vec<Job> = serde_json::from_value(response["Versions"].clone()).unwrap();
     let diffs: Vec<JobDiff> =
         versions.windows(2).map(|pair| diff(Some(&pair[1]), Some(&pair[0]), Detail::Context)).collect();
-    assert_eq!(serde_json::to_value(&diffs).unwrap(), answer["Diffs"]);
+    assert_eq!(serde_json::to_value(&diffs).unwrap(), response["Diffs"]);
 }
 
 #[test]
@@ -92,10 +92,10 @@ fn golden_jobs_do_not_differ_from_themselves_and_differ_wholly_from_nothing() {
         }
         if let Some(previous) = previous {
             // Groups are matched by name, so both directions list the same groups.
-            let there = diff(Some(&previous), Some(&job), Detail::Context);
-            let back = diff(Some(&job), Some(&previous), Detail::Context);
+            let forward = diff(Some(&previous), Some(&job), Detail::Context);
+            let backward = diff(Some(&job), Some(&previous), Detail::Context);
             let names = |diff: &JobDiff| diff.task_groups.iter().map(|group| group.name.clone()).collect::<Vec<_>>();
-            assert_eq!(names(&there), names(&back), "{golden}");
+            assert_eq!(names(&forward), names(&backward), "{golden}");
         }
         previous = Some(job);
     }
@@ -132,19 +132,21 @@ fn pair(name: &str, kind: &str) -> Vec<(String, String)> {
 #[test]
 fn a_change_is_found_in_its_block_and_labelled_by_what_it_forces() {
     let none: Vec<(String, String)> = Vec::new();
-    let (group, task, forces) = change(|job| job["TaskGroups"][0]["Tasks"][0]["KillSignal"] = json!("SIGINT"));
+    let (group, task, annotations) = change(|job| job["TaskGroups"][0]["Tasks"][0]["KillSignal"] = json!("SIGINT"));
     assert_eq!((group, task), (none.clone(), pair("KillSignal", "Added")));
-    assert_eq!(forces, ["forces create/destroy update"]);
-    let (_, task, forces) = change(|job| job["TaskGroups"][0]["Tasks"][0]["LogConfig"] = json!({"MaxFiles": 3}));
-    assert_eq!((task, forces), (pair("LogConfig", "Edited"), vec!["forces create/destroy update".to_owned()]));
-    let (_, task, forces) = change(|job| job["TaskGroups"][0]["Tasks"][0]["RestartPolicy"] = json!({"Attempts": 9}));
-    assert_eq!((task, forces), (pair("RestartPolicy", "Edited"), vec!["forces in-place update".to_owned()]));
+    assert_eq!(annotations, ["forces create/destroy update"]);
+    let (_, task, annotations) = change(|job| job["TaskGroups"][0]["Tasks"][0]["LogConfig"] = json!({"MaxFiles": 3}));
+    assert_eq!((task, annotations), (pair("LogConfig", "Edited"), vec!["forces create/destroy update".to_owned()]));
+    let (_, task, annotations) =
+        change(|job| job["TaskGroups"][0]["Tasks"][0]["RestartPolicy"] = json!({"Attempts": 9}));
+    assert_eq!((task, annotations), (pair("RestartPolicy", "Edited"), vec!["forces in-place update".to_owned()]));
     let (_, task, _) = change(|job| job["TaskGroups"][0]["Tasks"][0]["Config"]["map"][0]["k"] = json!(2));
     assert_eq!(task, pair("Config", "Edited"));
     let (_, task, _) = change(|job| job["TaskGroups"][0]["Tasks"][0]["Config"]["more"] = json!(true));
     assert_eq!(task, pair("Config", "Edited"), "a new key of a configuration edits it");
-    let (group, task, forces) = change(|job| job["TaskGroups"][0]["Services"][0]["Checks"][0]["Header"] = json!({}));
-    assert_eq!((group, task, forces), (pair("Service", "Edited"), none.clone(), Vec::new()));
+    let (group, task, annotations) =
+        change(|job| job["TaskGroups"][0]["Services"][0]["Checks"][0]["Header"] = json!({}));
+    assert_eq!((group, task, annotations), (pair("Service", "Edited"), none.clone(), Vec::new()));
     let (group, ..) = change(|job| job["TaskGroups"][0]["Services"][1]["Name"] = json!("z"));
     assert_eq!(group, [pair("Service", "Added"), pair("Service", "Deleted")].concat());
     let (group, ..) = change(|job| job["TaskGroups"][0]["Scaling"] = json!({"Max": 4}));

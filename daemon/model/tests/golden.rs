@@ -63,8 +63,8 @@ fn empty(value: &Value) -> bool {
 }
 
 /// Flips letter case of field names and adds nulls, driven by a fixed sequence. Keys of free maps stay as they are.
-fn disguise(value: &Value, state: &mut u64) -> Value {
-    const FREE: &[&str] = &[
+fn randomize_case(value: &Value, state: &mut u64) -> Value {
+    const FREE_FORM_MAPS: &[&str] = &[
         "Meta",
         "Env",
         "Config",
@@ -92,26 +92,27 @@ fn disguise(value: &Value, state: &mut u64) -> Value {
                         if *state >> 40 & 1 == 1 { c.to_ascii_uppercase() } else { c.to_ascii_lowercase() }
                     })
                     .collect();
-                let inner = if FREE.contains(&key.as_str()) { field.clone() } else { disguise(field, state) };
+                let inner =
+                    if FREE_FORM_MAPS.contains(&key.as_str()) { field.clone() } else { randomize_case(field, state) };
                 out.insert(name, inner);
             }
             out.insert("a field from the future".into(), Value::Null);
             Value::Object(out)
         }
-        Value::Array(items) => Value::Array(items.iter().map(|item| disguise(item, state)).collect()),
+        Value::Array(items) => Value::Array(items.iter().map(|item| randomize_case(item, state)).collect()),
         other => other.clone(),
     }
 }
 
 #[test]
 fn golden_jobs_round_trip_unchanged() {
-    for (path, older, golden) in goldens() {
+    for (path, is_old_release, golden) in goldens() {
         let job: Job = serde_json::from_value(golden.clone()).unwrap_or_else(|e| panic!("{path}: {e}"));
-        let back = serde_json::to_value(&job).unwrap();
-        if older {
-            assert_eq!(pruned(&back), pruned(&golden), "{path}");
+        let round_tripped = serde_json::to_value(&job).unwrap();
+        if is_old_release {
+            assert_eq!(pruned(&round_tripped), pruned(&golden), "{path}");
         } else {
-            assert_eq!(back, golden, "{path}");
+            assert_eq!(round_tripped, golden, "{path}");
         }
     }
 }
@@ -121,8 +122,8 @@ fn golden_jobs_are_read_in_any_letter_case_and_with_nulls() {
     let mut state = 7;
     for (path, _, golden) in goldens() {
         let plain: Job = serde_json::from_value(golden.clone()).unwrap();
-        let disguised = disguise(&golden, &mut state);
-        let job: Job = serde_json::from_value(disguised).unwrap_or_else(|e| panic!("{path}: {e}"));
+        let randomized = randomize_case(&golden, &mut state);
+        let job: Job = serde_json::from_value(randomized).unwrap_or_else(|e| panic!("{path}: {e}"));
         assert_eq!(job, plain, "{path}");
     }
 }

@@ -1,7 +1,7 @@
 //! Scheduler speed and placement quality: `cargo bench -p nomadd-scheduler`.
 //!
 //! Prints one JSON object per line, with name, unit, better, samples, value and goal. No test depends on these timings.
-#![expect(clippy::unwrap_used, reason = "a measurement that cannot go on ends")]
+#![expect(clippy::unwrap_used, reason = "a benchmark may panic")]
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -22,56 +22,56 @@ const ROUNDS: usize = 15;
 
 fn main() {
     // `cargo bench -p nomadd-scheduler -- growth` runs one part.
-    let wanted: Vec<String> = std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
-    let part = |name: &str| wanted.is_empty() || wanted.iter().any(|one| one == name);
-    if part("speed") {
+    let filters: Vec<String> = std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
+    let is_selected = |name: &str| filters.is_empty() || filters.iter().any(|filter| filter == name);
+    if is_selected("speed") {
         speed();
     }
-    if part("growth") {
+    if is_selected("growth") {
         growth();
     }
-    if part("small") {
+    if is_selected("small") {
         small_jobs();
     }
-    if part("quality") {
+    if is_selected("quality") {
         quality(false);
         quality(true);
     }
 }
 
 fn speed() {
-    for (with, name, goal) in [
+    for (constrained, name, goal) in [
         (false, "scheduler: count 1,000 on 5,000 nodes", 100_000.0),
         (true, "scheduler: count 1,000 on 5,000 nodes with a constraint, an affinity and a spread", 30_000.0),
     ] {
-        let rates = rates(5_000, with, COUNT);
+        let rates = rates(5_000, constrained, COUNT);
         print(name, "placements/s", "higher", &rates, median(&rates), goal);
-        let cold: Vec<f64> = rates_cold(5_000, with);
+        let cold: Vec<f64> = rates_cold(5_000, constrained);
         print(&format!("{name}, first evaluation of a worker"), "placements/s", "higher", &cold, median(&cold), goal);
     }
 }
 
 /// Cost per placement against the logarithm of the fleet.
 fn growth() {
-    for with in [false, true] {
-        let suffix = if with { " with a constraint, an affinity and a spread" } else { "" };
-        let (mut base, mut base_of_one) = (0.0, 0.0);
+    for constrained in [false, true] {
+        let suffix = if constrained { " with a constraint, an affinity and a spread" } else { "" };
+        let (mut base, mut base_marginal) = (0.0, 0.0);
         for nodes in [500, 1_000, 2_000, 5_000, 10_000] {
             let nanos = |count: i64| -> Vec<f64> {
-                rates(nodes, with, count).iter().map(|rate| 1e9 * count as f64 / rate).collect()
+                rates(nodes, constrained, count).iter().map(|rate| 1e9 * count as f64 / rate).collect()
             };
             let (once, twice) = (nanos(COUNT), nanos(2 * COUNT));
             let cost = median(&once) / COUNT as f64;
             // The difference excludes the fixed cost of scanning the fleet.
-            let of_one = (median(&twice) - median(&once)) / COUNT as f64;
+            let marginal = (median(&twice) - median(&once)) / COUNT as f64;
             if nodes == 500 {
-                (base, base_of_one) = (cost, of_one);
+                (base, base_marginal) = (cost, marginal);
             }
             let growth = (nodes as f64).ln() / 500f64.ln();
             let name = format!("scheduler: cost per placement, count 1,000 on {nodes} nodes{suffix}");
             print(&name, "ns", "lower", &[], cost, base * growth);
             let name = format!("scheduler: cost of one more placement on {nodes} nodes{suffix}");
-            print(&name, "ns", "lower", &[], of_one, base_of_one * growth);
+            print(&name, "ns", "lower", &[], marginal, base_marginal * growth);
         }
     }
 }
@@ -100,11 +100,11 @@ fn print(name: &str, unit: &str, better: &str, samples: &[f64], value: f64, goal
 /// A fleet of four sizes, three datacenters, some racks, filled to different degrees.
 fn fleet(nodes: usize) -> World {
     let mut world = World::new();
-    world.add_nodes(nodes, shape);
+    world.add_nodes(nodes, configure_node);
     world
 }
 
-fn shape(at: usize, node: &mut Node) {
+fn configure_node(at: usize, node: &mut Node) {
     let size = [1, 2, 2, 4][at % 4];
     node.node_resources.cpu.cpu_shares = 8_000 * size;
     node.node_resources.memory.memory_mb = 16_384 * size;
@@ -119,9 +119,9 @@ fn shape(at: usize, node: &mut Node) {
     node.attributes.insert("os.version".into(), format!("12.{}", at % 5).into());
 }
 
-fn wanted(id: &str, with: bool, count: i64) -> Job {
+fn bench_job(id: &str, constrained: bool, count: i64) -> Job {
     let mut job = job(id, count);
-    if with {
+    if constrained {
         job.constraints =
             vec![constraint("${attr.cpu.arch}", "=", "amd64"), constraint("${attr.os.version}", "version", ">= 12.1")];
         job.affinities = vec![Affinity {
@@ -141,31 +141,31 @@ fn wanted(id: &str, with: bool, count: i64) -> Job {
 }
 
 /// Placements per second over consecutive evaluations of different jobs, with each plan committed in between.
-fn rates(nodes: usize, with: bool, count: i64) -> Vec<f64> {
+fn rates(nodes: usize, constrained: bool, count: i64) -> Vec<f64> {
     let mut world = fleet(nodes);
     let mut rates = Vec::new();
     for round in 0..ROUNDS {
         let id = format!("job-{round}");
-        world.register(wanted(&id, with, count));
+        world.register(bench_job(&id, constrained, count));
         let evaluation = world.evaluation(&id, Trigger::JobRegister);
         let start = cpu_seconds();
         let outcome = black_box(world.dry_run(&evaluation));
         let seconds = cpu_seconds() - start;
         let plan = outcome.plan.as_ref().map_or(0, |plan| plan.placements.iter().map(|b| b.placements.len()).sum());
-        assert_eq!(plan as i64, count, "everything finds a place");
+        assert_eq!(plan as i64, count, "every allocation is placed");
         rates.push(count as f64 / seconds);
         // The fleet would be full after some rounds otherwise.
         if round % 5 == 0 {
-            world.write(&outcome);
+            world.apply_outcome(&outcome);
         }
     }
     // The first evaluation builds the fleet, which later ones reuse.
     rates.split_off(1)
 }
 
-fn rates_cold(nodes: usize, with: bool) -> Vec<f64> {
+fn rates_cold(nodes: usize, constrained: bool) -> Vec<f64> {
     let mut world = fleet(nodes);
-    world.register(wanted("cold", with, COUNT));
+    world.register(bench_job("cold", constrained, COUNT));
     (0..5)
         .map(|_| {
             world.scheduler = Default::default();
@@ -204,14 +204,14 @@ fn small_jobs() {
 }
 
 /// Compares plans with an exhaustive search that uses the same formulas.
-fn quality(with: bool) {
+fn quality(constrained: bool) {
     let mut world = fleet(5_000);
     let (mut chosen_sum, mut best_sum, mut worst_spread) = (0.0, 0.0, 0.0f64);
     let mut broken = 0;
     let rounds = 10_000 / COUNT;
     for round in 0..rounds {
         let id = format!("quality-{round}");
-        let job = world.register(wanted(&id, with, COUNT));
+        let job = world.register(bench_job(&id, constrained, COUNT));
         let evaluation = world.evaluation(&id, Trigger::JobRegister);
         let outcome = world.dry_run(&evaluation);
         let mut replay = Replay::new(&world, &job);
@@ -226,9 +226,9 @@ fn quality(with: bool) {
             best_sum += best;
         }
         worst_spread = worst_spread.max(replay.spread_error());
-        world.write(&outcome);
+        world.apply_outcome(&outcome);
     }
-    let suffix = if with { " with a constraint, an affinity and a spread" } else { "" };
+    let suffix = if constrained { " with a constraint, an affinity and a spread" } else { "" };
     let ratio = chosen_sum / best_sum;
     print(
         &format!("scheduler: mean chosen score of the exhaustive best{suffix}"),
@@ -239,7 +239,7 @@ fn quality(with: bool) {
         0.98,
     );
     print(&format!("scheduler: hard constraints broken{suffix}"), "count", "lower", &[], f64::from(broken), 0.0);
-    if with {
+    if constrained {
         print(
             "scheduler: distance from the spread targets",
             "allocations",
@@ -266,7 +266,7 @@ struct ReplayRow {
     feasible: bool,
     affinity: f64,
     datacenter: &'static str,
-    own: u32,
+    group_allocations: u32,
 }
 
 impl Replay {
@@ -283,12 +283,15 @@ impl Replay {
                 feasible: feasible::is_in_scope(job, node) && feasible::verdict(&ask, node).is_ok(),
                 affinity: ask.affinities.iter().map(|(rule, _)| f64::from(u8::from(rule.holds(node)))).sum(),
                 datacenter: ["dc1", "dc2", "dc3"].into_iter().find(|name| node.datacenter == *name).unwrap(),
-                own: 0,
+                group_allocations: 0,
             });
         }
         let targets = [("dc1", 500.0), ("dc2", 300.0), ("dc3", 200.0)];
-        let spread =
-            if job.spreads.is_empty() { [].into() } else { targets.map(|(name, want)| (name, (want, 0.0))).into() };
+        let spread = if job.spreads.is_empty() {
+            [].into()
+        } else {
+            targets.map(|(name, target_count)| (name, (target_count, 0.0))).into()
+        };
         Self { rows, by_id, ask: ask.amount, count: COUNT as f64, affinity: !job.affinities.is_empty(), spread }
     }
 
@@ -298,14 +301,14 @@ impl Replay {
             return None;
         }
         let mut scores = vec![binpack::fill(Algorithm::Binpack, used, row.capacity)];
-        if row.own > 0 {
-            scores.push(-(f64::from(row.own) + 1.0) / self.count);
+        if row.group_allocations > 0 {
+            scores.push(-(f64::from(row.group_allocations) + 1.0) / self.count);
         }
         if self.affinity {
             scores.push(row.affinity);
         }
-        if let Some((want, used)) = self.spread.get(row.datacenter) {
-            let boost = (want - (used + 1.0)) / want;
+        if let Some((target_count, used)) = self.spread.get(row.datacenter) {
+            let boost = (target_count - (used + 1.0)) / target_count;
             if boost != 0.0 {
                 scores.push(boost);
             }
@@ -320,7 +323,7 @@ impl Replay {
         let chosen = self.score(&self.rows[at]);
         let row = &mut self.rows[at];
         row.used = row.used.plus(self.ask);
-        row.own += 1;
+        row.group_allocations += 1;
         if let Some((_, used)) = self.spread.get_mut(row.datacenter) {
             *used += 1.0;
         }
@@ -328,6 +331,6 @@ impl Replay {
     }
 
     fn spread_error(&self) -> f64 {
-        self.spread.values().map(|(want, used)| (want - used).abs()).fold(0.0, f64::max)
+        self.spread.values().map(|(target_count, used)| (target_count - used).abs()).fold(0.0, f64::max)
     }
 }

@@ -31,7 +31,7 @@ impl Gatekeeper {
     }
 
     /// Records that a closed gate has held back some placements of a group.
-    pub(crate) fn hold(&self, report: &mut Report<'_>, group: &Text, placements: usize) {
+    pub(crate) fn record_blocked(&self, report: &mut Report<'_>, group: &Text, placements: usize) {
         if self.is_parent || placements == 0 {
             return;
         }

@@ -36,19 +36,19 @@ impl DeviceTable {
     pub fn assign(&mut self, node: &Node, request: &RequestedDevice) -> Result<(AllocatedDeviceResource, f64), String> {
         let mut best: Option<(f64, &NodeDeviceResource, Vec<String>)> = None;
         let mut matched = false;
-        for group in node.node_resources.devices.iter().filter(|group| fits(group, request)) {
+        for group in node.node_resources.devices.iter().filter(|group| matches_request(group, request)) {
             matched = true;
             let key = (group.vendor.clone(), group.kind.clone(), group.name.clone());
             let taken = self.taken.get(&key);
-            let wanted = request.count.max(1) as usize;
+            let requested = request.count.max(1) as usize;
             let free: Vec<String> = group
                 .instances
                 .iter()
                 .filter(|instance| instance.healthy && !taken.is_some_and(|taken| taken.contains(&instance.id)))
                 .map(|instance| instance.id.clone())
-                .take(wanted)
+                .take(requested)
                 .collect();
-            if free.len() < wanted {
+            if free.len() < requested {
                 continue;
             }
             let sum = affinity(group, request);
@@ -85,15 +85,15 @@ fn affinity(group: &NodeDeviceResource, request: &RequestedDevice) -> f64 {
     matching.map(|affinity| affinity.weight as f64).sum()
 }
 
-fn fits(group: &NodeDeviceResource, request: &RequestedDevice) -> bool {
+fn matches_request(group: &NodeDeviceResource, request: &RequestedDevice) -> bool {
     let mut parts = request.name.splitn(3, '/');
-    let named = match (parts.next(), parts.next(), parts.next()) {
+    let name_matches = match (parts.next(), parts.next(), parts.next()) {
         (Some(kind), None, None) => group.kind == kind,
         (Some(vendor), Some(kind), None) => group.vendor == vendor && group.kind == kind,
         (Some(vendor), Some(kind), Some(name)) => group.vendor == vendor && group.kind == kind && group.name == name,
         _ => false,
     };
-    named && request.constraints.iter().all(|rule| holds(group, &rule.l_target, &rule.operand, &rule.r_target))
+    name_matches && request.constraints.iter().all(|rule| holds(group, &rule.l_target, &rule.operand, &rule.r_target))
 }
 
 /// A device attribute or a literal: a number in its base unit, a boolean or a string.
@@ -167,7 +167,7 @@ fn resolve<'a>(group: &'a NodeDeviceResource, target: &'a str) -> Option<Value<'
                     let (scale, base) = scale_of(unit)?;
                     Some(Value::Number(number * scale, base))
                 }
-                (_, Some(truth), _) => Some(Value::Boolean(*truth)),
+                (_, Some(boolean), _) => Some(Value::Boolean(*boolean)),
                 (_, _, Some(string)) => text(string),
                 _ => None,
             }
@@ -287,21 +287,21 @@ mod tests {
     fn the_group_with_the_higher_affinity_is_given_out_until_it_is_empty() {
         let mut node = Node::default();
         node.node_resources.devices = vec![gpu("small", 8_192, &["s"]), gpu("big", 40_960, &["b"])];
-        let mut wanted = request("gpu", 1);
-        wanted.affinities = vec![Affinity {
+        let mut requested = request("gpu", 1);
+        requested.affinities = vec![Affinity {
             l_target: "${device.model}".into(),
             operand: "=".into(),
             r_target: "big".into(),
             weight: 50,
         }];
-        wanted.constraints = vec![Constraint {
+        requested.constraints = vec![Constraint {
             l_target: "${device.attr.memory}".into(),
             operand: ">".into(),
             r_target: "1 GiB".into(),
         }];
         let mut table = DeviceTable::default();
-        assert_eq!(table.assign(&node, &wanted).unwrap().0.device_ids, ["b"]);
-        assert_eq!(table.assign(&node, &wanted).unwrap().0.device_ids, ["s"]);
-        assert_eq!(table.assign(&node, &wanted).unwrap_err(), "no devices match request");
+        assert_eq!(table.assign(&node, &requested).unwrap().0.device_ids, ["b"]);
+        assert_eq!(table.assign(&node, &requested).unwrap().0.device_ids, ["s"]);
+        assert_eq!(table.assign(&node, &requested).unwrap_err(), "no devices match request");
     }
 }

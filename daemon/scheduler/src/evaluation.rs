@@ -36,10 +36,10 @@ pub(crate) struct Report<'a> {
     pub(crate) queued: BTreeMap<Text, i64>,
     pub(crate) failed: BTreeMap<Text, Arc<AllocationMetric>>,
     pub(crate) annotations: PlanAnnotations,
-    pub(crate) later: Vec<FollowUp>,
+    pub(crate) follow_ups: Vec<FollowUp>,
     pub(crate) deployment_id: DeploymentId,
     /// Whether freed resources or a new node could resolve a failed placement.
-    pub(crate) waits: bool,
+    pub(crate) should_block: bool,
     /// Groups that `depends_on` holds back.
     pub(crate) waiting_groups: Vec<Text>,
     /// Groups that will never run because a dependency failed.
@@ -57,9 +57,9 @@ impl<'a> Report<'a> {
             queued: BTreeMap::new(),
             failed: BTreeMap::new(),
             annotations: PlanAnnotations::default(),
-            later: Vec::new(),
+            follow_ups: Vec::new(),
             deployment_id: DeploymentId::NONE,
-            waits: false,
+            should_block: false,
             waiting_groups: Vec::new(),
             failed_groups: Vec::new(),
             victims: Vec::new(),
@@ -68,7 +68,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    pub(crate) fn desire(&mut self, group: &str, desired: &DesiredUpdates) {
+    pub(crate) fn record_desired_updates(&mut self, group: &str, desired: &DesiredUpdates) {
         self.annotations.desired_tg_updates.insert(group.to_owned(), desired.clone());
     }
 
@@ -90,7 +90,7 @@ impl<'a> Report<'a> {
     }
 
     /// Records a failed placement, and the node classes that could run the group.
-    pub(crate) fn fail(
+    pub(crate) fn record_failure(
         &mut self,
         group: &Text,
         metric: AllocationMetric,
@@ -108,14 +108,14 @@ impl<'a> Report<'a> {
     /// Gives stopped allocations on unreachable nodes a terminal client status, because their clients cannot report
     /// one.
     fn mark_stopped_terminal(&mut self, state: &State) {
-        let is_gone = |found: &Allocation| {
-            let group = state.job_of(found).and_then(|job| job.group(&found.task_group));
+        let is_gone = |allocation: &Allocation| {
+            let group = state.job_of(allocation).and_then(|job| job.group(&allocation.task_group));
             let rules = group.map(TaskGroup::disconnect_rules).unwrap_or_default();
-            is_node_gone(state.node(found.node_id).map(AsRef::as_ref), rules)
+            is_node_gone(state.node(allocation.node_id).map(AsRef::as_ref), rules)
         };
         for stop in self.plan.stops.iter_mut().filter(|stop| stop.desired_status.is_terminal()) {
-            let living = state.allocation(stop.id).filter(|found| !found.client_status.is_terminal());
-            if stop.client_status.is_none() && living.is_some_and(|found| is_gone(found)) {
+            let non_terminal = state.allocation(stop.id).filter(|allocation| !allocation.client_status.is_terminal());
+            if stop.client_status.is_none() && non_terminal.is_some_and(|allocation| is_gone(allocation)) {
                 stop.client_status = Some(ClientStatus::Lost);
             }
         }
@@ -140,12 +140,12 @@ impl<'a> Report<'a> {
             }
         }
         // An evaluation that stays blocked cancels no others, so the job's existing waiting evaluation remains valid.
-        let stands = || {
+        let already_waiting = || {
             let mut waiting = state.waiting_evaluations(&evaluation.namespace, &evaluation.job_id);
             evaluation.status == EvaluationStatus::Blocked
-                && waiting.any(|found| found.waiting_groups == waiting_groups)
+                && waiting.any(|existing| existing.waiting_groups == waiting_groups)
         };
-        (!waiting_groups.is_empty() && !stands()).then(|| Evaluation {
+        (!waiting_groups.is_empty() && !already_waiting()).then(|| Evaluation {
             status: EvaluationStatus::Blocked,
             status_description: text::DEPENDENCIES.into(),
             waiting_groups,
@@ -173,7 +173,7 @@ impl<'a> Report<'a> {
             false => PlanAnnotations { preempted_allocs: Vec::new(), ..self.annotations.clone() },
         });
         let eligibility = if self.escaped { BTreeMap::new() } else { std::mem::take(&mut self.eligibility) };
-        if self.waits && !evaluation.failed_tg_allocs.is_empty() {
+        if self.should_block && !evaluation.failed_tg_allocs.is_empty() {
             if self.evaluation.status == EvaluationStatus::Blocked {
                 // The evaluation was unblocked and still cannot place anything, so it is blocked again.
                 evaluation.status = EvaluationStatus::Blocked;
@@ -196,7 +196,7 @@ impl<'a> Report<'a> {
             }
         }
         created.extend(self.wait_for_dependencies(state, &mut evaluation, ids, context));
-        for FollowUp { id, at, kind } in self.later.drain(..) {
+        for FollowUp { id, at, kind } in self.follow_ups.drain(..) {
             let trigger = match kind {
                 FollowUpKind::Reschedule => Trigger::Reschedule,
                 FollowUpKind::Disconnect => Trigger::MaxDisconnectTimeout,

@@ -35,21 +35,21 @@ pub fn class_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     job_verdict(ask, node)?;
     check_features(ask, node)?;
     check_drivers(ask, node)?;
-    failing(ask.group_rules.iter().filter(|rule| !rule.unique), node)?;
+    check_rules(ask.group_rules.iter().filter(|rule| !rule.unique), node)?;
     check_network(ask, node)?;
     check_volumes(ask, node)
 }
 
 /// Runs the class checks whose result cannot change while a node keeps its computed class. A recovered driver or a new
 /// volume or network does not change that class, so a job that lacks one must be evaluated again.
-pub fn lasting_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
+pub fn check_stable_class_rules(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     job_verdict(ask, node)?;
-    failing(ask.group_rules.iter().filter(|rule| !rule.unique), node)
+    check_rules(ask.group_rules.iter().filter(|rule| !rule.unique), node)
 }
 
 /// Runs the job-level class checks.
 pub fn job_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
-    failing(ask.job_rules.iter().filter(|rule| !rule.unique), node)
+    check_rules(ask.job_rules.iter().filter(|rule| !rule.unique), node)
 }
 
 /// Whether the result can differ between nodes of one class.
@@ -59,7 +59,7 @@ pub fn needs_node_verdict(ask: &Ask<'_>) -> bool {
 
 /// Runs the checks that are specific to a node.
 pub fn node_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
-    failing(ask.rules().filter(|rule| rule.unique), node)?;
+    check_rules(ask.rules().filter(|rule| rule.unique), node)?;
     if !ask.devices.is_empty() && !device::has_devices(node, ask.devices.iter().map(|(_, request)| *request)) {
         return Err("missing devices".to_owned());
     }
@@ -72,7 +72,7 @@ pub fn verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     node_verdict(ask, node)
 }
 
-fn failing<'a>(mut rules: impl Iterator<Item = &'a Rule>, node: &Node) -> Result<(), Reason> {
+fn check_rules<'a>(mut rules: impl Iterator<Item = &'a Rule>, node: &Node) -> Result<(), Reason> {
     match rules.find(|rule| !rule.holds(node)) {
         Some(rule) => Err(rule.text.clone()),
         None => Ok(()),
@@ -101,9 +101,9 @@ pub(crate) fn check_network(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     let Some(network) = ask.network else { return Ok(()) };
     let mode = network.mode.as_str();
     if !matches!(mode, "" | "host" | "none") {
-        let has = node.node_resources.networks.iter().any(|found| found.mode == mode)
-            || node.node_resources.node_networks.iter().any(|found| found.mode == mode);
-        if !has {
+        let supports_mode = node.node_resources.networks.iter().any(|offered| offered.mode == mode)
+            || node.node_resources.node_networks.iter().any(|offered| offered.mode == mode);
+        if !supports_mode {
             return Err("missing network".to_owned());
         }
     }
@@ -113,13 +113,13 @@ pub(crate) fn check_network(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
         if is_default(&port.host_network) || Target::parse(&port.host_network).is_unique() {
             continue;
         }
-        let wanted = host_network(port, node).unwrap_or_else(|| port.host_network.clone());
-        let known = |alias: &str| {
+        let network_name = host_network(port, node).unwrap_or_else(|| port.host_network.clone());
+        let has_alias = |alias: &str| {
             let mut addresses = node.node_resources.node_networks.iter().flat_map(|network| &network.addresses);
             addresses.any(|address| address.alias == alias)
         };
-        if !is_default(&wanted) && !known(&wanted) {
-            return Err(format!("missing host network {wanted:?} for port {:?}", port.label));
+        if !is_default(&network_name) && !has_alias(&network_name) {
+            return Err(format!("missing host network {network_name:?} for port {:?}", port.label));
         }
     }
     Ok(())
@@ -137,18 +137,18 @@ fn check_volumes(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
 /// The host volumes that a node lacks, or has read-only although the group writes to them.
 pub(crate) fn missing_volumes<'a>(ask: &Ask<'a>, node: &Node) -> impl Iterator<Item = &'a str> {
     // A per-allocation volume has the allocation's index in its name. Any index makes the node a candidate.
-    let has = move |request: &VolumeRequest| {
-        let stem = request.source.split(ALLOC_INDEX_PLACEHOLDER).next().unwrap_or_default();
+    let has_volume = move |request: &VolumeRequest| {
+        let prefix = request.source.split(ALLOC_INDEX_PLACEHOLDER).next().unwrap_or_default();
         node.host_volumes.iter().any(|(name, volume)| {
-            let named = match name.strip_prefix(stem) {
+            let name_matches = match name.strip_prefix(prefix) {
                 Some(_) if request.is_indexed() => true,
                 Some(rest) if request.per_alloc => rest.starts_with('[') && rest.ends_with(']'),
                 rest => rest == Some(""),
             };
-            named && (request.read_only || !volume.read_only)
+            name_matches && (request.read_only || !volume.read_only)
         })
     };
-    ask.host_volumes.iter().copied().filter(move |request| !has(request)).map(|request| request.source.as_str())
+    ask.host_volumes.iter().copied().filter(move |request| !has_volume(request)).map(|request| request.source.as_str())
 }
 
 /// The features that a group needs and a node's release lacks.

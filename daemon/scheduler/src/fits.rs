@@ -13,16 +13,16 @@ use crate::rank::binpack::Amount;
 /// devices and reserved cores.
 pub fn in_place(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocation) -> bool {
     let Some(row) = placer.fleet.find(allocation.node_id) else { return false };
-    let Some((found, node)) = placer.fleet.row(row).zip(placer.fleet.node(row)) else { return false };
-    if feasible::verdict(ask, node).is_err() || !distinct(placer, ask, allocation, node) {
+    let Some((node_row, node)) = placer.fleet.row(row).zip(placer.fleet.node(row)) else { return false };
+    if feasible::verdict(ask, node).is_err() || !satisfies_distinct(placer, ask, allocation, node) {
         return false;
     }
-    let own = Amount::of(&Footprint::of(&allocation.allocated_resources));
-    found.used.minus(own).exceeds(amount_on(ask, node), found.capacity).is_none()
+    let own_usage = Amount::of(&Footprint::of(&allocation.allocated_resources));
+    node_row.used.minus(own_usage).exceeds(amount_on(ask, node), node_row.capacity).is_none()
 }
 
 /// Whether the allocation still satisfies `distinct_hosts` and `distinct_property`.
-fn distinct(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocation, node: &Node) -> bool {
+fn satisfies_distinct(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocation, node: &Node) -> bool {
     let state = placer.state;
     let is_other = |other: &Allocation| other.id != allocation.id && is_live(other) && !placer.is_stopped(other.id);
     if let Some(scope) = ask.distinct_hosts {

@@ -117,7 +117,7 @@ pub struct ScoreCache {
     algorithm: Algorithm,
     ask: Amount,
     /// The score of each row, or NaN if it is not cached.
-    pub fills: Vec<f64>,
+    pub scores: Vec<f64>,
 }
 
 impl Buffers {
@@ -154,7 +154,7 @@ impl Fleet {
                 NodeChange::Other => None,
             };
             match row {
-                Some((at, record)) => self.update(at, record),
+                Some((position, record)) => self.update(position, record),
                 // Adding or removing a node shifts all later rows.
                 None => return self.rebuild(state),
             }
@@ -168,21 +168,21 @@ impl Fleet {
 
     /// Takes the cached scores for an ask, or an empty entry. The caller must put it back afterwards.
     pub fn take_score_cache(&mut self, algorithm: Algorithm, ask: Amount) -> ScoreCache {
-        let known = self
+        let cached = self
             .score_caches
             .iter()
             .position(|score_cache| score_cache.algorithm == algorithm && score_cache.ask == ask);
-        match known {
-            Some(at) => self.score_caches.remove(at),
+        match cached {
+            Some(position) => self.score_caches.remove(position),
             None => {
-                let mut fills = if self.score_caches.len() < MAX_SCORE_CACHES {
+                let mut scores = if self.score_caches.len() < MAX_SCORE_CACHES {
                     Vec::new()
                 } else {
-                    self.score_caches.remove(0).fills
+                    self.score_caches.remove(0).scores
                 };
-                fills.clear();
-                fills.resize(self.rows.len(), f64::NAN);
-                ScoreCache { algorithm, ask, fills }
+                scores.clear();
+                scores.resize(self.rows.len(), f64::NAN);
+                ScoreCache { algorithm, ask, scores }
             }
         }
     }
@@ -191,18 +191,20 @@ impl Fleet {
         self.score_caches.push(score_cache);
     }
 
-    fn update(&mut self, at: usize, record: &Arc<NodeRecord>) {
-        let (Some(old), Some(known)) = (self.rows.get(at).copied(), self.records.get(at)) else { return };
-        let same_node = Arc::ptr_eq(known.node(), record.node());
+    fn update(&mut self, position: usize, record: &Arc<NodeRecord>) {
+        let (Some(old), Some(cached_record)) = (self.rows.get(position).copied(), self.records.get(position)) else {
+            return;
+        };
+        let same_node = Arc::ptr_eq(cached_record.node(), record.node());
         let row = row_of(record, if same_node { old.class } else { self.class_of(record.node()) });
         self.count_ready(old, false);
         self.count_ready(row, true);
-        if let (Some(known), Some(place)) = (self.records.get_mut(at), self.rows.get_mut(at)) {
-            known.clone_from(record);
-            *place = row;
+        if let (Some(cached_record), Some(cached_row)) = (self.records.get_mut(position), self.rows.get_mut(position)) {
+            cached_record.clone_from(record);
+            *cached_row = row;
         }
-        self.mark(at);
-        for fill in self.score_caches.iter_mut().filter_map(|score_cache| score_cache.fills.get_mut(at)) {
+        self.update_flags(position);
+        for fill in self.score_caches.iter_mut().filter_map(|score_cache| score_cache.scores.get_mut(position)) {
             *fill = f64::NAN;
         }
     }
@@ -220,9 +222,9 @@ impl Fleet {
         }
     }
 
-    fn mark(&mut self, at: usize) {
-        if let (Some(mark), Some(row)) = (self.flags.get_mut(at), self.rows.get(at)) {
-            *mark = RowFlags::of(row);
+    fn update_flags(&mut self, position: usize) {
+        if let (Some(row_flags), Some(row)) = (self.flags.get_mut(position), self.rows.get(position)) {
+            *row_flags = RowFlags::of(row);
         }
     }
 
@@ -259,16 +261,17 @@ impl Fleet {
             key.push('\u{4}');
             key.push_str(&network.mode);
         }
-        if let Some(known) = self.class_ids.get(&key) {
-            return *known;
+        if let Some(existing) = self.class_ids.get(&key) {
+            return *existing;
         }
         let id = self.classes.len() as u32;
         self.class_ids.insert(key, id);
-        let named = self.node_classes.iter().position(|name| *name == node.node_class).unwrap_or_else(|| {
-            self.node_classes.push(node.node_class.clone());
-            self.node_classes.len() - 1
-        });
-        self.classes.push(Class { computed, sample: node.clone(), node_class: named as u32 });
+        let node_class_index =
+            self.node_classes.iter().position(|name| *name == node.node_class).unwrap_or_else(|| {
+                self.node_classes.push(node.node_class.clone());
+                self.node_classes.len() - 1
+            });
+        self.classes.push(Class { computed, sample: node.clone(), node_class: node_class_index as u32 });
         self.ready_by_class.push(0);
         id
     }
@@ -297,7 +300,7 @@ impl Fleet {
     pub fn rows(&self) -> &[Row] {
         &self.rows
     }
-    /// The marks of all rows, in the same order.
+    /// The flags of all rows, in the same order.
     pub fn flags(&self) -> &[RowFlags] {
         &self.flags
     }
@@ -313,28 +316,28 @@ impl Fleet {
     }
     /// The row of a node.
     pub fn find(&self, id: NodeId) -> Option<u32> {
-        self.ids.binary_search(&id).ok().map(|at| at as u32)
+        self.ids.binary_search(&id).ok().map(|position| position as u32)
     }
 
     /// Changes a row's usage for the current evaluation only.
     #[inline]
     pub fn charge(&mut self, row: u32, amount: Amount, allocations: i32) {
-        if let Some(found) = self.rows.get_mut(row as usize) {
-            self.touched.push((row, *found));
-            found.changed = true;
-            found.used = found.used.plus(amount);
-            found.allocations = found.allocations.saturating_add_signed(allocations);
-            self.mark(row as usize);
+        if let Some(node_row) = self.rows.get_mut(row as usize) {
+            self.touched.push((row, *node_row));
+            node_row.changed = true;
+            node_row.used = node_row.used.plus(amount);
+            node_row.allocations = node_row.allocations.saturating_add_signed(allocations);
+            self.update_flags(row as usize);
         }
     }
 
     /// Reverts the current evaluation's changes.
     pub fn restore(&mut self) {
         while let Some((row, old)) = self.touched.pop() {
-            if let Some(found) = self.rows.get_mut(row as usize) {
-                *found = old;
+            if let Some(node_row) = self.rows.get_mut(row as usize) {
+                *node_row = old;
             }
-            self.mark(row as usize);
+            self.update_flags(row as usize);
         }
     }
 }
@@ -349,12 +352,12 @@ pub fn is_ready(node: &Node) -> bool {
 
 /// The resources of a node that are available to allocations.
 pub fn capacity(node: &Node) -> Amount {
-    let (has, keeps) = (&node.node_resources, &node.reserved_resources);
-    let less = |has: i64, keeps: u64| has.saturating_sub(i64::try_from(keeps).unwrap_or(i64::MAX)).max(0);
+    let (total, reserved) = (&node.node_resources, &node.reserved_resources);
+    let subtract = |total: i64, reserved: u64| total.saturating_sub(i64::try_from(reserved).unwrap_or(i64::MAX)).max(0);
     Amount {
-        cpu: less(has.cpu.cpu_shares, keeps.cpu.cpu_shares),
-        memory: less(has.memory.memory_mb, keeps.memory.memory_mb),
-        disk: less(has.disk.disk_mb, keeps.disk.disk_mb),
+        cpu: subtract(total.cpu.cpu_shares, reserved.cpu.cpu_shares),
+        memory: subtract(total.memory.memory_mb, reserved.memory.memory_mb),
+        disk: subtract(total.disk.disk_mb, reserved.disk.disk_mb),
     }
 }
 

@@ -38,7 +38,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
 
     let deployments = state.deployments_by_job(&evaluation.namespace, &evaluation.job_id);
     let mut deployments = deployments.rev().filter(|_| is_service);
-    let latest = deployments.next().map(|found| &**found);
+    let latest = deployments.next().map(|candidate| &**candidate);
     let (current, cancelled) = deployment::current(job.as_deref(), latest);
     report.plan.deployment_updates.extend(cancelled.into_iter().chain(deployment::cancel_superseded(deployments)));
 
@@ -63,13 +63,13 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
     let random = Random::new(context.seed ^ 0x5eed, evaluation.id);
     let mut placer = Placer::new(state, fleet, job.as_deref().unwrap_or(&empty), random);
     let gatekeeper = Gatekeeper::new(state, job.as_deref());
-    let specified = job.iter().flat_map(|job| &job.task_groups).map(|group| (&group.name, group));
-    let specified: HashMap<_, _> = specified.collect();
+    let job_groups = job.iter().flat_map(|job| &job.task_groups).map(|group| (&group.name, group));
+    let job_groups: HashMap<_, _> = job_groups.collect();
     let mut results: Vec<(Text, GroupResult)> = Vec::new();
     for (name, mut allocations) in groups {
         report.plan.stops.extend(mark_terminal(&cx, &mut allocations));
         reconnect::await_nodes(&cx, &mut allocations);
-        let group = specified.get(&name).copied();
+        let group = job_groups.get(&name).copied();
         let mut updates = Updates::new(state, job.as_deref(), &name);
         let mut new_id = || EvaluationId(ids.id());
         let mut result = reconcile::group::reconcile(
@@ -80,7 +80,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
             &mut new_id,
         );
         if !gatekeeper.is_open(&name) {
-            gatekeeper.hold(report, &name, result.withhold());
+            gatekeeper.record_blocked(report, &name, result.drop_placements());
         }
         results.push((name, result));
     }
@@ -89,26 +89,30 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
     let finished = finish_deployment(current, &results);
     report.plan.deployment_updates.extend(finished);
     for (name, result) in &mut results {
-        report.desire(name, &result.desired);
-        let active =
-            deployment.as_ref().filter(|found| found.status.is_active() && found.task_groups.contains_key(name));
-        apply_changes(report, &mut placer, result, active.map(|found| found.id));
+        report.record_desired_updates(name, &result.desired);
+        let active = deployment
+            .as_ref()
+            .filter(|candidate| candidate.status.is_active() && candidate.task_groups.contains_key(name));
+        apply_changes(report, &mut placer, result, active.map(|candidate| candidate.id));
     }
     if let Some(job) = job.as_deref().filter(|_| !stopped) {
-        let mut ending = None;
+        let mut stopping = None;
         for (name, result) in results {
-            let Some(&group) = specified.get(&name) else { continue };
-            let active = deployment.as_ref().filter(|found| found.status.is_active());
-            let deployment_id =
-                active.filter(|found| found.task_groups.contains_key(&name)).map(|found| found.id).unwrap_or_default();
+            let Some(&group) = job_groups.get(&name) else { continue };
+            let active = deployment.as_ref().filter(|candidate| candidate.status.is_active());
+            let deployment_id = active
+                .filter(|candidate| candidate.task_groups.contains_key(&name))
+                .map(|candidate| candidate.id)
+                .unwrap_or_default();
             let GroupResult { baseline, destructive, place, .. } = result;
             if let Some((baseline, place)) = baseline.filter(|(_, place)| !place.is_empty())
-                && let Some(earlier) = state.job_version(&job.namespace, &job.id, baseline.version)
-                && let Some(group) = earlier.group(&name)
+                && let Some(baseline_job) = state.job_version(&job.namespace, &job.id, baseline.version)
+                && let Some(group) = baseline_job.group(&name)
             {
                 // The earlier version uses its own datacenters and node pool.
-                let ready_nodes = std::mem::replace(&mut placer.ready_nodes, ReadyNodes::new(placer.fleet, earlier));
-                let (ask, deployment_id) = (&Ask::new(earlier, group, state), baseline.deployment);
+                let ready_nodes =
+                    std::mem::replace(&mut placer.ready_nodes, ReadyNodes::new(placer.fleet, baseline_job));
+                let (ask, deployment_id) = (&Ask::new(baseline_job, group, state), baseline.deployment);
                 GroupPlacement {
                     report,
                     placer: &mut placer,
@@ -117,7 +121,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
                     context,
                     ids: &mut ids,
                     state,
-                    ending: &mut ending,
+                    stopping_by_index: &mut stopping,
                 }
                 .place(Vec::new(), place);
                 placer.ready_nodes = ready_nodes;
@@ -131,21 +135,21 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
                 context,
                 ids: &mut ids,
                 state,
-                ending: &mut ending,
+                stopping_by_index: &mut stopping,
             }
             .place(destructive, place);
         }
     }
     // Every evaluation links to the job's newest deployment, so that a monitor can follow it.
-    if let Some((found, job)) = latest.zip(job.as_deref())
-        && found.job_create_index == job.create_index
+    if let Some((candidate, job)) = latest.zip(job.as_deref())
+        && candidate.job_create_index == job.create_index
     {
-        report.deployment_id = found.id;
+        report.deployment_id = candidate.id;
     }
-    if let Some(made) = deployment.take() {
-        report.deployment_id = made.id;
-        if current.is_none_or(|found| *found != made) {
-            report.plan.deployment = Some(made);
+    if let Some(updated) = deployment.take() {
+        report.deployment_id = updated.id;
+        if current.is_none_or(|candidate| *candidate != updated) {
+            report.plan.deployment = Some(updated);
         }
     }
     drop(placer);
@@ -160,21 +164,21 @@ pub(crate) fn by_group(
     job: Option<&Job>,
 ) -> Vec<(Text, Vec<Arc<Allocation>>)> {
     let mut groups: Vec<(Text, Vec<Arc<Allocation>>)> = Vec::new();
-    let mut places: HashMap<Text, usize> = HashMap::new();
+    let mut positions: HashMap<Text, usize> = HashMap::new();
     for group in job.into_iter().flat_map(|job| &job.task_groups) {
-        places.insert(group.name.clone(), groups.len());
+        positions.insert(group.name.clone(), groups.len());
         groups.push((group.name.clone(), Vec::new()));
     }
     for allocation in state.allocations_by_job(namespace, job_id) {
-        let at = match places.get(&allocation.task_group) {
-            Some(at) => *at,
+        let position = match positions.get(&allocation.task_group) {
+            Some(position) => *position,
             None => {
-                places.insert(allocation.task_group.clone(), groups.len());
+                positions.insert(allocation.task_group.clone(), groups.len());
                 groups.push((allocation.task_group.clone(), Vec::new()));
                 groups.len() - 1
             }
         };
-        if let Some((_, list)) = groups.get_mut(at) {
+        if let Some((_, list)) = groups.get_mut(position) {
             list.push(allocation.clone());
         }
     }
@@ -238,11 +242,11 @@ fn deploy(
     let mut deployment = current.cloned();
     for (name, result) in results {
         let (Some(job), Some(state)) = (job, result.deployment.take()) else { continue };
-        let made = deployment
+        let target = deployment
             .get_or_insert_with(|| new_deployment(DeploymentId(ids.id()), job, report.evaluation.priority, context));
-        made.task_groups.insert(name.clone(), state);
+        target.task_groups.insert(name.clone(), state);
         if current.is_none() {
-            deployment::running_description(made).clone_into(&mut made.status_description);
+            deployment::running_description(target).clone_into(&mut target.status_description);
         }
     }
     deployment
@@ -269,7 +273,8 @@ pub(crate) fn new_deployment(id: DeploymentId, job: &Job, priority: i64, context
 
 /// Marks a deployment successful once all its groups are complete.
 fn finish_deployment(current: Option<&Deployment>, results: &[(Text, GroupResult)]) -> Option<DeploymentStatusUpdate> {
-    let current = current.filter(|found| found.status == DeploymentStatus::Running && !found.task_groups.is_empty())?;
+    let current = current
+        .filter(|deployment| deployment.status == DeploymentStatus::Running && !deployment.task_groups.is_empty())?;
     results.iter().all(|(_, result)| result.complete).then(|| deployment::success(current.id))
 }
 
@@ -280,7 +285,7 @@ fn apply_changes(
     result: &mut GroupResult,
     deployment: Option<DeploymentId>,
 ) {
-    report.later.append(&mut result.later);
+    report.follow_ups.append(&mut result.follow_ups);
     for change in result.changes.drain(..) {
         if change.stop {
             placer.stop(&change.allocation);
@@ -314,7 +319,7 @@ struct GroupPlacement<'a, 'b, 'c> {
     ids: &'b mut Random,
     state: &'a State,
     /// Built on first use, and shared by all groups of the job.
-    ending: &'b mut Option<StoppingAllocations>,
+    stopping_by_index: &'b mut Option<StoppingAllocations>,
 }
 
 /// Allocations that are stopping but still hold resources, by group and by the index in their name.
@@ -331,45 +336,45 @@ impl GroupPlacement<'_, '_, '_> {
         let mut run = Run::new(self.placer, self.ask);
         // Allocations that can stay with their sticky disk go first. Otherwise one that has to move could take that
         // node, and both would lose their data.
-        place.sort_by_key(|one| self.sticky_row(one).is_none_or(|row| !run.is_candidate(row)));
+        place.sort_by_key(|pending| self.sticky_row(pending).is_none_or(|row| !run.is_candidate(row)));
         let mut batches = Batches::new(name, self.ask);
-        let mut todo: Vec<PendingPlacement> = destructive.into_iter().chain(place).collect();
-        let is_each_alike = !self.ask.has_volume_per_allocation();
+        let mut remaining: Vec<PendingPlacement> = destructive.into_iter().chain(place).collect();
+        let are_identical = !self.ask.has_volume_per_allocation();
         let mut failure: Option<AllocationMetric>;
         loop {
             failure = None;
             let mut failed: Vec<PendingPlacement> = Vec::new();
             let mut freed = false;
-            for one in todo {
+            for pending in remaining {
                 // After one placement fails, identical ones fail too, unless each has its own volume.
-                let hopeless = is_each_alike && failure.is_some() && one.stops_previous.is_none();
-                if !hopeless && self.place_one(&mut run, &mut batches, &one, detailed) {
-                    freed |= one.stops_previous.is_some() && !failed.is_empty();
+                let would_fail = are_identical && failure.is_some() && pending.stops_previous.is_none();
+                if !would_fail && self.place_one(&mut run, &mut batches, &pending, detailed) {
+                    freed |= pending.stops_previous.is_some() && !failed.is_empty();
                     continue;
                 }
                 match &mut failure {
                     Some(metric) => metric.coalesced_failures += 1,
                     None => failure = Some(run.metric(self.placer)),
                 }
-                failed.push(one);
+                failed.push(pending);
             }
-            todo = failed;
+            remaining = failed;
             // An allocation that was replaced after the failure may have freed capacity.
             if !freed {
                 break;
             }
         }
-        *self.report.queued.entry(name.clone()).or_default() += todo.len() as i64;
+        *self.report.queued.entry(name.clone()).or_default() += remaining.len() as i64;
         if let Some(metric) = failure {
             let eligibility = run.class_eligibility(self.placer);
-            self.report.waits = true;
-            self.report.fail(name, metric, eligibility, self.ask.escaped);
+            self.report.should_block = true;
+            self.report.record_failure(name, metric, eligibility, self.ask.escaped);
         }
         let job_version = Some(self.ask.job.version).filter(|version| *version != self.report.plan.job_version);
         self.report
             .plan
             .placements
-            .extend(batches.done.into_iter().map(|batch| PlacementBatch { job_version, ..batch }));
+            .extend(batches.batch_list.into_iter().map(|batch| PlacementBatch { job_version, ..batch }));
         run.finish(self.placer);
     }
 
@@ -378,20 +383,20 @@ impl GroupPlacement<'_, '_, '_> {
         &mut self,
         run: &mut Run<'_, '_>,
         batches: &mut Batches<'_, '_>,
-        one: &PendingPlacement,
+        pending: &PendingPlacement,
         detailed: bool,
     ) -> bool {
-        let replaced = one.previous.as_ref().zip(one.stops_previous);
+        let replaced = pending.previous.as_ref().zip(pending.stops_previous);
         if let Some((allocation, _)) = replaced {
             run.stop(self.placer, allocation);
         }
-        let request = self.request(one, detailed);
+        let request = self.request(pending, detailed);
         let choice = run
             .place(self.placer, &request)
             .or_else(|| self.place_after_stopping(run, &request))
             .or_else(|| crate::preempt::place(run, self.placer, &request));
-        let found = choice.and_then(|choice| Some((self.placer.fleet.node(choice.row)?.id, choice)));
-        let Some((node, choice)) = found else {
+        let selected = choice.and_then(|choice| Some((self.placer.fleet.node(choice.row)?.id, choice)));
+        let Some((node, choice)) = selected else {
             if let Some((allocation, _)) = replaced {
                 run.unstop(self.placer, allocation);
             }
@@ -405,11 +410,11 @@ impl GroupPlacement<'_, '_, '_> {
                 desired_description: description.into(),
                 client_status: None,
                 followup_eval_id: EvaluationId::NONE,
-                rescheduled: one.reschedule,
+                rescheduled: pending.reschedule,
             });
         }
         self.report.preempt(&self.ask.group.name, id, &choice.preempted);
-        let placement = self.placement(id, one, &choice, node);
+        let placement = self.placement(id, pending, &choice, node);
         batches.add(placement, &choice, run, self.placer);
         run.take(self.placer, &choice);
         true
@@ -420,43 +425,46 @@ impl GroupPlacement<'_, '_, '_> {
     fn place_after_stopping(&mut self, run: &mut Run<'_, '_>, request: &Request) -> Option<Choice> {
         let (state, job, group) = (self.state, self.ask.job, &self.ask.group.name);
         // Built once, because scanning the job's allocations for every placement would take quadratic time.
-        let by_index = self.ending.get_or_insert_with(|| {
+        let by_index = self.stopping_by_index.get_or_insert_with(|| {
             let mut by_index = StoppingAllocations::new();
-            let ending = state
+            let stopping = state
                 .allocations_by_job(&job.namespace, &job.id)
-                .filter(|found| found.desired_status.is_terminal() && state.holds_resources(found));
-            for found in ending {
-                by_index.entry((found.task_group.clone(), index_of(found))).or_default().push(found.clone());
+                .filter(|allocation| allocation.desired_status.is_terminal() && state.holds_resources(allocation));
+            for allocation in stopping {
+                by_index
+                    .entry((allocation.task_group.clone(), index_of(allocation)))
+                    .or_default()
+                    .push(allocation.clone());
             }
             by_index
         });
-        let mut ending = by_index.get(&(group.clone(), request.index)).cloned().unwrap_or_default();
-        ending.retain(|found| !self.placer.is_stopped(found.id));
-        if ending.is_empty() {
+        let mut stopping = by_index.get(&(group.clone(), request.index)).cloned().unwrap_or_default();
+        stopping.retain(|allocation| !self.placer.is_stopped(allocation.id));
+        if stopping.is_empty() {
             return None;
         }
-        ending.iter().for_each(|one| run.stop(self.placer, one));
+        stopping.iter().for_each(|predecessor| run.stop(self.placer, predecessor));
         let choice = run.place(self.placer, request);
         let node = choice.as_ref().and_then(|choice| self.placer.fleet.node(choice.row)).map(|node| node.id);
-        for one in ending.iter().filter(|one| Some(one.node_id) != node) {
-            run.unstop(self.placer, one);
+        for predecessor in stopping.iter().filter(|predecessor| Some(predecessor.node_id) != node) {
+            run.unstop(self.placer, predecessor);
         }
         choice
     }
 
     /// The row of the node that holds the allocation's sticky disk.
-    fn sticky_row(&self, place: &PendingPlacement) -> Option<u32> {
+    fn sticky_row(&self, pending: &PendingPlacement) -> Option<u32> {
         let group = self.ask.group;
         let keeps_files =
             group.ephemeral_disk.is_sticky_or_migrated() || group.volumes.values().any(|volume| volume.sticky);
-        let previous = place.previous.as_ref().filter(|_| keeps_files)?;
+        let previous = pending.previous.as_ref().filter(|_| keeps_files)?;
         self.placer.fleet.find(previous.node_id)
     }
 
-    fn request(&self, place: &PendingPlacement, detailed: bool) -> Request {
-        let preferred = self.sticky_row(place);
-        let mut request = Request { index: place.index, detailed, preferred, ..Request::default() };
-        let Some(previous) = &place.previous else { return request };
+    fn request(&self, pending: &PendingPlacement, detailed: bool) -> Request {
+        let preferred = self.sticky_row(pending);
+        let mut request = Request { index: pending.index, detailed, preferred, ..Request::default() };
+        let Some(previous) = &pending.previous else { return request };
         if previous.client_status == ClientStatus::Failed {
             request.penalties.extend(self.placer.fleet.find(previous.node_id));
         }
@@ -466,27 +474,27 @@ impl GroupPlacement<'_, '_, '_> {
         request
     }
 
-    fn placement(&self, id: AllocationId, place: &PendingPlacement, choice: &Choice, node: NodeId) -> Placement {
-        let tracker = place.previous.as_ref().filter(|_| place.reschedule).map(|previous| {
-            let made_from = self.state.job_of(previous);
-            let policy = reschedule::policy(made_from.map(|job| &**job), previous);
+    fn placement(&self, id: AllocationId, pending: &PendingPlacement, choice: &Choice, node: NodeId) -> Placement {
+        let tracker = pending.previous.as_ref().filter(|_| pending.reschedule).map(|previous| {
+            let previous_job = self.state.job_of(previous);
+            let policy = reschedule::policy(previous_job.map(|job| &**job), previous);
             Box::new(reschedule::tracker(policy, previous, self.context.now))
         });
         // A replacement that is not a reschedule inherits the reschedule history.
-        let kept = || {
-            let previous = place.previous.as_ref().filter(|_| place.stops_previous.is_none())?;
+        let inherited_tracker = || {
+            let previous = pending.previous.as_ref().filter(|_| pending.stops_previous.is_none())?;
             previous.reschedule_tracker.clone()
         };
         Placement {
             id,
             node_id: node,
-            index: place.index,
+            index: pending.index,
             resources: choice.resources.clone(),
             metrics: choice.metrics.clone(),
-            previous: place.previous.as_ref().map(|previous| previous.id).unwrap_or_default(),
+            previous: pending.previous.as_ref().map(|previous| previous.id).unwrap_or_default(),
             deployment_id: self.deployment_id,
-            canary: place.canary,
-            reschedule_tracker: tracker.or_else(kept),
+            canary: pending.canary,
+            reschedule_tracker: tracker.or_else(inherited_tracker),
             preempted: choice.preempted.clone(),
         }
     }
@@ -496,22 +504,22 @@ impl GroupPlacement<'_, '_, '_> {
 struct Batches<'a, 'b> {
     name: &'b Text,
     ask: &'b Ask<'a>,
-    done: Vec<PlacementBatch>,
+    batch_list: Vec<PlacementBatch>,
     by_score: HashMap<u32, usize>,
-    own: Option<usize>,
+    individual_batch: Option<usize>,
 }
 
 impl<'a, 'b> Batches<'a, 'b> {
     fn new(name: &'b Text, ask: &'b Ask<'a>) -> Self {
-        Self { name, ask, done: Vec::new(), by_score: HashMap::new(), own: None }
+        Self { name, ask, batch_list: Vec::new(), by_score: HashMap::new(), individual_batch: None }
     }
 
     fn add(&mut self, placement: Placement, choice: &Choice, run: &Run<'_, '_>, placer: &Placer<'_>) {
-        let known = match &placement.metrics {
-            Some(_) => self.own,
-            None => self.by_score.get(&coarse(choice.score)).copied(),
+        let existing = match &placement.metrics {
+            Some(_) => self.individual_batch,
+            None => self.by_score.get(&score_bucket(choice.score)).copied(),
         };
-        let at = known.unwrap_or_else(|| {
+        let position = existing.unwrap_or_else(|| {
             let metrics = match &placement.metrics {
                 Some(_) => None,
                 None => {
@@ -520,27 +528,27 @@ impl<'a, 'b> Batches<'a, 'b> {
                     Some(Arc::new(metric))
                 }
             };
-            self.done.push(PlacementBatch {
+            self.batch_list.push(PlacementBatch {
                 task_group: self.name.clone(),
                 resources: self.ask.template.clone(),
                 metrics,
                 ..PlacementBatch::default()
             });
-            self.done.len() - 1
+            self.batch_list.len() - 1
         });
         match &placement.metrics {
-            Some(_) => self.own = Some(at),
+            Some(_) => self.individual_batch = Some(position),
             None => {
-                self.by_score.insert(coarse(choice.score), at);
+                self.by_score.insert(score_bucket(choice.score), position);
             }
         }
-        if let Some(batch) = self.done.get_mut(at) {
+        if let Some(batch) = self.batch_list.get_mut(position) {
             batch.placements.push(placement);
         }
     }
 }
 
 /// Rounds a score, so that nearly equal scores compare equal.
-fn coarse(score: f64) -> u32 {
+fn score_bucket(score: f64) -> u32 {
     (score as f32).to_bits() & 0xffff_0000
 }

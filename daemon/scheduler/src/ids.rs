@@ -12,7 +12,7 @@ pub struct Random {
     /// The number of allocation IDs generated so far.
     allocations: u32,
     /// The two-byte prefix that clustered IDs share, and the starting value of the next two bytes.
-    near: [u16; 2],
+    cluster_prefix: [u16; 2],
 }
 
 /// The first allocations of an evaluation, up to this many, get fully random IDs.
@@ -31,7 +31,7 @@ impl Random {
             mixed = mix(mixed ^ *word);
             *word = mixed;
         }
-        let mut random = Self { state, allocations: 0, near: [0; 2] };
+        let mut random = Self { state, allocations: 0, cluster_prefix: [0; 2] };
         for _ in 0..4 {
             random.next_u64();
         }
@@ -76,9 +76,9 @@ impl Random {
         self.allocations = number.wrapping_add(1);
         if let Some(number) = number.checked_sub(UNCLUSTERED_IDS) {
             if number.is_multiple_of(1 << 16) {
-                self.near = [self.next_u64() as u16, self.next_u64() as u16];
+                self.cluster_prefix = [self.next_u64() as u16, self.next_u64() as u16];
             }
-            let [first, second] = self.near;
+            let [first, second] = self.cluster_prefix;
             // An odd step visits every value once, and does not look sequential.
             let second = second.wrapping_add((number as u16).wrapping_mul(0x9e37));
             id[..2].copy_from_slice(&first.to_be_bytes());
@@ -107,12 +107,12 @@ mod tests {
     fn ids_of_one_evaluation_are_clustered_with_distinct_short_forms() {
         let mut random = Random::new(1, EvaluationId([1; 16]));
         let ids: Vec<AllocationId> = (0..UNCLUSTERED_IDS + 60_000).map(|_| random.allocation()).collect();
-        let (far, near) = ids.split_at(UNCLUSTERED_IDS as usize);
-        let begin = |ids: &[AllocationId], bytes: usize| -> BTreeSet<Vec<u8>> {
+        let (unclustered, clustered) = ids.split_at(UNCLUSTERED_IDS as usize);
+        let prefixes = |ids: &[AllocationId], bytes: usize| -> BTreeSet<Vec<u8>> {
             ids.iter().map(|id| id.0[..bytes].to_vec()).collect()
         };
-        assert_eq!((begin(far, 2).len(), begin(near, 2).len()), (far.len(), 1));
-        assert_eq!(begin(&ids, 4).len(), ids.len());
+        assert_eq!((prefixes(unclustered, 2).len(), prefixes(clustered, 2).len()), (unclustered.len(), 1));
+        assert_eq!(prefixes(&ids, 4).len(), ids.len());
         let mut other = Random::new(2, EvaluationId([1; 16]));
         assert!((0..100).all(|_| !ids.contains(&other.allocation())));
     }

@@ -65,10 +65,10 @@ pub const fn attempts(kind: nomadd_model::JobType) -> u32 {
 /// Whether a job has no allocations and needs none, as after it was scaled to zero, stopped or purged. Evaluating it
 /// takes microseconds and reads no node, so the caller need not use another thread.
 pub fn is_idle(state: &State, namespace: &str, job_id: &str) -> bool {
-    let wants = |job: &nomadd_model::Job| {
+    let needs_allocations = |job: &nomadd_model::Job| {
         job.kind.is_system() || (!job.stop && job.task_groups.iter().any(|group| group.count != 0))
     };
-    !state.job(namespace, job_id).is_some_and(|job| wants(job))
+    !state.job(namespace, job_id).is_some_and(|job| needs_allocations(job))
         && state.allocations_by_job(namespace, job_id).next().is_none()
 }
 

@@ -108,13 +108,13 @@ impl PortTable {
 
     /// Marks the ports of an allocation as taken.
     pub fn add(&mut self, resources: &AllocatedResources) {
-        let asked = || {
+        let requested_ports = || {
             let networks = resources.shared.networks.iter();
             networks.flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports))
         };
         for PortMapping { host_ip, label, value, .. } in &resources.shared.ports {
-            let of_port = asked().find(|port| *port.label == **label);
-            self.take(host_ip, *value, of_port.map_or("", |port| &port.host_network));
+            let requested = requested_ports().find(|port| *port.label == **label);
+            self.take(host_ip, *value, requested.map_or("", |port| &port.host_network));
         }
         for network in resources.tasks.values().flat_map(|task| &task.networks) {
             for port in network.reserved_ports.iter().chain(&network.dynamic_ports) {
@@ -129,11 +129,11 @@ impl PortTable {
     fn take(&mut self, ip: &str, port: i64, host_network: &str) {
         let is_gone = !self.addresses.iter().any(|address| &*address.ip == ip);
         let is_default = matches!(host_network, "" | "default");
-        let is_meant = |address: &Address| match is_gone {
+        let is_affected = |address: &Address| match is_gone {
             true => is_default || address.alias == host_network,
             false => &*address.ip == ip,
         };
-        for address in self.addresses.iter_mut().filter(|address| is_meant(address)) {
+        for address in self.addresses.iter_mut().filter(|address| is_affected(address)) {
             address.used.insert(port);
         }
     }
@@ -141,9 +141,9 @@ impl PortTable {
     /// An address can have several aliases. A port that is used or reserved under one is unavailable under all, as
     /// `apply` counts it.
     fn is_free(&self, address: &Address, port: i64) -> bool {
-        let keeps = |ranges: &[(i64, i64)]| ranges.iter().any(|(low, high)| (*low..=*high).contains(&port));
-        let mut same = self.addresses.iter().filter(|other| other.ip == address.ip);
-        !keeps(&self.reserved) && !same.any(|other| other.used.contains(&port) || keeps(&other.reserved))
+        let is_reserved = |ranges: &[(i64, i64)]| ranges.iter().any(|(low, high)| (*low..=*high).contains(&port));
+        let mut aliases = self.addresses.iter().filter(|other| other.ip == address.ip);
+        !is_reserved(&self.reserved) && !aliases.any(|other| other.used.contains(&port) || is_reserved(&other.reserved))
     }
 
     /// Assigns the ports of a network. On error, the table is unchanged.
@@ -158,19 +158,19 @@ impl PortTable {
         let mut mappings = Vec::new();
         let result = (|| {
             for port in &mut network.reserved_ports {
-                let at = self.find_static(port)?;
-                self.give(at, port, &mut taken, &mut mappings);
+                let address_index = self.find_static(port)?;
+                self.assign_port(address_index, port, &mut taken, &mut mappings);
             }
             for port in &mut network.dynamic_ports {
-                let (at, value) = self.find_dynamic(port, random)?;
+                let (address_index, value) = self.find_dynamic(port, random)?;
                 port.value = value;
-                self.give(at, port, &mut taken, &mut mappings);
+                self.assign_port(address_index, port, &mut taken, &mut mappings);
             }
             Ok(())
         })();
         if let Err(error) = result {
-            for (at, port) in taken {
-                if let Some(address) = self.addresses.get_mut(at) {
+            for (address_index, port) in taken {
+                if let Some(address) = self.addresses.get_mut(address_index) {
                     address.used.remove(&port);
                 }
             }
@@ -179,10 +179,16 @@ impl PortTable {
         Ok((network, mappings))
     }
 
-    fn give(&mut self, at: usize, port: &mut Port, taken: &mut Vec<(usize, i64)>, mappings: &mut Vec<PortMapping>) {
-        let Some(address) = self.addresses.get_mut(at) else { return };
+    fn assign_port(
+        &mut self,
+        address_index: usize,
+        port: &mut Port,
+        taken: &mut Vec<(usize, i64)>,
+        mappings: &mut Vec<PortMapping>,
+    ) {
+        let Some(address) = self.addresses.get_mut(address_index) else { return };
         if address.used.insert(port.value) {
-            taken.push((at, port.value));
+            taken.push((address_index, port.value));
         }
         if port.to == -1 {
             port.to = port.value;
@@ -202,7 +208,7 @@ impl PortTable {
             .iter()
             .enumerate()
             .filter(|(_, address)| address.alias == alias || alias == "default" && address.alias.is_empty())
-            .map(|(at, _)| at)
+            .map(|(address_index, _)| address_index)
             .collect();
         if found.is_empty() { Err(PortError::NoAddress(alias.to_owned())) } else { Ok(found) }
     }
@@ -214,8 +220,9 @@ impl PortTable {
         }
         // Like Nomad, try only the first address: a task that listens there usually listens on all addresses, so the
         // port would only appear free on the others.
-        let free = |at: &usize| {
-            port.ignore_collision || self.addresses.get(*at).is_some_and(|address| self.is_free(address, port.value))
+        let free = |address_index: &usize| {
+            port.ignore_collision
+                || self.addresses.get(*address_index).is_some_and(|address| self.is_free(address, port.value))
         };
         let first = addresses.into_iter().next().filter(free);
         first.ok_or_else(|| PortError::Collision { label: port.label.clone(), port: port.value })
@@ -223,17 +230,17 @@ impl PortTable {
 
     fn find_dynamic(&self, port: &Port, random: &mut Random) -> Result<(usize, i64), PortError> {
         let (low, high) = self.dynamic;
-        for at in self.addresses_of(port)? {
-            let Some(address) = self.addresses.get(at) else { continue };
+        for address_index in self.addresses_of(port)? {
+            let Some(address) = self.addresses.get(address_index) else { continue };
             for _ in 0..RANDOM_TRIES {
                 let value = low + random.below((high - low).max(1) as u64) as i64;
                 if self.is_free(address, value) {
-                    return Ok((at, value));
+                    return Ok((address_index, value));
                 }
             }
             let free: Vec<i64> = (low..=high).filter(|value| self.is_free(address, *value)).collect();
             if let Some(value) = free.get(random.below(free.len() as u64) as usize) {
-                return Ok((at, *value));
+                return Ok((address_index, *value));
             }
         }
         Err(PortError::Exhausted)
@@ -275,7 +282,7 @@ mod tests {
         node
     }
 
-    fn fixed(label: &str, value: i64, host_network: &str) -> NetworkResource {
+    fn static_port(label: &str, value: i64, host_network: &str) -> NetworkResource {
         let port = Port { label: label.into(), value, host_network: host_network.into(), ..Port::default() };
         NetworkResource { reserved_ports: vec![port], ..NetworkResource::default() }
     }
@@ -287,7 +294,7 @@ mod tests {
     #[test]
     fn a_static_port_fits_once_on_a_node_whatever_addresses_it_has() {
         let mut table = PortTable::new(&node(&[("10.0.0.1", "default"), ("::1", "default")]));
-        let ask = fixed("http", 8080, "");
+        let ask = static_port("http", 8080, "");
         let (_, first) = table.assign(&ask, &mut random()).unwrap();
         assert_eq!(&*first[0].host_ip, "10.0.0.1");
         let error = table.assign(&ask, &mut random()).unwrap_err();
@@ -299,47 +306,47 @@ mod tests {
         let mut node = node(&[("10.0.0.1", "default"), ("10.0.0.1", "public")]);
         node.node_resources.node_networks[0].addresses[1].reserved_ports = "80".into();
         let mut table = PortTable::new(&node);
-        table.assign(&fixed("db", 5432, "public"), &mut random()).unwrap();
+        table.assign(&static_port("db", 5432, "public"), &mut random()).unwrap();
         for port in [80, 5432] {
-            let error = table.assign(&fixed("web", port, ""), &mut random()).unwrap_err();
+            let error = table.assign(&static_port("web", port, ""), &mut random()).unwrap_err();
             assert_eq!(error.to_string(), format!("reserved port collision web={port}"));
         }
     }
 
     #[test]
     fn a_port_stays_taken_when_the_node_gets_another_address() {
-        let ask = fixed("http", 8080, "");
+        let ask = static_port("http", 8080, "");
         let (_, ports) = PortTable::new(&node(&[("10.0.0.1", "default")])).assign(&ask, &mut random()).unwrap();
-        let mut held = AllocatedResources::default();
-        held.shared.ports = ports;
+        let mut allocated = AllocatedResources::default();
+        allocated.shared.ports = ports;
         let mut table = PortTable::new(&node(&[("10.0.0.2", "default")]));
-        table.add(&held);
+        table.add(&allocated);
         assert_eq!(table.assign(&ask, &mut random()).unwrap_err().to_string(), "reserved port collision http=8080");
     }
 
     #[test]
     fn a_port_of_a_vpn_that_is_away_is_free_on_other_networks() {
         let [private, vpn] = [("10.0.0.1", "default"), ("10.8.0.1", "vpn")];
-        let ask = fixed("http", 8080, "vpn");
+        let ask = static_port("http", 8080, "vpn");
         let (network, ports) = PortTable::new(&node(&[private, vpn])).assign(&ask, &mut random()).unwrap();
-        let mut held = AllocatedResources::default();
-        (held.shared.networks, held.shared.ports) = (vec![network], ports);
+        let mut allocated = AllocatedResources::default();
+        (allocated.shared.networks, allocated.shared.ports) = (vec![network], ports);
         // The host network returns with another address.
         let mut table = PortTable::new(&node(&[private, ("10.8.0.2", "vpn")]));
-        table.add(&held);
+        table.add(&allocated);
         assert_eq!(table.assign(&ask, &mut random()).unwrap_err().to_string(), "reserved port collision http=8080");
-        table.assign(&fixed("http", 8080, ""), &mut random()).unwrap();
+        table.assign(&static_port("http", 8080, ""), &mut random()).unwrap();
     }
 
     #[test]
     fn a_host_network_decides_the_address_and_must_exist() {
         let mut table = PortTable::new(&node(&[("10.0.0.1", "default"), ("192.168.0.1", "private")]));
-        let (network, ports) = table.assign(&fixed("db", 5432, "private"), &mut random()).unwrap();
+        let (network, ports) = table.assign(&static_port("db", 5432, "private"), &mut random()).unwrap();
         assert_eq!(&*ports[0].host_ip, "192.168.0.1");
         assert_eq!(network.ip, "10.0.0.1");
-        let error = table.assign(&fixed("db", 5432, "public"), &mut random()).unwrap_err();
+        let error = table.assign(&static_port("db", 5432, "public"), &mut random()).unwrap_err();
         assert_eq!(error.to_string(), "no addresses available for public network");
-        let error = table.assign(&fixed("db", 70_000, ""), &mut random()).unwrap_err();
+        let error = table.assign(&static_port("db", 70_000, ""), &mut random()).unwrap_err();
         assert_eq!(error.to_string(), "invalid port 70000 (out of range)");
     }
 

@@ -26,9 +26,9 @@ pub struct Ledger {
 
 impl Ledger {
     /// Builds the ledger from the resources that allocations hold on the node.
-    pub fn new<'a>(node: &Node, held: impl Iterator<Item = &'a AllocatedResources>) -> Self {
+    pub fn new<'a>(node: &Node, allocated: impl Iterator<Item = &'a AllocatedResources>) -> Self {
         let mut ledger = Self { ports: PortTable::new(node), cores: BTreeSet::new(), devices: DeviceTable::default() };
-        for resources in held {
+        for resources in allocated {
             ledger.add(resources);
         }
         ledger
@@ -62,14 +62,14 @@ impl Ledger {
                 network.ip = first.host_ip.to_string();
                 network.device = trial.ports.device_of(&first.host_ip);
             }
-            if let Some(held) = resources.tasks.get_mut(*task) {
-                held.networks.push(network);
+            if let Some(task_resources) = resources.tasks.get_mut(*task) {
+                task_resources.networks.push(network);
             }
         }
         for (task, request) in &ask.devices {
             let (device, _) = trial.devices.assign(node, request).map_err(|error| format!("devices: {error}"))?;
-            if let Some(held) = resources.tasks.get_mut(*task) {
-                held.devices.push(device);
+            if let Some(task_resources) = resources.tasks.get_mut(*task) {
+                task_resources.devices.push(device);
             }
         }
         if ask.cores > 0 {
@@ -83,9 +83,9 @@ impl Ledger {
             for task in ask.group.tasks.iter().filter(|task| task.resources.cores > 0) {
                 let wanted = usize::try_from(task.resources.cores).unwrap_or_default();
                 let cores: Vec<u16> = free.by_ref().take(wanted).collect();
-                if let Some(held) = resources.tasks.get_mut(&task.name) {
-                    held.cpu.cpu_shares = core_shares(node, cores.len());
-                    held.cpu.reserved_cores = cores;
+                if let Some(task_resources) = resources.tasks.get_mut(&task.name) {
+                    task_resources.cpu.cpu_shares = core_shares(node, cores.len());
+                    task_resources.cpu.reserved_cores = cores;
                 }
             }
             trial.cores.extend(resources.tasks.values().flat_map(|task| &task.cpu.reserved_cores));

@@ -129,7 +129,7 @@ impl<'a> Placer<'a> {
             return;
         }
         if let Some(row) =
-            self.fleet.find(allocation.node_id).filter(|_| is_live(allocation) && self.is_own(allocation))
+            self.fleet.find(allocation.node_id).filter(|_| is_live(allocation) && self.is_of_job(allocation))
         {
             self.live.entry(allocation.task_group.clone()).or_default().insert(allocation.id, row);
         }
@@ -140,17 +140,17 @@ impl<'a> Placer<'a> {
         self.live.get(&allocation.task_group)?.get(&allocation.id).copied()
     }
 
-    fn is_own(&self, allocation: &Allocation) -> bool {
+    fn is_of_job(&self, allocation: &Allocation) -> bool {
         allocation.job_id == self.job.id && allocation.namespace == self.job.namespace
     }
 
-    fn charge(&mut self, allocation: &Allocation, take: bool) {
+    fn charge(&mut self, allocation: &Allocation, add: bool) {
         let Some(row) = self.fleet.find(allocation.node_id) else { return };
         if !self.state.holds_resources(allocation) {
             return;
         }
         let amount = Amount::of(&Footprint::of(&allocation.allocated_resources));
-        let (amount, count) = if take { (amount, 1) } else { (Amount::default().minus(amount), -1) };
+        let (amount, count) = if add { (amount, 1) } else { (Amount::default().minus(amount), -1) };
         self.fleet.charge(row, amount, count);
         self.ledgers.remove(&row);
     }
@@ -175,12 +175,12 @@ impl<'a> Placer<'a> {
         let node = self.fleet.node(row)?.clone();
         let (state, stopped, planned) = (self.state, &self.changes.stopped, &self.planned);
         Some(self.ledgers.entry(row).or_insert_with(|| {
-            let held = state
+            let allocated = state
                 .allocations_by_node(node.id)
                 .filter(|allocation| state.holds_resources(allocation) && !stopped.contains(&allocation.id))
                 .map(|allocation| &*allocation.allocated_resources);
             let planned = planned.get(&row).into_iter().flatten().map(|resources| &**resources);
-            Ledger::new(&node, held.chain(planned))
+            Ledger::new(&node, allocated.chain(planned))
         }))
     }
 

@@ -37,7 +37,7 @@ struct Victim {
     priority: i64,
     amount: Amount,
     /// How many allocations of its group may be evicted at once; 0 means no limit.
-    parallel: i64,
+    max_parallel_evictions: i64,
 }
 
 /// Places an allocation on the node where preemption costs least.
@@ -78,18 +78,18 @@ pub fn frees_enough_on(run: &Run<'_, '_>, placer: &Placer<'_>, row: u32) -> bool
 
 /// The victims that free enough CPU, memory and disk on a node, and the node's score without them.
 fn victims_on(run: &Run<'_, '_>, placer: &Placer<'_>, row: u32) -> Option<(f64, Vec<Victim>)> {
-    let (found, node) = placer.fleet.row(row).zip(placer.fleet.node(row))?;
-    if found.allocations == 0 {
+    let (node_row, node) = placer.fleet.row(row).zip(placer.fleet.node(row))?;
+    if node_row.allocations == 0 {
         return None;
     }
     let amount = amount_on(run.ask, node);
     let candidates = candidates(placer, run, row);
-    let free = found.capacity.minus(found.used);
+    let free = node_row.capacity.minus(node_row.used);
     let preempted = |victim: &Victim| placer.preempted_of(&victim.allocation);
     let victims = choose(amount, free, candidates, &preempted)?;
     let freed = victims.iter().fold(Amount::default(), |sum, victim| sum.plus(victim.amount));
-    let used = found.used.minus(freed).plus(amount);
-    let fill = binpack::fill(placer.algorithm(), used, found.capacity);
+    let used = node_row.used.minus(freed).plus(amount);
+    let fill = binpack::fill(placer.algorithm(), used, node_row.capacity);
     let score = match victims.is_empty() {
         true => fill,
         false => (fill + binpack::preemption(victims.iter().map(|victim| victim.priority))) / 2.0,
@@ -116,8 +116,8 @@ fn take(
             victims.push(victim);
             run.update(placer, row);
             choice = run.place_on(placer, row, request);
-            if let Some(found) = choice.take() {
-                choice = spare(run, placer, request, found, &mut victims);
+            if let Some(initial_choice) = choice.take() {
+                choice = spare_unneeded(run, placer, request, initial_choice, &mut victims);
                 break;
             }
         }
@@ -143,7 +143,7 @@ fn take(
 
 /// Spares the victims whose port, core or device is not needed; the last victim is always needed. Returns the resulting
 /// choice.
-fn spare(
+fn spare_unneeded(
     run: &mut Run<'_, '_>,
     placer: &mut Placer<'_>,
     request: &Request,
@@ -204,7 +204,9 @@ fn victim(state: &State, allocation: &Arc<Allocation>) -> Option<Victim> {
         allocation: allocation.clone(),
         priority: job.priority,
         amount: Amount::of(&Footprint::of(&allocation.allocated_resources)),
-        parallel: group.and_then(|group| group.migrate.as_ref()).map_or(0, |migrate| migrate.max_parallel),
+        max_parallel_evictions: group
+            .and_then(|group| group.migrate.as_ref())
+            .map_or(0, |migrate| migrate.max_parallel),
     })
 }
 
@@ -223,20 +225,20 @@ fn choose(
     while !enough(free) {
         let lowest = left.iter().map(|victim| victim.priority).min()?;
         let cost = |victim: &Victim| {
-            let of_group = |other: &&Victim| {
-                let (one, other) = (&victim.allocation, &other.allocation);
-                one.job_id == other.job_id && one.namespace == other.namespace && one.task_group == other.task_group
+            let in_same_group = |other: &&Victim| {
+                let (this, other) = (&victim.allocation, &other.allocation);
+                this.job_id == other.job_id && this.namespace == other.namespace && this.task_group == other.task_group
             };
-            let count = preempted(victim) + chosen.iter().filter(of_group).count() as i64;
+            let count = preempted(victim) + chosen.iter().filter(in_same_group).count() as i64;
             distance(needed, victim, count)
         };
-        let (at, _) = left
+        let (position, _) = left
             .iter()
             .enumerate()
             .filter(|(_, victim)| victim.priority == lowest)
-            .map(|(at, victim)| (at, cost(victim)))
+            .map(|(position, victim)| (position, cost(victim)))
             .min_by(|left, right| left.1.partial_cmp(&right.1).unwrap_or(Ordering::Equal))?;
-        let victim = left.remove(at);
+        let victim = left.remove(position);
         free = free.plus(victim.amount);
         needed = needed.minus(victim.amount);
         chosen.push(victim);
@@ -258,7 +260,7 @@ fn distance(ask: Amount, victim: &Victim, preempted: i64) -> f64 {
     let part = |ask: i64, used: i64| if ask > 0 { (ask - used) as f64 / ask as f64 } else { 0.0 };
     let amount = victim.amount;
     let (cpu, memory, disk) = (part(ask.cpu, amount.cpu), part(ask.memory, amount.memory), part(ask.disk, amount.disk));
-    let penalty = match victim.parallel {
+    let penalty = match victim.max_parallel_evictions {
         limit if limit > 0 && preempted >= limit => (preempted + 1 - limit) as f64 * PARALLEL_PENALTY,
         _ => 0.0,
     };
@@ -274,7 +276,7 @@ mod tests {
             allocation: Arc::new(Allocation { name: name.into(), ..Allocation::default() }),
             priority,
             amount: Amount { cpu, memory, disk: 0 },
-            parallel: 0,
+            max_parallel_evictions: 0,
         }
     }
 

@@ -69,8 +69,8 @@ impl ReconcileContext<'_> {
     }
     /// Whether a group was already deployed in this version. It is never deployed twice.
     pub fn was_deployed(&self, group: &str) -> bool {
-        let of_version = |found: &&Deployment| self.job.is_some_and(|job| found.is_of(job));
-        self.latest.filter(of_version).is_some_and(|found| found.task_groups.contains_key(group))
+        let is_of_current_version = |deployment: &&Deployment| self.job.is_some_and(|job| deployment.is_of(job));
+        self.latest.filter(is_of_current_version).is_some_and(|deployment| deployment.task_groups.contains_key(group))
     }
     /// Whether a failed or lost allocation has a pending follow-up evaluation. One that is already due does not count,
     /// because this evaluation can do its work. Nor does the timeout of a disconnect from which the allocation has
@@ -89,8 +89,8 @@ impl ReconcileContext<'_> {
     }
     /// The disconnect rules of the job version that an allocation runs, which are the ones that its client applies.
     pub fn disconnect_rules(&self, allocation: &Allocation) -> DisconnectRules {
-        let made_from = (self.job_of)(allocation);
-        let group = made_from.as_deref().and_then(|job| job.group(&allocation.task_group));
+        let running_job = (self.job_of)(allocation);
+        let group = running_job.as_deref().and_then(|job| job.group(&allocation.task_group));
         group.map(TaskGroup::disconnect_rules).unwrap_or_default()
     }
     /// Whether an allocation runs the desired job version.
@@ -176,7 +176,7 @@ pub struct GroupResult {
     /// Stops and status changes.
     pub changes: Vec<AllocationChange>,
     /// Follow-up evaluations.
-    pub later: Vec<FollowUp>,
+    pub follow_ups: Vec<FollowUp>,
     /// The counts that `job plan` shows.
     pub desired: DesiredUpdates,
     /// The group's deployment state, if a deployment must be created or extended.
@@ -187,7 +187,7 @@ pub struct GroupResult {
 
 impl GroupResult {
     /// Drops every placement, and with it every stop that depends on one. Returns how many there were.
-    pub fn withhold(&mut self) -> usize {
+    pub fn drop_placements(&mut self) -> usize {
         let baseline = self.baseline.take().map_or(0, |(_, place)| place.len());
         baseline + std::mem::take(&mut self.destructive).len() + std::mem::take(&mut self.place).len()
     }

@@ -34,7 +34,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
     let evaluation = report.evaluation;
     let job = state.job(&evaluation.namespace, &evaluation.job_id).cloned();
     let mut deployments = state.deployments_by_job(&evaluation.namespace, &evaluation.job_id).rev();
-    let latest = deployments.next().map(|found| &**found);
+    let latest = deployments.next().map(|candidate| &**candidate);
     let (current, cancelled) = deployment::current(job.as_deref(), latest);
     report.plan.deployment_updates.extend(cancelled.into_iter().chain(deployment::cancel_superseded(deployments)));
     let empty = Job::default();
@@ -55,8 +55,8 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
         job_of: &job_of,
         followup_of: &followup_of,
     };
-    let waits_since = (evaluation.status == EvaluationStatus::Blocked).then_some(evaluation.create_index);
-    let mut made = current.cloned();
+    let blocked_index = (evaluation.status == EvaluationStatus::Blocked).then_some(evaluation.create_index);
+    let mut rollout = current.cloned();
     let mut complete = true;
     let gatekeeper = &Gatekeeper::new(state, job.as_deref());
     for (name, mut allocations) in by_group(state, &evaluation.namespace, &evaluation.job_id, job.as_deref()) {
@@ -64,42 +64,49 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
         reconnect::await_nodes(&cx, &mut allocations);
         let group =
             job.as_deref().filter(|job| !job.stop).and_then(|job| job.group(&name)).filter(|group| group.count > 0);
-        let mut sorted = NodePartition { waits_since, ..NodePartition::default() };
+        let mut partitioned = NodePartition { blocked_index, ..NodePartition::default() };
         let mut updates = Updates::new(state, job.as_deref(), &name);
         for allocation in allocations {
-            sorted.sort(&cx, &mut placer, &mut updates, group, allocation);
+            partitioned.classify_allocation(&cx, &mut placer, &mut updates, group, allocation);
         }
-        sorted.write(report, &mut placer, &mut ids);
+        partitioned.add_to_plan(report, &mut placer, &mut ids);
         let (Some(job), Some(group)) = (job.as_deref(), group) else {
-            report.desire(&name, &sorted.desired);
+            report.record_desired_updates(&name, &partitioned.desired);
             continue;
         };
         let ask = Ask::new(job, group, state);
-        let ending = std::mem::take(&mut sorted.ending);
-        let mut system =
-            SystemGroup { report, placer: &mut placer, ask: &ask, ids: &mut ids, deployment: None, ending, gatekeeper };
-        complete &= system.run(&cx, sorted, &mut made, context);
+        let stopping = std::mem::take(&mut partitioned.stopping);
+        let mut system = SystemGroup {
+            report,
+            placer: &mut placer,
+            ask: &ask,
+            ids: &mut ids,
+            deployment: None,
+            stopping,
+            gatekeeper,
+        };
+        complete &= system.run(&cx, partitioned, &mut rollout, context);
     }
-    if let Some(made) = made.as_mut().filter(|made| complete && is_done(made)) {
+    if let Some(rollout) = rollout.as_mut().filter(|rollout| complete && is_done(rollout)) {
         match current {
-            Some(_) => report.plan.deployment_updates.push(deployment::success(made.id)),
+            Some(_) => report.plan.deployment_updates.push(deployment::success(rollout.id)),
             // No node can run any group, and no later evaluation would record that.
             None => {
-                made.status = DeploymentStatus::Successful;
-                made.status_description = deployment::text::SUCCESSFUL.to_owned();
+                rollout.status = DeploymentStatus::Successful;
+                rollout.status_description = deployment::text::SUCCESSFUL.to_owned();
             }
         }
     }
     // As for service jobs, every evaluation links to the newest deployment.
-    if let Some((found, job)) = latest.zip(job.as_deref())
-        && found.job_create_index == job.create_index
+    if let Some((candidate, job)) = latest.zip(job.as_deref())
+        && candidate.job_create_index == job.create_index
     {
-        report.deployment_id = found.id;
+        report.deployment_id = candidate.id;
     }
-    if let Some(made) = made {
-        report.deployment_id = made.id;
-        if current.is_none_or(|found| *found != made) {
-            report.plan.deployment = Some(made);
+    if let Some(rollout) = rollout {
+        report.deployment_id = rollout.id;
+        if current.is_none_or(|candidate| *candidate != rollout) {
+            report.plan.deployment = Some(rollout);
         }
     }
     drop(placer);
@@ -107,32 +114,33 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
 }
 
 /// Whether a deployment is running and all its allocations are healthy.
-fn is_done(made: &Deployment) -> bool {
-    made.status == DeploymentStatus::Running && made.task_groups.keys().all(|name| deployment::is_healthy(made, name))
+fn is_done(rollout: &Deployment) -> bool {
+    rollout.status == DeploymentStatus::Running
+        && rollout.task_groups.keys().all(|name| deployment::is_healthy(rollout, name))
 }
 
 /// The allocations of one group, partitioned by the action that they need.
 #[derive(Default)]
 struct NodePartition {
     /// The index at which the evaluation was blocked on capacity, if it was.
-    waits_since: Option<u64>,
+    blocked_index: Option<u64>,
     /// The allocations that stay, by node.
     kept: BTreeMap<NodeId, Arc<Allocation>>,
     /// The terminal allocation on each node that a new one succeeds.
-    ended: BTreeMap<NodeId, Arc<Allocation>>,
+    predecessors: BTreeMap<NodeId, Arc<Allocation>>,
     /// The allocations on each node that are stopping but not yet terminal.
-    ending: BTreeMap<NodeId, Vec<Arc<Allocation>>>,
+    stopping: BTreeMap<NodeId, Vec<Arc<Allocation>>>,
     destructive: Vec<Arc<Allocation>>,
     in_place: Vec<Arc<Allocation>>,
     stops: Vec<(Arc<Allocation>, &'static str, Option<ClientStatus>)>,
     unknown: Vec<(Arc<Allocation>, Time)>,
-    back: Vec<Arc<Allocation>>,
+    reconnected: Vec<Arc<Allocation>>,
     had_version: bool,
     desired: DesiredUpdates,
 }
 
 impl NodePartition {
-    fn sort(
+    fn classify_allocation(
         &mut self,
         cx: &ReconcileContext<'_>,
         placer: &mut Placer<'_>,
@@ -142,15 +150,15 @@ impl NodePartition {
     ) {
         self.had_version |= cx.is_current(&allocation);
         let node = (cx.node)(allocation.node_id);
-        let gone = node.as_ref().is_none_or(|node| node.status == NodeStatus::Down);
+        let node_is_down = node.as_ref().is_none_or(|node| node.status == NodeStatus::Down);
         if is_terminal(&allocation) {
             if placer.state.holds_resources(&allocation) {
-                self.ending.entry(allocation.node_id).or_default().push(allocation.clone());
+                self.stopping.entry(allocation.node_id).or_default().push(allocation.clone());
             }
-            self.end(cx, allocation);
+            self.classify_terminal(cx, allocation);
             return;
         }
-        if gone {
+        if node_is_down {
             self.stops.push((allocation, reason::LOST, Some(ClientStatus::Lost)));
             return;
         }
@@ -177,7 +185,7 @@ impl NodePartition {
         }
         if needs_reconnect(&allocation) && allocation.client_status == ClientStatus::Running {
             self.desired.reconnect += 1;
-            self.back.push(allocation.clone());
+            self.reconnected.push(allocation.clone());
         }
         match if ready.is_some() { updates.decide(placer, &allocation) } else { Update::Ignore } {
             Update::Ignore => {
@@ -195,16 +203,16 @@ impl NodePartition {
 
     /// Handles a terminal allocation. A sysbatch job has finished on that node, even if servers had considered it lost;
     /// a system job must run again.
-    fn end(&mut self, cx: &ReconcileContext<'_>, allocation: Arc<Allocation>) {
+    fn classify_terminal(&mut self, cx: &ReconcileContext<'_>, allocation: Arc<Allocation>) {
         let stopped = allocation.desired_status.is_terminal();
         let failed = !stopped && allocation.client_status == ClientStatus::Failed;
         let ran = classify::is_done(&allocation) || failed;
         // Its failure frees capacity, which unblocks the evaluation that waits for other nodes. Without this check,
         // that evaluation would restart it here in a loop.
-        let is_not_waited_for = failed
+        let failed_while_blocked = failed
             && allocation.next_allocation.is_none()
-            && self.waits_since.is_some_and(|index| allocation.create_index > index);
-        if (cx.batch && ran || is_not_waited_for) && cx.is_current(&allocation) {
+            && self.blocked_index.is_some_and(|index| allocation.create_index > index);
+        if (cx.batch && ran || failed_while_blocked) && cx.is_current(&allocation) {
             self.desired.ignore += 1;
             self.kept.insert(allocation.node_id, allocation);
         } else if !stopped && allocation.next_allocation.is_none()
@@ -216,7 +224,7 @@ impl NodePartition {
 
     /// Records the newest allocation of a node, whose ephemeral disk the successor inherits.
     fn record_predecessor(&mut self, allocation: Arc<Allocation>) {
-        let last = self.ended.entry(allocation.node_id).or_insert_with(|| allocation.clone());
+        let last = self.predecessors.entry(allocation.node_id).or_insert_with(|| allocation.clone());
         if last.create_index < allocation.create_index {
             *last = allocation;
         }
@@ -246,17 +254,17 @@ impl NodePartition {
     }
 
     /// Adds the changes that need no placement to the plan.
-    fn write(&mut self, report: &mut Report<'_>, placer: &mut Placer<'_>, ids: &mut Random) {
+    fn add_to_plan(&mut self, report: &mut Report<'_>, placer: &mut Placer<'_>, ids: &mut Random) {
         self.desired.stop += self.stops.len() as u64;
         for (allocation, description, client_status) in self.stops.drain(..) {
             placer.stop(&allocation);
             report.plan.stops.push(AllocationStop { client_status, ..stop(&allocation, description) });
         }
         for (allocation, at) in self.unknown.drain(..) {
-            let known = report.later.iter().find(|later| later.at == at).map(|later| later.id);
+            let known = report.follow_ups.iter().find(|follow_ups| follow_ups.at == at).map(|follow_ups| follow_ups.id);
             let id = known.unwrap_or_else(|| {
                 let id = EvaluationId(ids.id());
-                report.later.push(FollowUp { id, at, kind: FollowUpKind::Disconnect });
+                report.follow_ups.push(FollowUp { id, at, kind: FollowUpKind::Disconnect });
                 id
             });
             report.plan.stops.push(AllocationStop {
@@ -266,7 +274,7 @@ impl NodePartition {
                 ..stop(&allocation, reason::UNKNOWN)
             });
         }
-        for allocation in self.back.drain(..) {
+        for allocation in self.reconnected.drain(..) {
             report.plan.stops.push(AllocationStop {
                 desired_status: DesiredStatus::Run,
                 client_status: Some(ClientStatus::Running),
@@ -312,7 +320,7 @@ struct SystemGroup<'a, 'b, 'c> {
     ids: &'b mut Random,
     deployment: Option<DeploymentId>,
     /// By node, the stopping allocations that still hold the capacity that a new one needs.
-    ending: BTreeMap<NodeId, Vec<Arc<Allocation>>>,
+    stopping: BTreeMap<NodeId, Vec<Arc<Allocation>>>,
     gatekeeper: &'b Gatekeeper,
 }
 
@@ -321,41 +329,42 @@ impl SystemGroup<'_, '_, '_> {
     fn run(
         &mut self,
         cx: &ReconcileContext<'_>,
-        mut sorted: NodePartition,
-        made: &mut Option<Deployment>,
+        mut partitioned: NodePartition,
+        rollout: &mut Option<Deployment>,
         context: &Context,
     ) -> bool {
         let group = self.ask.group;
         let mut run = Run::new(self.placer, self.ask);
-        let (mut update, misplaced): (Vec<_>, Vec<_>) = std::mem::take(&mut sorted.destructive)
+        let (mut update, misplaced): (Vec<_>, Vec<_>) = std::mem::take(&mut partitioned.destructive)
             .into_iter()
             .partition(|allocation| self.placer.fleet.find(allocation.node_id).is_some_and(|row| run.is_suitable(row)));
         // An update on a node that no longer fits is a plain stop, unless the node itself changed. What it lacks may
         // return soon, such as a VPN's network, or the plugins that an agent reports shortly after it starts.
         let (state, ask) = (self.placer.state, self.ask);
-        let (gone, stranded): (Vec<_>, Vec<_>) =
+        let (excluded, temporarily_unfit): (Vec<_>, Vec<_>) =
             misplaced.into_iter().partition(|allocation| is_excluded(ask, state, allocation));
-        for allocation in &gone {
+        for allocation in &excluded {
             run.stop(self.placer, allocation);
             self.report.plan.stops.push(stop(allocation, reason::NOT_NEEDED));
         }
-        sorted.desired.stop += gone.len() as u64;
-        sorted.desired.ignore += stranded.len() as u64;
-        let busy = update.iter().chain(&gone).chain(&stranded);
+        partitioned.desired.stop += excluded.len() as u64;
+        partitioned.desired.ignore += temporarily_unfit.len() as u64;
+        let busy = update.iter().chain(&excluded).chain(&temporarily_unfit);
         let busy: Vec<NodeId> = busy.map(|allocation| allocation.node_id).collect();
         let free: Vec<u32> = (0..self.placer.fleet.len() as u32)
             .filter(|row| {
                 let node = self.placer.fleet.node(*row);
                 run.is_in_scope(*row)
-                    && node.is_some_and(|node| !sorted.kept.contains_key(&node.id) && !busy.contains(&node.id))
+                    && node.is_some_and(|node| !partitioned.kept.contains_key(&node.id) && !busy.contains(&node.id))
             })
             .collect();
         let mut to_place: Vec<u32> = free.iter().copied().filter(|row| run.is_feasible(*row)).collect();
-        self.deploy(cx, &sorted, update.len(), made, context);
-        let of_deployment = |found: &&Arc<Allocation>| Some(found.deployment_id) == self.deployment;
-        let unjudged = sorted.kept.values().filter(of_deployment).filter(|found| !is_healthy(found)).count();
-        let updated_in_place = sorted.in_place.len();
-        for allocation in sorted.in_place.drain(..) {
+        self.deploy(cx, &partitioned, update.len(), rollout, context);
+        let in_deployment = |found: &&Arc<Allocation>| Some(found.deployment_id) == self.deployment;
+        let not_yet_healthy =
+            partitioned.kept.values().filter(in_deployment).filter(|found| !is_healthy(found)).count();
+        let updated_in_place = partitioned.in_place.len();
+        for allocation in partitioned.in_place.drain(..) {
             let deployment_id = self.deployment.unwrap_or_default();
             self.report.plan.in_place.push(InPlaceUpdate {
                 id: allocation.id,
@@ -364,14 +373,14 @@ impl SystemGroup<'_, '_, '_> {
             });
         }
         // A failed or paused deployment blocks replacements, but nodes without an allocation still get one.
-        let held = deployment::blocks_progress(cx);
-        let canaries = self.missing_canaries(&sorted, update.len(), made.as_mut());
+        let is_blocked = deployment::blocks_progress(cx);
+        let canaries = self.missing_canaries(&partitioned, update.len(), rollout.as_mut());
         let mut update_budget =
-            if held { 0 } else { canaries.unwrap_or_else(|| self.update_budget(cx, &sorted, update.len())) };
+            if is_blocked { 0 } else { canaries.unwrap_or_else(|| self.update_budget(cx, &partitioned, update.len())) };
         let mut withheld = 0;
         if !self.gatekeeper.is_open(&group.name) {
-            sorted.desired.place += to_place.len() as u64;
-            sorted.desired.ignore += update.len() as u64;
+            partitioned.desired.place += to_place.len() as u64;
+            partitioned.desired.ignore += update.len() as u64;
             withheld = std::mem::take(&mut update).len() + std::mem::take(&mut to_place).len();
         }
 
@@ -382,19 +391,19 @@ impl SystemGroup<'_, '_, '_> {
         };
         // A node that lacks something counts as exhausted, so the deployment does not wait for it and time out. It does
         // wait, indefinitely, for a group that is on no node at all, because that group's health is still unknown.
-        let (mut exhausted, mut waiting) = (stranded.len() as i64, 0);
+        let (mut exhausted, mut waiting) = (temporarily_unfit.len() as i64, 0);
         for allocation in &update {
             if update_budget == 0 {
                 match self.fits_replacement(&mut run, allocation) {
-                    true if held || self.deployment.is_some() => waiting += 1,
+                    true if is_blocked || self.deployment.is_some() => waiting += 1,
                     // Without a deployment nothing else triggers these updates. The exit of the allocations replaced
                     // now unblocks the evaluation.
                     _ => exhausted += 1,
                 }
                 continue;
             }
-            sorted.desired.destructive_update += 1;
-            sorted.desired.canary += u64::from(canaries.is_some());
+            partitioned.desired.destructive_update += 1;
+            partitioned.desired.canary += u64::from(canaries.is_some());
             run.stop(self.placer, allocation);
             let row = self.placer.fleet.find(allocation.node_id);
             match row.and_then(|row| self.place(&mut run, row, Some(allocation))) {
@@ -409,10 +418,10 @@ impl SystemGroup<'_, '_, '_> {
                 }
             }
         }
-        sorted.desired.ignore += waiting as u64;
+        partitioned.desired.ignore += waiting as u64;
         for row in to_place {
-            let previous = self.placer.fleet.node(row).and_then(|node| sorted.ended.get(&node.id)).cloned();
-            sorted.desired.place += 1;
+            let previous = self.placer.fleet.node(row).and_then(|node| partitioned.predecessors.get(&node.id)).cloned();
+            partitioned.desired.place += 1;
             match self.place(&mut run, row, previous.as_ref()) {
                 Some(placement) => batch.placements.push(placement),
                 None => exhausted += 1,
@@ -420,21 +429,21 @@ impl SystemGroup<'_, '_, '_> {
         }
         let changed = updated_in_place + batch.placements.len() + waiting + withheld;
         // Exhausted nodes are not counted, or the deployment would wait for them until it fails.
-        let part = made.as_mut().and_then(|made| made.task_groups.get_mut(&group.name));
-        if let Some(part) = part.filter(|_| self.deployment.is_some()) {
+        let group_state = rollout.as_mut().and_then(|rollout| rollout.task_groups.get_mut(&group.name));
+        if let Some(group_state) = group_state.filter(|_| self.deployment.is_some()) {
             // An allocation that was healthy and is gone stays counted as healthy.
-            part.desired_total = part.healthy_allocs + (unjudged + changed) as i64;
+            group_state.desired_total = group_state.healthy_allocs + (not_yet_healthy + changed) as i64;
         }
-        let nothing_runs = batch.placements.is_empty() && sorted.kept.is_empty() && withheld == 0;
+        let nothing_runs = batch.placements.is_empty() && partitioned.kept.is_empty() && withheld == 0;
         self.report.queued.insert(group.name.clone(), exhausted);
-        self.gatekeeper.hold(self.report, &group.name, withheld);
+        self.gatekeeper.record_blocked(self.report, &group.name, withheld);
         if exhausted > 0 || nothing_runs && !free.is_empty() {
             let mut metric = run.metric(self.placer);
             metric.coalesced_failures = (exhausted - 1).max(0);
             let eligibility = run.class_eligibility(self.placer);
-            self.report.fail(&group.name, metric, eligibility, self.ask.escaped);
+            self.report.record_failure(&group.name, metric, eligibility, self.ask.escaped);
             // Nodes that the constraints exclude are no reason to block.
-            self.report.waits |= exhausted > 0;
+            self.report.should_block |= exhausted > 0;
         }
         if !batch.placements.is_empty() {
             let mut metric = run.metric(self.placer);
@@ -442,7 +451,7 @@ impl SystemGroup<'_, '_, '_> {
             batch.metrics = Some(Arc::new(metric));
             self.report.plan.placements.push(batch);
         }
-        self.report.desire(&group.name, &sorted.desired);
+        self.report.record_desired_updates(&group.name, &partitioned.desired);
         run.finish(self.placer);
         changed == 0 && !(nothing_runs && exhausted > 0)
     }
@@ -482,39 +491,48 @@ impl SystemGroup<'_, '_, '_> {
     /// for, and preempts others only if that is not enough.
     fn place_on_full_node(&mut self, run: &mut Run<'_, '_>, row: u32, request: &Request) -> Option<Choice> {
         let placer = &mut *self.placer;
-        let ending = self.ending.remove(&placer.fleet.node(row)?.id).unwrap_or_default();
-        ending.iter().for_each(|one| run.stop(placer, one));
-        let found = run.place_on(placer, row, request);
-        let found = found.or_else(|| crate::preempt::place_on(run, placer, request, row));
-        if found.is_none() && !ending.is_empty() {
-            ending.iter().for_each(|one| run.unstop(placer, one));
+        let stopping = self.stopping.remove(&placer.fleet.node(row)?.id).unwrap_or_default();
+        stopping.iter().for_each(|allocation| run.stop(placer, allocation));
+        let choice = run.place_on(placer, row, request);
+        let choice = choice.or_else(|| crate::preempt::place_on(run, placer, request, row));
+        if choice.is_none() && !stopping.is_empty() {
+            stopping.iter().for_each(|allocation| run.unstop(placer, allocation));
             run.recheck(placer, row, request);
         }
-        found
+        choice
     }
 
     /// How many more nodes get a canary; `None` if the group does not wait for a promotion. A canary replaces its node's allocation.
-    fn missing_canaries(&self, sorted: &NodePartition, updates: usize, made: Option<&mut Deployment>) -> Option<usize> {
-        let made = made.filter(|made| Some(made.id) == self.deployment)?;
-        let part = made
+    fn missing_canaries(
+        &self,
+        partitioned: &NodePartition,
+        updates: usize,
+        rollout: Option<&mut Deployment>,
+    ) -> Option<usize> {
+        let rollout = rollout.filter(|rollout| Some(rollout.id) == self.deployment)?;
+        let group_state = rollout
             .task_groups
             .get_mut(&self.ask.group.name)
-            .filter(|part| part.desired_canaries > 0 && !part.promoted)?;
-        let placed = sorted.kept.values().filter(|found| found.deployment_id == made.id && is_canary(found)).count();
+            .filter(|group_state| group_state.desired_canaries > 0 && !group_state.promoted)?;
+        let placed = partitioned
+            .kept
+            .values()
+            .filter(|allocation| allocation.deployment_id == rollout.id && is_canary(allocation))
+            .count();
         // Nodes may have left since the deployment started, and a promotion must stay possible.
-        part.desired_canaries = part.desired_canaries.min((placed + updates) as i64);
-        Some(usize::try_from(part.desired_canaries).unwrap_or(0).saturating_sub(placed))
+        group_state.desired_canaries = group_state.desired_canaries.min((placed + updates) as i64);
+        Some(usize::try_from(group_state.desired_canaries).unwrap_or(0).saturating_sub(placed))
     }
 
     /// How many allocations may be replaced now.
-    fn update_budget(&self, cx: &ReconcileContext<'_>, sorted: &NodePartition, wanted: usize) -> usize {
+    fn update_budget(&self, cx: &ReconcileContext<'_>, partitioned: &NodePartition, pending_updates: usize) -> usize {
         let Some(update) = strategy(self.ask.group).filter(|_| self.ask.job.kind == JobType::System) else {
-            return wanted;
+            return pending_updates;
         };
         let parallel = usize::try_from(update.max_parallel).unwrap_or(0);
-        let Some(found) = cx.deployment else { return parallel };
+        let Some(current) = cx.deployment else { return parallel };
         let mut update_budget = parallel;
-        for allocation in sorted.kept.values().filter(|allocation| allocation.deployment_id == found.id) {
+        for allocation in partitioned.kept.values().filter(|allocation| allocation.deployment_id == current.id) {
             match allocation.deployment_status.as_ref().and_then(|status| status.healthy) {
                 Some(false) => return 0,
                 Some(true) => {}
@@ -528,29 +546,29 @@ impl SystemGroup<'_, '_, '_> {
     fn deploy(
         &mut self,
         cx: &ReconcileContext<'_>,
-        sorted: &NodePartition,
+        partitioned: &NodePartition,
         updates: usize,
-        made: &mut Option<Deployment>,
+        rollout: &mut Option<Deployment>,
         context: &Context,
     ) {
         let job = self.ask.job;
         let name = &self.ask.group.name;
         let Some(update) = strategy(self.ask.group).filter(|_| job.kind == JobType::System) else { return };
-        if !cx.was_deployed(name) && (!sorted.had_version || updates > 0 || !sorted.in_place.is_empty()) {
-            let made = made.get_or_insert_with(|| {
+        if !cx.was_deployed(name) && (!partitioned.had_version || updates > 0 || !partitioned.in_place.is_empty()) {
+            let rollout = rollout.get_or_insert_with(|| {
                 new_deployment(DeploymentId(self.ids.id()), job, self.report.evaluation.priority, context)
             });
             // `canary` is a percentage of the nodes to update.
             let percent = usize::try_from(update.canary).ok().filter(|_| job.version > 0).unwrap_or(0).min(100);
             let canaries = ((updates * percent).div_ceil(100) as i64).min(update.max_parallel);
-            made.task_groups.insert(name.clone(), deployment::state_for(update, 0, canaries));
+            rollout.task_groups.insert(name.clone(), deployment::state_for(update, 0, canaries));
             if cx.deployment.is_none() {
-                deployment::running_description(made).clone_into(&mut made.status_description);
+                deployment::running_description(rollout).clone_into(&mut rollout.status_description);
             }
         }
-        self.deployment = made
+        self.deployment = rollout
             .as_ref()
-            .filter(|found| found.status.is_active() && found.task_groups.contains_key(name))
-            .map(|found| found.id);
+            .filter(|candidate| candidate.status.is_active() && candidate.task_groups.contains_key(name))
+            .map(|candidate| candidate.id);
     }
 }

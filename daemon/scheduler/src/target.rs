@@ -82,17 +82,17 @@ impl Target {
     /// Suggests the node attribute or metadata key that this target probably misspells, in the form that a job uses. A
     /// different digit is not a typo: `rack1` is not `rack2`.
     pub fn suggest_name(&self, node: &Node) -> Option<String> {
-        let (kind, wrong, known) = match self {
+        let (kind, misspelled, known) = match self {
             Self::Attribute(key) => ("attr", key, &node.attributes),
             Self::Meta(key) => ("meta", key, &node.meta),
             _ => return None,
         };
         let digits = |name: &str| name.bytes().filter(u8::is_ascii_digit).collect::<Vec<_>>();
-        let wanted_digits = digits(wrong);
+        let wanted_digits = digits(misspelled);
         let candidates = known.keys().map(|name| name.as_str()).filter(|name| digits(name) == wanted_digits);
-        let name = nomadd_text::nearest(wrong, candidates)?;
+        let name = nomadd_text::nearest(misspelled, candidates)?;
         // A short last segment is a different word, not a typo: `cpu.id` does not mean `cpu.os`.
-        let [written, known] = [wrong.as_str(), name].map(|name| name.rsplit('.').next().unwrap_or_default());
+        let [written, known] = [misspelled.as_str(), name].map(|name| name.rsplit('.').next().unwrap_or_default());
         (written.len() > 4 || written == known || nomadd_text::nearest(written, [known]).is_some())
             .then(|| format!("${{{kind}.{name}}}"))
     }
@@ -113,7 +113,7 @@ pub fn datacenter_matches(pattern: &str, datacenter: &str) -> bool {
             return remaining.ends_with(piece);
         }
         match remaining.find(piece) {
-            Some(at) => remaining = remaining.get(at + piece.len()..).unwrap_or_default(),
+            Some(position) => remaining = remaining.get(position + piece.len()..).unwrap_or_default(),
             None => return false,
         }
     }

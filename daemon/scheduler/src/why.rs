@@ -119,23 +119,28 @@ fn explain_group(
 ) -> Option<Explanation> {
     let GroupStatus { allocations, is_blocked } = status;
     let mut explanation = Explanation { group: group.name.clone(), ..Explanation::default() };
-    let is_old = |one: &Allocation| one.job_version != job.version;
+    let is_old = |allocation: &Allocation| allocation.job_version != job.version;
     let allocations: Vec<_> = allocations
         .iter()
-        .filter(|one| one.job_create_index == job.create_index)
+        .filter(|allocation| allocation.job_create_index == job.create_index)
         // A batch allocation that finished under an older version does not count for this one.
-        .filter(|one| !(job.kind.is_batch() && is_old(one) && is_terminal(one)))
+        .filter(|allocation| !(job.kind.is_batch() && is_old(allocation) && is_terminal(allocation)))
         .collect();
     // The canaries of a service job are in addition to its count.
-    let beside = |one: &Allocation| !job.kind.is_system() && is_canary(one);
-    let done = |one: &Allocation| job.kind.is_batch() && is_done(one);
-    let counted = allocations.iter().filter(|one| !is_terminal(one) && !beside(one) || done(one)).count();
-    let old = allocations.iter().filter(|one| is_old(one) && !is_terminal(one)).count();
-    let running =
-        allocations.iter().filter(|one| one.client_status == ClientStatus::Running && !is_terminal(one)).count();
-    let ended = allocations.iter().filter(|one| done(one)).count();
+    let is_extra_canary = |allocation: &Allocation| !job.kind.is_system() && is_canary(allocation);
+    let done = |allocation: &Allocation| job.kind.is_batch() && is_done(allocation);
+    let counted = allocations
+        .iter()
+        .filter(|allocation| !is_terminal(allocation) && !is_extra_canary(allocation) || done(allocation))
+        .count();
+    let old = allocations.iter().filter(|allocation| is_old(allocation) && !is_terminal(allocation)).count();
+    let running = allocations
+        .iter()
+        .filter(|allocation| allocation.client_status == ClientStatus::Running && !is_terminal(allocation))
+        .count();
+    let completed = allocations.iter().filter(|allocation| done(allocation)).count();
     let ask = Ask::new(job, group, state);
-    let wanted = match job.kind.is_system() && group.count > 0 {
+    let desired = match job.kind.is_system() && group.count > 0 {
         true => fleet
             .rows()
             .iter()
@@ -146,10 +151,10 @@ fn explain_group(
             .count(),
         false => usize::try_from(group.count).unwrap_or(0),
     };
-    let missing = wanted.saturating_sub(counted);
-    let outdated = wanted.min(counted).saturating_sub(counted - old);
+    let missing = desired.saturating_sub(counted);
+    let outdated = desired.min(counted).saturating_sub(counted - old);
     // Failed allocations keep their slots. Their own explanations, below, cover rescheduling.
-    let failed = allocations.iter().filter(|one| is_failed_and_unreplaced(one)).count().min(missing);
+    let failed = allocations.iter().filter(|allocation| is_failed_and_unreplaced(allocation)).count().min(missing);
     // A system job does not count the nodes that it cannot use, but those that only need an upgrade are worth naming.
     let awaits_upgrade = |node: &Arc<Node>| {
         obstacles::check_scope(job, node).is_ok()
@@ -157,51 +162,58 @@ fn explain_group(
             && ask.rules().all(|rule| rule.holds(node))
     };
     let lacks_nodes =
-        job.kind.is_system() && group.count > 0 && (wanted == 0 && counted == 0 || state.nodes().any(awaits_upgrade));
+        job.kind.is_system() && group.count > 0 && (desired == 0 && counted == 0 || state.nodes().any(awaits_upgrade));
     let gate = gates.of(&group.name);
     if gate != DependencyState::Met && missing + outdated > 0 {
         dependencies::explain(state, job, group, gates, &mut explanation);
     } else if missing > failed || is_blocked || lacks_nodes {
         // A system job needs no placement on a node that already runs it.
-        let is_served = |one: &Allocation| job.kind.is_system() && !is_old(one) && (!is_terminal(one) || done(one));
-        let served = allocations.iter().filter(|one| is_served(one)).map(|one| one.node_id).collect();
+        let is_served = |allocation: &Allocation| {
+            job.kind.is_system() && !is_old(allocation) && (!is_terminal(allocation) || done(allocation))
+        };
+        let served = allocations
+            .iter()
+            .filter(|allocation| is_served(allocation))
+            .map(|allocation| allocation.node_id)
+            .collect();
         explain_missing(state, fleet, job, &ask, &served, &mut explanation);
     }
     explain_allocations(state, job, &allocations, &mut explanation);
-    if let Some(found) = state.latest_deployment(&job.namespace, &job.id) {
-        let current = found.is_of(job);
-        if current && matches!(found.status, DeploymentStatus::Paused | DeploymentStatus::Failed) {
-            explanation.reasons.push(format!("deployment {}: {}", found.id.short(), found.status_description));
-            explanation.suggestions.push(match found.status {
+    if let Some(latest) = state.latest_deployment(&job.namespace, &job.id) {
+        let current = latest.is_of(job);
+        if current && matches!(latest.status, DeploymentStatus::Paused | DeploymentStatus::Failed) {
+            explanation.reasons.push(format!("deployment {}: {}", latest.id.short(), latest.status_description));
+            explanation.suggestions.push(match latest.status {
                 DeploymentStatus::Paused => {
-                    format!("resume it with {}", command("deployment resume", &job.namespace, &found.id.short()))
+                    format!("resume it with {}", command("deployment resume", &job.namespace, &latest.id.short()))
                 }
                 _ => "fix the job and run it again, or revert to the previous version".to_owned(),
             });
-        } else if current && found.status == DeploymentStatus::Running && !deployment::is_healthy(found, &group.name) {
-            explain_deployment(state, found, group, &mut explanation);
+        } else if current && latest.status == DeploymentStatus::Running && !deployment::is_healthy(latest, &group.name)
+        {
+            explain_deployment(state, latest, group, &mut explanation);
         }
     }
     explanation.reasons.dedup();
     explanation.suggestions.sort();
     explanation.suggestions.dedup();
     explanation.summary = match missing {
-        0 if outdated > 0 => format!("{outdated} of {wanted} still run an older version, {running} are running"),
+        0 if outdated > 0 => format!("{outdated} of {desired} still run an older version, {running} are running"),
         0 if explanation.reasons.is_empty() => return None,
-        0 if job.kind.is_batch() => format!("{ended} of {wanted} are complete, {running} are running"),
-        0 => format!("{running} of {wanted} are running"),
+        0 if job.kind.is_batch() => format!("{completed} of {desired} are complete, {running} are running"),
+        0 => format!("{running} of {desired} are running"),
         _ if gate == DependencyState::Failed => {
-            format!("{missing} of {wanted} will not run because a dependency failed")
+            format!("{missing} of {desired} will not run because a dependency failed")
         }
         _ if gate == DependencyState::Waiting => {
-            format!("{missing} of {wanted} wait for dependencies, {running} are running")
+            format!("{missing} of {desired} wait for dependencies, {running} are running")
         }
-        _ if failed == missing => format!("{failed} of {wanted} have failed, {running} are running"),
+        _ if failed == missing => format!("{failed} of {desired} have failed, {running} are running"),
         _ if failed > 0 => {
             let unplaced = missing - failed;
-            format!("{failed} of {wanted} have failed, {unplaced} are not placed, {running} are running")
+            format!("{failed} of {desired} have failed, {unplaced} are not placed, {running} are running")
         }
-        _ => format!("{missing} of {wanted} are not placed, {running} are running"),
+        _ => format!("{missing} of {desired} are not placed, {running} are running"),
     };
     Some(explanation)
 }
@@ -227,15 +239,15 @@ fn current_deployment<'a>(state: &'a State, job: &Job) -> Option<&'a Deployment>
     deployment::current(Some(job), latest).0
 }
 
-fn explain_deployment(cluster: &State, found: &Deployment, group: &TaskGroup, explanation: &mut Explanation) {
-    let Some(state) = found.task_groups.get(&group.name) else { return };
-    if deployment::is_canarying(Some(found), &group.name) {
-        let (healthy, wanted) = (cluster.healthy_canaries(state), state.desired_canaries);
+fn explain_deployment(cluster: &State, rollout: &Deployment, group: &TaskGroup, explanation: &mut Explanation) {
+    let Some(state) = rollout.task_groups.get(&group.name) else { return };
+    if deployment::is_canarying(Some(rollout), &group.name) {
+        let (healthy, desired) = (cluster.healthy_canaries(state), state.desired_canaries);
         explanation
             .reasons
-            .push(format!("the update waits for a promotion; {healthy} of {wanted} canaries are healthy"));
-        if healthy >= wanted {
-            let promote = command("deployment promote", &found.namespace, &found.id.short());
+            .push(format!("the update waits for a promotion; {healthy} of {desired} canaries are healthy"));
+        if healthy >= desired {
+            let promote = command("deployment promote", &rollout.namespace, &rollout.id.short());
             explanation.suggestions.push(format!("promote them with {promote}"));
         }
     }
@@ -246,10 +258,12 @@ fn explain_deployment(cluster: &State, found: &Deployment, group: &TaskGroup, ex
             .push(format!("{} of the new version are unhealthy, so no more are replaced", state.unhealthy_allocs));
     } else if waiting > 0 && group.update.as_ref().is_some_and(|update| update.health_check == "manual") {
         explanation.reasons.push(format!("{waiting} of the new version wait for their health to be set manually"));
-        explanation.suggestions.push(format!("set it with PUT /v1/deployment/allocation-health/{}", found.id));
+        explanation.suggestions.push(format!("set it with PUT /v1/deployment/allocation-health/{}", rollout.id));
     } else if waiting > 0 {
-        let span = group.update.as_ref().map(|update| update.min_healthy_time).unwrap_or_default();
-        explanation.reasons.push(format!("{waiting} of the new version have not been healthy for {span} yet"));
+        let min_healthy_time = group.update.as_ref().map(|update| update.min_healthy_time).unwrap_or_default();
+        explanation
+            .reasons
+            .push(format!("{waiting} of the new version have not been healthy for {min_healthy_time} yet"));
     } else if explanation.reasons.is_empty() {
         let (healthy, total) = (state.healthy_allocs, state.desired_total);
         explanation.reasons.push(format!("{healthy} of {total} of the new version are healthy so far"));
@@ -271,7 +285,7 @@ fn explain_missing(
         explanation.suggestions.push("start an agent with its client enabled".to_owned());
         return;
     }
-    let all = nodes.len();
+    let total = nodes.len();
     let mut counts: BTreeMap<String, (usize, String)> = BTreeMap::new();
     let mut note = |reason: String, help: String| {
         counts.entry(reason).or_insert((0, help)).0 += 1;
@@ -284,13 +298,13 @@ fn explain_missing(
             note(reason, help);
             continue;
         }
-        let mut found = obstacles::all(ask, node);
-        let of_volumes = if served.contains(&node.id) { Vec::new() } else { unplaced.findings(state, ask, node) };
-        let is_excluded = !found.is_empty() || !of_volumes.is_empty();
-        for finding in of_volumes {
+        let mut node_obstacles = obstacles::all(ask, node);
+        let volume_findings = if served.contains(&node.id) { Vec::new() } else { unplaced.findings(state, ask, node) };
+        let is_excluded = !node_obstacles.is_empty() || !volume_findings.is_empty();
+        for finding in volume_findings {
             match finding {
                 volumes::Finding::General(reason, help) => drop(general.insert((reason, help))),
-                volumes::Finding::OfNode(reason, help) => found.push((reason, help)),
+                volumes::Finding::PerNode(reason, help) => node_obstacles.push((reason, help)),
             }
         }
         if is_excluded {
@@ -298,7 +312,7 @@ fn explain_missing(
         } else if !served.contains(&node.id) {
             feasible_nodes.push(node);
         }
-        found.into_iter().for_each(|(reason, help)| note(reason, help));
+        node_obstacles.into_iter().for_each(|(reason, help)| note(reason, help));
     }
     for (reason, help) in general {
         explanation.reasons.push(reason);
@@ -308,7 +322,7 @@ fn explain_missing(
     let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
     for (reason, (count, help)) in counts {
-        explanation.reasons.push(format!("{count} of {all} nodes {reason}"));
+        explanation.reasons.push(format!("{count} of {total} nodes {reason}"));
         if !help.is_empty() {
             explanation.suggestions.push(help);
         }
@@ -339,13 +353,13 @@ fn explain_unplaced_with_capacity(
     }
     let ports = ask.network.into_iter().flat_map(|network| &network.reserved_ports);
     for port in ports.filter(|port| !port.ignore_collision) {
-        let is_held = |node: &Node| {
+        let is_port_taken = |node: &Node| {
             let usage = state.node_usage(node.id);
             let number = u16::try_from(port.value).unwrap_or(0);
             usage.is_some_and(|usage| usage.addresses().any(|address| usage.port_holders(address, number) > 0))
         };
-        free.retain(|node| !is_held(node));
-        let count = nodes.iter().filter(|node| is_held(node)).count();
+        free.retain(|node| !is_port_taken(node));
+        let count = nodes.iter().filter(|node| is_port_taken(node)).count();
         if count > 0 {
             explanation.reasons.push(format!(
                 "static port {} is taken on {count} of {} suitable nodes",
@@ -358,11 +372,11 @@ fn explain_unplaced_with_capacity(
     if free.is_empty() {
         return;
     }
-    if let Some(lacking) = offer_failures(state, ask, &free) {
-        let lacking: Vec<String> = lacking.into_iter().collect();
+    if let Some(failures) = offer_failures(state, ask, &free) {
+        let failures: Vec<String> = failures.into_iter().collect();
         explanation.reasons.push(format!(
             "nodes with free capacity cannot assign the requested ports, cores or devices: {}",
-            lacking.join("; ")
+            failures.join("; ")
         ));
         return;
     }
@@ -370,11 +384,11 @@ fn explain_unplaced_with_capacity(
     let current = current_deployment(state, job);
     // A system job is placed on new nodes regardless of its deployment's status.
     if !job.kind.is_system() && !deployment::allows_new_placements(current, &ask.group.name) {
-        let holds = match current.map(|found| found.status) {
+        let status_text = match current.map(|found| found.status) {
             Some(DeploymentStatus::Failed) => "has failed; submit a changed version",
             _ => "allows no further placements",
         };
-        explanation.reasons.push(format!("{count} nodes have capacity now, but the deployment {holds}"));
+        explanation.reasons.push(format!("{count} nodes have capacity now, but the deployment {status_text}"));
         return;
     }
     explanation.reasons.push(format!("{count} nodes have capacity now, but the job has not been re-evaluated yet"));
@@ -384,11 +398,13 @@ fn explain_unplaced_with_capacity(
 /// The reasons that port, core or device assignment fails on these nodes, or `None` if it succeeds on one.
 fn offer_failures(state: &State, ask: &Ask<'_>, nodes: &[&Node]) -> Option<BTreeSet<String>> {
     let mut random = Random::new(0, EvaluationId::NONE);
-    let mut lacks = |node: &Node| {
-        let held = state.allocations_by_node(node.id).filter(|one| state.holds_resources(one));
-        Ledger::new(node, held.map(|one| &*one.allocated_resources)).offer(ask, node, &mut random).err()
+    let mut offer_error = |node: &Node| {
+        let allocated = state.allocations_by_node(node.id).filter(|allocation| state.holds_resources(allocation));
+        Ledger::new(node, allocated.map(|allocation| &*allocation.allocated_resources))
+            .offer(ask, node, &mut random)
+            .err()
     };
-    nodes.iter().take(MAX_OFFERS_TRIED).map(|node| lacks(node)).collect()
+    nodes.iter().take(MAX_OFFERS_TRIED).map(|node| offer_error(node)).collect()
 }
 
 /// Explains why allocations are not running. Identical reasons are reported once, for the first allocation.
@@ -437,14 +453,14 @@ fn explain_allocation(state: &State, job: &Job, allocation: &Allocation) -> Vec<
             }
         }
         ClientStatus::Unknown => {
-            let is_away = state.node(allocation.node_id).is_some_and(|node| node.status != NodeStatus::Ready);
+            let is_unreachable = state.node(allocation.node_id).is_some_and(|node| node.status != NodeStatus::Ready);
             let help = format!(
                 "if its host is permanently gone, `nomadctl operator api -X PUT /v1/node/{}/purge` reschedules its work \
                  elsewhere now",
                 allocation.node_id
             );
             let text = format!(" is unknown: node {} is disconnected", allocation.node_name);
-            findings.push((text, is_away.then_some(help)));
+            findings.push((text, is_unreachable.then_some(help)));
         }
         ClientStatus::Pending | ClientStatus::Running => {
             let node = state.node(allocation.node_id);
@@ -462,7 +478,7 @@ fn explain_allocation(state: &State, job: &Job, allocation: &Allocation) -> Vec<
             }
             findings.extend(services::failing_checks(state, allocation));
             if allocation.client_status == ClientStatus::Pending {
-                findings.extend(volumes::waits(state, allocation));
+                findings.extend(volumes::pending_reasons(state, allocation));
             }
             if allocation.task_states.is_empty() && allocation.client_status == ClientStatus::Pending {
                 findings.push((format!(": node {} has not started it yet", allocation.node_name), None));
@@ -484,7 +500,7 @@ fn logs(allocation: &Allocation, name: &str, task: &nomadd_model::TaskState) -> 
 
 /// The message of the last task event that states a cause rather than a consequence.
 fn last_cause(task: &nomadd_model::TaskState) -> String {
-    let telling = task.events.iter().rev().find(|event| {
+    let cause = task.events.iter().rev().find(|event| {
         !matches!(
             event.kind,
             TaskEventKind::Restarting
@@ -494,5 +510,5 @@ fn last_cause(task: &nomadd_model::TaskState) -> String {
                 | TaskEventKind::Killed
         )
     });
-    telling.or(task.events.last()).map_or_else(|| "no event yet".to_owned(), |event| event.display_message())
+    cause.or(task.events.last()).map_or_else(|| "no event yet".to_owned(), |event| event.display_message())
 }

@@ -96,12 +96,12 @@ fn plan(
     let id = job_name(number);
     let current = state.job("default", &id);
     let mut ids = Vec::with_capacity(BATCH);
-    let near = random.next().to_le_bytes();
+    let prefix = random.next().to_le_bytes();
     let placements = (0..BATCH)
         .map(|at| {
             // As in the scheduler, the IDs of one evaluation share a prefix.
             let mut id = random.id();
-            id[..2].copy_from_slice(&near[..2]);
+            id[..2].copy_from_slice(&prefix[..2]);
             let id = AllocationId(id);
             ids.push(id);
             let node_id = nodes[(random.next() % nodes.len() as u64) as usize];
@@ -155,7 +155,7 @@ fn running(ids: &[AllocationId]) -> Command {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let wanted: usize =
+    let total: usize =
         std::env::var("NOMADD_BENCH_ALLOCATIONS").ok().and_then(|text| text.parse().ok()).unwrap_or(1_000_000);
     let mut random = Random(1);
     let mut state = State::new();
@@ -177,26 +177,26 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let before = resident();
     let mut placed = 0;
-    let (mut seconds, mut busy, mut slowest, mut updating) = (0.0f64, 0.0f64, 0.0f64, 0.0f64);
-    let mut held = state.clone();
-    let mut all = Vec::with_capacity(wanted);
-    while placed < wanted {
+    let (mut seconds, mut cpu_time, mut slowest, mut updating) = (0.0f64, 0.0f64, 0.0f64, 0.0f64);
+    let mut held_snapshot = state.clone();
+    let mut all = Vec::with_capacity(total);
+    while placed < total {
         let (plan, ids) = plan(&state, &mut random, &nodes, placed / BATCH % JOBS, placed);
         let command = Command::PlanResults(PlanResults { plans: vec![plan], evaluations: Vec::new() });
         let (start, cpu) = (Instant::now(), cpu_seconds());
         let applied = state.apply(index, Time(2), command);
-        let spent = start.elapsed().as_secs_f64();
-        busy += cpu_seconds() - cpu;
+        let elapsed = start.elapsed().as_secs_f64();
+        cpu_time += cpu_seconds() - cpu;
         assert!(matches!(&applied.response, Response::Plans(results) if results[0].placed == BATCH as u64));
-        seconds += spent;
-        slowest = slowest.max(spent);
+        seconds += elapsed;
+        slowest = slowest.max(elapsed);
         // Drop the previous batch's snapshot and hold one of this batch.
-        held = state.clone();
+        held_snapshot = state.clone();
         placed += ids.len();
         all.extend(ids);
         index += 1;
     }
-    row(
+    print_result(
         "state: allocations upserted by plan results",
         "allocations/s",
         HIGHER,
@@ -204,40 +204,40 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         Some(150_000),
         placed,
     );
-    row("state: the same per second of CPU", "allocations/s", HIGHER, placed as f64 / busy, None, placed);
-    row("state: the same, slowest batch", "allocations/s", HIGHER, BATCH as f64 / slowest, None, placed);
+    print_result("state: the same per second of CPU", "allocations/s", HIGHER, placed as f64 / cpu_time, None, placed);
+    print_result("state: the same, slowest batch", "allocations/s", HIGHER, BATCH as f64 / slowest, None, placed);
     for ids in all.chunks(BATCH) {
         let encoded = running(ids).encode()?;
         let command = Command::decode(&encoded)?;
         let start = Instant::now();
         state.apply(index, Time(3), command);
         updating += start.elapsed().as_secs_f64();
-        held = state.clone();
+        held_snapshot = state.clone();
         index += 1;
     }
-    row("state: updates of clients", "allocations/s", HIGHER, all.len() as f64 / updating, None, placed);
+    print_result("state: updates of clients", "allocations/s", HIGHER, all.len() as f64 / updating, None, placed);
     let bytes = (resident() - before) as f64 / placed as f64;
-    row("state: memory per running allocation", "bytes", LOWER, bytes, Some(1536), placed);
-    assert_eq!(held.allocation_count(), placed);
+    print_result("state: memory per running allocation", "bytes", LOWER, bytes, Some(1536), placed);
+    assert_eq!(held_snapshot.allocation_count(), placed);
 
     let start = Instant::now();
     let mut bytes = Vec::new();
     snapshot::write(&state, &mut bytes)?;
     let rate = placed as f64 / start.elapsed().as_secs_f64();
-    row("state: snapshot written", "allocations/s", HIGHER, rate, None, placed);
-    row("state: snapshot per allocation", "bytes", LOWER, bytes.len() as f64 / placed as f64, None, placed);
+    print_result("state: snapshot written", "allocations/s", HIGHER, rate, None, placed);
+    print_result("state: snapshot per allocation", "bytes", LOWER, bytes.len() as f64 / placed as f64, None, placed);
     let start = Instant::now();
     let read = snapshot::read(bytes.as_slice())?;
     let rate = placed as f64 / start.elapsed().as_secs_f64();
-    row("state: snapshot read", "allocations/s", HIGHER, rate, None, placed);
-    assert!(read == state, "what is read is what was written");
+    print_result("state: snapshot read", "allocations/s", HIGHER, rate, None, placed);
+    assert!(read == state, "the snapshot round-trips");
     drop((read, bytes));
     let start = Instant::now();
     let mut clones = 0usize;
     for _ in 0..100_000 {
         clones += std::hint::black_box(state.clone()).node_count();
     }
-    row("state: a snapshot taken", "ns", LOWER, start.elapsed().as_nanos() as f64 / 100_000.0, None, placed);
+    print_result("state: a snapshot taken", "ns", LOWER, start.elapsed().as_nanos() as f64 / 100_000.0, None, placed);
     assert_eq!(clones, NODES * 100_000);
     Ok(())
 }
@@ -246,7 +246,7 @@ const LOWER: &str = "lower";
 const HIGHER: &str = "higher";
 
 /// Prints one measurement, with its goal if it has one.
-fn row(name: &str, unit: &str, better: &str, value: f64, goal: Option<u32>, allocations: usize) {
+fn print_result(name: &str, unit: &str, better: &str, value: f64, goal: Option<u32>, allocations: usize) {
     let load =
         format!("{allocations} allocations with 3 task events on {NODES} nodes, a snapshot held across every batch");
     let value = value.round();

@@ -127,7 +127,7 @@ impl<'a> Applier<'a> {
                     .map(|command| {
                         let response = self.command(command, depth + 1);
                         // The next command must see the job statuses that result from this one.
-                        self.settle();
+                        self.update_touched_jobs();
                         response
                     })
                     .collect(),
@@ -203,7 +203,7 @@ impl<'a> Applier<'a> {
     }
 
     fn finish(mut self, response: Response) -> Applied {
-        self.settle();
+        self.update_touched_jobs();
         self.state.index = self.state.index.max(self.index);
         for table in Table::ALL {
             if self.tables[table as usize] {
@@ -219,7 +219,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Recomputes the statuses of touched jobs, and drops unreferenced records.
-    fn settle(&mut self) {
+    fn update_touched_jobs(&mut self) {
         while let Some((key, touched)) = self.touched.pop_first() {
             let changed = self.update_status(&key);
             if changed && !touched.job {

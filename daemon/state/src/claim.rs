@@ -87,11 +87,12 @@ impl StoredCsiVolume {
             let offered: Vec<_> =
                 offered.iter().map(|found| format!("{} {}", found.access_mode, found.attachment_mode)).collect();
             let purpose = if read_only { "reading" } else { "writing" };
-            let asked = [access, attachment].into_iter().filter(|mode| !mode.is_empty()).collect::<Vec<_>>().join(" ");
-            let asked = if asked.is_empty() { asked } else { format!(" as {asked}") };
+            let requested =
+                [access, attachment].into_iter().filter(|mode| !mode.is_empty()).collect::<Vec<_>>().join(" ");
+            let requested = if requested.is_empty() { requested } else { format!(" as {requested}") };
             let id = &self.volume.id;
             return Err(format!(
-                "CSI volume {id} has no capability for {purpose}{asked} (it has {})",
+                "CSI volume {id} has no capability for {purpose}{requested} (it has {})",
                 offered.join(", ")
             ));
         };
@@ -103,7 +104,7 @@ impl StoredCsiVolume {
 
     /// The existing claims that conflict with a new one of this mode.
     pub fn conflicts<'a>(&'a self, access: &'a str, read_only: bool) -> impl Iterator<Item = &'a StoredClaim> {
-        self.claims.iter().filter(move |held| !admits(held, access, read_only))
+        self.claims.iter().filter(move |existing| !is_compatible(existing, access, read_only))
     }
 }
 
@@ -112,11 +113,11 @@ fn is_reader_only(access: &str) -> bool {
 }
 
 /// Whether a claim is compatible with a new one.
-fn admits(held: &StoredClaim, access: &str, read_only: bool) -> bool {
-    match (held.read_only, read_only) {
-        (_, true) => held.access_mode.starts_with("multi-node-") && access.starts_with("multi-node-"),
-        (true, false) => !is_reader_only(&held.access_mode),
-        (false, false) => held.access_mode == MULTI_WRITER && access == MULTI_WRITER,
+fn is_compatible(existing: &StoredClaim, access: &str, read_only: bool) -> bool {
+    match (existing.read_only, read_only) {
+        (_, true) => existing.access_mode.starts_with("multi-node-") && access.starts_with("multi-node-"),
+        (true, false) => !is_reader_only(&existing.access_mode),
+        (false, false) => existing.access_mode == MULTI_WRITER && access == MULTI_WRITER,
     }
 }
 

@@ -14,7 +14,7 @@ pub fn computed_class(node: &Node) -> String {
             hash.text(key);
             hash.text(value);
         }
-        hash.mark();
+        hash.separator();
     }
     for group in &node.node_resources.devices {
         hash.text(&group.vendor);
@@ -24,7 +24,7 @@ pub fn computed_class(node: &Node) -> String {
             hash.text(key);
             hash.text(&format!("{value:?}"));
         }
-        hash.mark();
+        hash.separator();
     }
     format!("v1:{:016x}{:016x}", hash.0 as u64, (hash.0 >> 64) as u64)
 }
@@ -44,10 +44,10 @@ impl Hash {
     }
     fn text(&mut self, text: &str) {
         text.bytes().for_each(|byte| self.byte(byte));
-        self.mark();
+        self.separator();
     }
     /// Ends a part, so that "ab","c" differs from "a","bc".
-    fn mark(&mut self) {
+    fn separator(&mut self) {
         self.byte(0xff);
     }
 }

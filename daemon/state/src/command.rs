@@ -2,6 +2,8 @@
 //!
 //! The encoding is MessagePack with field names. Variants are append-only and are never renamed. An added field reads
 //! as zero in entries from older releases. An unknown variant is an error and is never skipped.
+//!
+//! A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
 
 mod acl;
 mod allocations;

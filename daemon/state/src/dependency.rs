@@ -67,32 +67,32 @@ impl<'a> Evaluator<'a> {
         if !has_dependencies(job) {
             return gates;
         }
-        let own = Progress::of_groups(self.state, job);
-        let of_job = job.depends_on.iter().map(|dependency| (Text::default(), dependency));
-        let of_groups = job
+        let group_progress = Progress::of_groups(self.state, job);
+        let job_dependencies = job.depends_on.iter().map(|dependency| (Text::default(), dependency));
+        let group_dependencies = job
             .task_groups
             .iter()
             .flat_map(|group| group.depends_on.iter().map(|dependency| (group.name.clone(), dependency)));
-        for (group, dependency) in of_job.chain(of_groups) {
-            let sibling = own.get(&dependency.name).filter(|_| !group.is_empty());
+        for (group, dependency) in job_dependencies.chain(group_dependencies) {
+            let sibling = group_progress.get(&dependency.name).filter(|_| !group.is_empty());
             let Verdict { state, description } = match sibling {
                 Some(progress) => progress.verdict(dependency.condition),
-                None => self.of_other_job(&job.namespace, dependency),
+                None => self.verdict_for_job(&job.namespace, dependency),
             };
             let effect =
                 if state == DependencyState::Failed && !job.kind.is_batch() { DependencyState::Waiting } else { state };
             match group.is_empty() {
-                true => own.keys().for_each(|group| gates.close(group, effect)),
+                true => group_progress.keys().for_each(|group| gates.close(group, effect)),
                 false => gates.close(&group, effect),
             }
             let (name, condition, is_group) = (dependency.name.clone(), dependency.condition, sibling.is_some());
             gates.statuses.push(DependencyStatus { group, name, is_group, condition, state, description });
         }
-        propagate_failures(&mut gates, &own);
+        propagate_failures(&mut gates, &group_progress);
         gates
     }
 
-    fn of_other_job(&mut self, namespace: &Text, dependency: &Dependency) -> Verdict {
+    fn verdict_for_job(&mut self, namespace: &Text, dependency: &Dependency) -> Verdict {
         let state = self.state;
         let Some(job) = state.job(namespace, &dependency.name) else {
             return Verdict::waiting("the job is not registered");
@@ -114,21 +114,21 @@ impl<'a> Evaluator<'a> {
 }
 
 /// A group that will never run fails the groups that wait for it, and so on down the pipeline.
-fn propagate_failures(gates: &mut Gates, own: &BTreeMap<Text, Progress>) {
+fn propagate_failures(gates: &mut Gates, group_progress: &BTreeMap<Text, Progress>) {
     let mut waiters: BTreeMap<Text, Vec<usize>> = BTreeMap::new();
-    for (at, status) in gates.statuses.iter().enumerate() {
+    for (position, status) in gates.statuses.iter().enumerate() {
         if status.is_group && status.state == DependencyState::Waiting {
-            waiters.entry(status.name.clone()).or_default().push(at);
+            waiters.entry(status.name.clone()).or_default().push(position);
         }
     }
     let mut failed: Vec<Text> =
-        own.keys().filter(|group| gates.of(group) == DependencyState::Failed).cloned().collect();
+        group_progress.keys().filter(|group| gates.of(group) == DependencyState::Failed).cloned().collect();
     while let Some(group) = failed.pop() {
-        if own.get(&group).is_some_and(Progress::is_placed) {
+        if group_progress.get(&group).is_some_and(Progress::is_placed) {
             continue;
         }
-        for at in waiters.remove(&group).unwrap_or_default() {
-            let Some(status) = gates.statuses.get_mut(at) else { continue };
+        for position in waiters.remove(&group).unwrap_or_default() {
+            let Some(status) = gates.statuses.get_mut(position) else { continue };
             Verdict { state: status.state, description: status.description } = Verdict::skipped();
             let waiter = status.group.clone();
             gates.close(&waiter, DependencyState::Failed);

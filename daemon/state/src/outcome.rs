@@ -10,8 +10,9 @@ pub fn is_terminal(allocation: &Allocation) -> bool {
 /// Whether an allocation has been replaced. One that disconnected and then returned has not: it continues, and its
 /// replacement was stopped.
 pub fn has_successor(allocation: &Allocation) -> bool {
-    let is_back = last_recorded_status(allocation).is_some_and(|state| state.value == ClientStatus::Running.as_str());
-    let was_kept = is_back && allocation.desired_status == DesiredStatus::Run;
+    let has_reconnected =
+        last_recorded_status(allocation).is_some_and(|state| state.value == ClientStatus::Running.as_str());
+    let was_kept = has_reconnected && allocation.desired_status == DesiredStatus::Run;
     allocation.next_allocation.is_some() && !was_kept
 }
 
@@ -24,11 +25,11 @@ pub fn last_recorded_status(allocation: &Allocation) -> Option<&AllocState> {
 /// killed, and for one that was stopped before it started and therefore has no task states.
 pub fn is_done(allocation: &Allocation) -> bool {
     let tasks = &allocation.task_states;
-    let was_ended = match allocation.desired_status {
+    let was_cut_short = match allocation.desired_status {
         DesiredStatus::Run => was_killed_by_client(tasks.values()),
         DesiredStatus::Stop | DesiredStatus::Evict => tasks.is_empty() || tasks.values().any(was_interrupted),
     };
-    allocation.client_status == ClientStatus::Complete && !was_ended
+    allocation.client_status == ClientStatus::Complete && !was_cut_short
 }
 
 /// Whether a client killed tasks that should be running, because no server was reachable for too long or the servers
@@ -49,9 +50,9 @@ fn was_interrupted(task: &TaskState) -> bool {
 /// Whether a task was killed, other than because its leader or the main tasks had ended.
 fn was_killed(task: &TaskState) -> bool {
     let killed = task.events.last().is_some_and(|event| event.kind == TaskEventKind::Killed);
-    let with_others =
+    let with_leader =
         task.events.iter().any(|event| matches!(event.kind, TaskEventKind::LeaderDead | TaskEventKind::MainDead));
-    killed && !with_others
+    killed && !with_leader
 }
 
 #[cfg(test)]

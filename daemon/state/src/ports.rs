@@ -40,10 +40,10 @@ mod tests {
     #[test]
     fn lists_of_ports_and_ranges_are_read_and_nonsense_is_left_out() {
         let ports = PortRanges::parse("8000-8100, 22,x,9-1,70000,80");
-        for (port, within) in
+        for (port, expected) in
             [(22, true), (80, true), (81, false), (8000, true), (8100, true), (8101, false), (5, false)]
         {
-            assert_eq!(ports.contains(port), within, "{port}");
+            assert_eq!(ports.contains(port), expected, "{port}");
         }
         assert!(PortRanges::parse("").is_empty());
     }

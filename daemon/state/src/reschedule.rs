@@ -136,11 +136,11 @@ mod tests {
             let delay = next_delay(&policy(function), &failed(delays, 1));
             assert_eq!(delay, Duration::from_secs(expected), "{function} {delays:?}");
         }
-        let calm = failed(&[480], 3600);
+        let long_running = failed(&[480], 3600);
         assert_eq!(
-            next_delay(&policy("exponential"), &calm),
+            next_delay(&policy("exponential"), &long_running),
             Duration::from_secs(30),
-            "it ran longer than the ceiling"
+            "it ran longer than max_delay"
         );
     }
 
@@ -152,7 +152,7 @@ mod tests {
             unlimited: false,
             ..policy("constant")
         };
-        let tried = |at: &[i64]| {
+        let due_after = |at: &[i64]| {
             let mut allocation = failed(&vec![30; at.len()], 1000);
             if let Some(tracker) = &mut allocation.reschedule_tracker {
                 for (event, at) in tracker.events.iter_mut().zip(at) {
@@ -161,10 +161,10 @@ mod tests {
             }
             due(Some(&limited), &allocation, Time(1000 * 1_000_000_000)).map(|time| time.0 / 1_000_000_000)
         };
-        assert_eq!(tried(&[]), Some(1030));
-        assert_eq!(tried(&[900]), Some(1030));
-        assert_eq!(tried(&[900, 950]), None, "both tries are recent");
-        assert_eq!(tried(&[100, 950]), Some(1030), "the first try is long ago");
+        assert_eq!(due_after(&[]), Some(1030));
+        assert_eq!(due_after(&[900]), Some(1030));
+        assert_eq!(due_after(&[900, 950]), None, "both attempts are within the interval");
+        assert_eq!(due_after(&[100, 950]), Some(1030), "the first attempt is outside the interval");
         assert_eq!(due(None, &failed(&[], 1), Time(1)), None, "no policy");
     }
 

@@ -3,6 +3,8 @@
 //! A frame is a format byte, a type byte, the length (u32, little endian), a CRC32C of the frame, and MessagePack with
 //! field names. Allocations follow their job. Shared resources and metrics are written once. Memory use is bounded by
 //! the size of one job.
+//!
+//! A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
 
 mod frame;
 mod read;

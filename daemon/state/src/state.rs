@@ -1,6 +1,8 @@
 //! The whole replicated state. A clone is cheap and immutable, and serves as a reader's snapshot.
 //!
 //! Tables are persistent maps of shared values, described in `table/`. Only `apply/` and `snapshot/` write to them.
+//!
+//! A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
 
 use imbl::{OrdMap, OrdSet};
 use std::sync::Arc;
@@ -41,7 +43,7 @@ pub struct State {
     pub(crate) nodes: OrdMap<NodeId, Arc<NodeRecord>>,
     /// The sequence number of each node's newest batch of allocation updates. It is separate from the node records
     /// because it changes often and must not wake node watchers.
-    pub(crate) reports: OrdMap<NodeId, u64>,
+    pub(crate) update_sequences: OrdMap<NodeId, u64>,
     pub(crate) allocations: OrdMap<AllocationId, Arc<Allocation>>,
     pub(crate) allocations_by_job: OrdSet<(u64, AllocationId)>,
     /// One set per node, so that a plan for a thousand nodes copies a few small leaves rather than paths through a tree
@@ -92,7 +94,7 @@ impl State {
             dependents: OrdSet::new(),
             nodes: OrdMap::new(),
             allocations: OrdMap::new(),
-            reports: OrdMap::new(),
+            update_sequences: OrdMap::new(),
             allocations_by_job: OrdSet::new(),
             allocations_by_node: OrdMap::new(),
             allocations_by_evaluation: OrdSet::new(),

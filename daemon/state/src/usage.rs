@@ -49,17 +49,17 @@ impl Footprint {
     pub fn of(resources: &AllocatedResources) -> Self {
         // A negative amount would add capacity.
         let mut footprint = Self { disk_mb: resources.shared.disk_mb.max(0), ..Self::default() };
-        let [mut sidecars, mut before, mut main, mut after] = [(0i64, 0i64, 0i64); 4];
+        let [mut sidecars, mut prestart, mut main, mut poststop] = [(0i64, 0i64, 0i64); 4];
         for (name, task) in &resources.tasks {
             let phase = match resources.task_lifecycles.get(name).and_then(Option::as_ref) {
-                Some(hook) if hook.hook == "prestart" => {
-                    if hook.sidecar {
+                Some(lifecycle) if lifecycle.hook == "prestart" => {
+                    if lifecycle.sidecar {
                         &mut sidecars
                     } else {
-                        &mut before
+                        &mut prestart
                     }
                 }
-                Some(hook) if hook.hook == "poststop" => &mut after,
+                Some(lifecycle) if lifecycle.hook == "poststop" => &mut poststop,
                 _ => &mut main,
             };
             let maximum = if task.memory.memory_max_mb > 0 { task.memory.memory_max_mb } else { task.memory.memory_mb };
@@ -68,9 +68,9 @@ impl Footprint {
             phase.2 = phase.2.saturating_add(maximum.max(0));
             footprint.add_exclusive(task);
         }
-        footprint.cpu_shares = before.0.max(main.0).max(after.0).saturating_add(sidecars.0);
-        footprint.memory_mb = before.1.max(main.1).max(after.1).saturating_add(sidecars.1);
-        footprint.memory_max_mb = before.2.max(main.2).max(after.2).saturating_add(sidecars.2);
+        footprint.cpu_shares = prestart.0.max(main.0).max(poststop.0).saturating_add(sidecars.0);
+        footprint.memory_mb = prestart.1.max(main.1).max(poststop.1).saturating_add(sidecars.1);
+        footprint.memory_max_mb = prestart.2.max(main.2).max(poststop.2).saturating_add(sidecars.2);
         for port in &resources.shared.ports {
             footprint.add_port(&port.host_ip, port.value);
         }
@@ -85,8 +85,8 @@ impl Footprint {
     pub fn of_group(resources: &AllocatedResources, group: &TaskGroup) -> Self {
         let mut footprint = Self::of(resources);
         let shared = |value: u16| {
-            let mut asked = group.networks.iter().flat_map(|network| &network.reserved_ports);
-            asked.any(|port| port.ignore_collision && port.value == i64::from(value))
+            let mut requested = group.networks.iter().flat_map(|network| &network.reserved_ports);
+            requested.any(|port| port.ignore_collision && port.value == i64::from(value))
         };
         for port in &mut footprint.ports {
             port.shared = shared(port.port);
@@ -150,27 +150,28 @@ pub struct Capacity {
 impl Capacity {
     /// Computes the capacity of a node.
     pub fn of(node: &Node) -> Self {
-        let (has, keeps) = (&node.node_resources, &node.reserved_resources);
-        let less = |has: i64, keeps: u64| has.saturating_sub(i64::try_from(keeps).unwrap_or(i64::MAX)).max(0);
+        let (total, reserved) = (&node.node_resources, &node.reserved_resources);
+        let subtract =
+            |total: i64, reserved: u64| total.saturating_sub(i64::try_from(reserved).unwrap_or(i64::MAX)).max(0);
         // Use a set: a node could send two lists with millions of entries, and a quadratic search would stall all
         // servers.
-        let kept: BTreeSet<u16> = keeps.cpu.reserved_cpu_cores.iter().copied().collect();
+        let reserved_cores: BTreeSet<u16> = reserved.cpu.reserved_cpu_cores.iter().copied().collect();
         let mut cores: Vec<u16> =
-            has.cpu.reservable_cpu_cores.iter().copied().filter(|core| !kept.contains(core)).collect();
+            total.cpu.reservable_cpu_cores.iter().copied().filter(|core| !reserved_cores.contains(core)).collect();
         cores.sort_unstable();
-        let addresses = has.node_networks.iter().flat_map(|network| &network.addresses);
+        let addresses = total.node_networks.iter().flat_map(|network| &network.addresses);
         Self {
-            cpu_shares: less(has.cpu.cpu_shares, keeps.cpu.cpu_shares),
-            memory_mb: less(has.memory.memory_mb, keeps.memory.memory_mb),
-            disk_mb: less(has.disk.disk_mb, keeps.disk.disk_mb),
+            cpu_shares: subtract(total.cpu.cpu_shares, reserved.cpu.cpu_shares),
+            memory_mb: subtract(total.memory.memory_mb, reserved.memory.memory_mb),
+            disk_mb: subtract(total.disk.disk_mb, reserved.disk.disk_mb),
             cores,
             max_allocations: u64::try_from(node.node_max_allocs).unwrap_or_default(),
-            reserved_ports: PortRanges::parse(&keeps.networks.reserved_host_ports),
+            reserved_ports: PortRanges::parse(&reserved.networks.reserved_host_ports),
             reserved_ports_of: addresses
                 .filter(|address| !address.reserved_ports.is_empty())
                 .map(|address| (Text::from(&address.address), PortRanges::parse(&address.reserved_ports)))
                 .collect(),
-            devices: has
+            devices: total
                 .devices
                 .iter()
                 .map(|group| {
@@ -237,21 +238,25 @@ impl fmt::Display for FitError {
 }
 
 fn count(counts: &[(u16, u32)], key: u16) -> u32 {
-    counts.binary_search_by_key(&key, |entry| entry.0).ok().and_then(|at| counts.get(at)).map_or(0, |entry| entry.1)
+    counts
+        .binary_search_by_key(&key, |entry| entry.0)
+        .ok()
+        .and_then(|position| counts.get(position))
+        .map_or(0, |entry| entry.1)
 }
 
 fn add(counts: &mut Vec<(u16, u32)>, key: u16) {
     match counts.binary_search_by_key(&key, |entry| entry.0) {
-        Ok(at) => counts[at].1 += 1,
-        Err(at) => counts.insert(at, (key, 1)),
+        Ok(position) => counts[position].1 += 1,
+        Err(position) => counts.insert(position, (key, 1)),
     }
 }
 
 fn subtract(counts: &mut Vec<(u16, u32)>, key: u16) {
-    if let Ok(at) = counts.binary_search_by_key(&key, |entry| entry.0) {
-        counts[at].1 -= 1;
-        if counts[at].1 == 0 {
-            counts.remove(at);
+    if let Ok(position) = counts.binary_search_by_key(&key, |entry| entry.0) {
+        counts[position].1 -= 1;
+        if counts[position].1 == 0 {
+            counts.remove(position);
         }
     }
 }
@@ -308,35 +313,36 @@ impl NodeUsage {
     }
 
     /// Checks that one more allocation fits. Returns the first exhausted dimension, in Nomad's order.
-    pub fn fits(&self, capacity: &Capacity, more: &Footprint) -> Result<(), FitError> {
-        let twice = |cores: &[u16]| cores.windows(2).any(|pair| pair[0] == pair[1]);
+    pub fn fits(&self, capacity: &Capacity, extra: &Footprint) -> Result<(), FitError> {
+        let has_duplicate = |cores: &[u16]| cores.windows(2).any(|pair| pair[0] == pair[1]);
         let free = |core: &u16| capacity.cores.binary_search(core).is_ok() && count(&self.cores, *core) == 0;
-        if !more.cores.iter().all(free) || twice(&more.cores) {
+        if !extra.cores.iter().all(free) || has_duplicate(&extra.cores) {
             return Err(FitError::Cores);
         }
-        let over = |used: i64, more: i64, has: i64| more > 0 && used.saturating_add(more) > has;
-        if over(self.cpu_shares, more.cpu_shares, capacity.cpu_shares) {
+        let exceeds = |used: i64, extra: i64, limit: i64| extra > 0 && used.saturating_add(extra) > limit;
+        if exceeds(self.cpu_shares, extra.cpu_shares, capacity.cpu_shares) {
             return Err(FitError::Cpu);
         }
-        if over(self.memory_mb, more.memory_mb, capacity.memory_mb) {
+        if exceeds(self.memory_mb, extra.memory_mb, capacity.memory_mb) {
             return Err(FitError::Memory);
         }
-        if over(self.disk_mb, more.disk_mb, capacity.disk_mb) {
+        if exceeds(self.disk_mb, extra.disk_mb, capacity.disk_mb) {
             return Err(FitError::Disk);
         }
         if capacity.max_allocations > 0 && u64::from(self.allocations) >= capacity.max_allocations {
             return Err(FitError::Allocations);
         }
-        for (at, (key, id)) in more.devices.iter().enumerate() {
-            let there = capacity.devices.get(key).is_some_and(|group| group.contains(id));
+        for (position, (key, id)) in extra.devices.iter().enumerate() {
+            let exists = capacity.devices.get(key).is_some_and(|group| group.contains(id));
             let taken = self.devices.get(key).is_some_and(|group| group.contains_key(id));
-            if !there || taken || more.devices[..at].iter().any(|earlier| earlier == &more.devices[at]) {
+            if !exists || taken || extra.devices[..position].iter().any(|earlier| earlier == &extra.devices[position]) {
                 return Err(FitError::Devices);
             }
         }
-        for (at, port) in more.ports.iter().enumerate() {
-            let again = |earlier: &HeldPort| earlier.port == port.port && earlier.address == port.address;
-            let taken = self.port_holders(&port.address, port.port) > 0 || more.ports[..at].iter().any(again);
+        for (position, port) in extra.ports.iter().enumerate() {
+            let is_duplicate = |earlier: &HeldPort| earlier.port == port.port && earlier.address == port.address;
+            let taken =
+                self.port_holders(&port.address, port.port) > 0 || extra.ports[..position].iter().any(is_duplicate);
             if !port.shared && (taken || capacity.reserves_port(&port.address, port.port)) {
                 return Err(FitError::Port { port: port.port });
             }

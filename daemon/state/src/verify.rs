@@ -19,23 +19,23 @@ use crate::usage::{Footprint, NodeUsage};
 impl State {
     /// Describes each inconsistency. Empty if the state is consistent.
     pub fn verify(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
-        self.verify_usage(&mut wrong);
-        self.verify_allocations(&mut wrong);
-        self.verify_jobs(&mut wrong);
-        self.verify_services(&mut wrong);
-        self.verify_variables(&mut wrong);
-        self.verify_volumes(&mut wrong);
+        let mut problems = Vec::new();
+        self.verify_usage(&mut problems);
+        self.verify_allocations(&mut problems);
+        self.verify_jobs(&mut problems);
+        self.verify_services(&mut problems);
+        self.verify_variables(&mut problems);
+        self.verify_volumes(&mut problems);
         if self.acl.secrets != self.acl_tokens().map(|token| secret_key(token)).collect::<OrdSet<(_, _)>>() {
-            wrong.push("the index of ACL tokens by secret differs from the tokens".to_owned());
+            problems.push("the index of ACL tokens by secret differs from the tokens".to_owned());
         }
         for entry in self.kv.values().filter(|entry| self.root_key(entry.value.key_id).is_none()) {
-            wrong.push(format!("the root key of KV key {:?} is missing", entry.key));
+            problems.push(format!("the root key of KV key {:?} is missing", entry.key));
         }
-        wrong
+        problems
     }
 
-    fn verify_usage(&self, wrong: &mut Vec<String>) {
+    fn verify_usage(&self, problems: &mut Vec<String>) {
         let mut sums: BTreeMap<NodeId, NodeUsage> = BTreeMap::new();
         for allocation in self.allocations().filter(|allocation| self.holds_resources(allocation)) {
             sums.entry(allocation.node_id).or_default().add(&Footprint::of(&allocation.allocated_resources));
@@ -43,33 +43,34 @@ impl State {
         for (id, record) in &self.nodes {
             let sum = sums.remove(id).unwrap_or_default();
             if record.usage != sum {
-                wrong.push(format!("node {id} has the sum {:?}, its allocations hold {sum:?}", record.usage));
+                problems.push(format!("node {id} has the sum {:?}, its allocations hold {sum:?}", record.usage));
             }
         }
         for id in &self.released {
             if self.allocations.get(id).is_none_or(|allocation| allocation.client_status.is_terminal()) {
-                wrong.push(format!("allocation {id} is marked as released, but is terminal or deleted"));
+                problems.push(format!("allocation {id} is marked as released, but is terminal or deleted"));
             }
         }
     }
 
-    fn verify_allocations(&self, wrong: &mut Vec<String>) {
+    fn verify_allocations(&self, problems: &mut Vec<String>) {
         let (mut by_job, mut by_node, mut by_evaluation, mut by_deployment) = (0, 0, 0, 0);
         for allocation in self.allocations() {
             let id = allocation.id;
             let Some(record) = self.record(&allocation.namespace, &allocation.job_id) else {
-                wrong.push(format!("allocation {id} has no job record"));
+                problems.push(format!("allocation {id} has no job record"));
                 continue;
             };
             by_job += usize::from(self.allocations_by_job.contains(&(record.number, id)));
-            by_node +=
-                usize::from(self.allocations_by_node.get(&allocation.node_id).is_some_and(|there| there.contains(&id)));
+            by_node += usize::from(
+                self.allocations_by_node.get(&allocation.node_id).is_some_and(|on_node| on_node.contains(&id)),
+            );
             by_evaluation += usize::from(self.allocations_by_evaluation.contains(&(allocation.eval_id, id)));
             if allocation.deployment_id.is_some() {
                 by_deployment += usize::from(self.allocations_by_deployment.contains(&(allocation.deployment_id, id)));
             }
             if self.job_of(allocation).is_none() {
-                wrong.push(format!("the job version of allocation {id} cannot be read"));
+                problems.push(format!("the job version of allocation {id} cannot be read"));
             }
         }
         let deployed = self.allocations().filter(|allocation| allocation.deployment_id.is_some()).count();
@@ -80,12 +81,12 @@ impl State {
             ("deployment", deployed, by_deployment, self.allocations_by_deployment.len()),
         ] {
             if rows != found || rows != size {
-                wrong.push(format!("{rows} allocations, of which {found} are in the index by {name} of {size}"));
+                problems.push(format!("{rows} allocations, of which {found} are in the index by {name} of {size}"));
             }
         }
     }
 
-    fn verify_jobs(&self, wrong: &mut Vec<String>) {
+    fn verify_jobs(&self, problems: &mut Vec<String>) {
         for (key, record) in &self.jobs {
             let allocations: Vec<_> = self.allocations_by_job(&key.namespace, &key.id).collect();
             let evaluations: Vec<_> = self.evaluations_by_job(&key.namespace, &key.id).collect();
@@ -96,7 +97,7 @@ impl State {
                 evaluations.iter().filter(|evaluation| evaluation.status == EvaluationStatus::Blocked).count();
             let active = deployments.iter().filter(|deployment| deployment.status.is_active()).count();
             let pinned: u32 = record.pins.values().map(|pin| pin.allocations).sum();
-            for (what, count, kept) in [
+            for (what, count, recorded) in [
                 ("allocations", allocations.len(), record.allocations),
                 ("referring allocations", allocations.len(), pinned),
                 ("live allocations", live, record.live_allocations),
@@ -106,38 +107,38 @@ impl State {
                 ("deployments", deployments.len(), record.deployments),
                 ("active deployments", active, record.active_deployments),
             ] {
-                if count != kept as usize {
-                    wrong.push(format!("job {key} has {count} {what}, and {kept} are counted"));
+                if count != recorded as usize {
+                    problems.push(format!("job {key} has {count} {what}, and {recorded} are counted"));
                 }
             }
             if record.is_empty() {
-                wrong.push(format!("job {key} has an empty record"));
+                problems.push(format!("job {key} has an empty record"));
             }
             if record.job.is_some() && record.job.as_ref() != record.versions.first() {
-                wrong.push(format!("job {key} is not its newest version"));
+                problems.push(format!("job {key} is not its newest version"));
             }
         }
         if self.dependents != self.jobs().flat_map(|job| edges(job)).collect::<OrdSet<(_, _)>>() {
-            wrong.push("the index of dependents differs from the jobs".to_owned());
+            problems.push("the index of dependents differs from the jobs".to_owned());
         }
         if self.dispatch_tokens != self.jobs().filter_map(|job| token_key(job)).collect::<OrdSet<TokenKey>>() {
-            wrong.push("the index of idempotency tokens differs from the jobs".to_owned());
+            problems.push("the index of idempotency tokens differs from the jobs".to_owned());
         }
         let (jobs, evaluations) = (self.evaluations_by_job.len(), self.evaluations.len());
         if jobs != evaluations {
-            wrong.push(format!("{evaluations} evaluations, and {jobs} in the index by job"));
+            problems.push(format!("{evaluations} evaluations, and {jobs} in the index by job"));
         }
     }
 
     /// The nodes whose usage exceeds their capacity. Empty unless a node has shrunk.
     pub fn exceeded_nodes(&self) -> Vec<NodeId> {
-        let over = |usage: &NodeUsage, record: &crate::table::nodes::NodeRecord| {
+        let exceeds_capacity = |usage: &NodeUsage, record: &crate::table::nodes::NodeRecord| {
             usage.cpu_shares > record.capacity.cpu_shares
                 || usage.memory_mb > record.capacity.memory_mb
                 || usage.disk_mb > record.capacity.disk_mb
                 || record.capacity.max_allocations > 0 && u64::from(usage.allocations) > record.capacity.max_allocations
                 || usage.has_collision()
         };
-        self.nodes.iter().filter(|(_, record)| over(&record.usage, record)).map(|(id, _)| *id).collect()
+        self.nodes.iter().filter(|(_, record)| exceeds_capacity(&record.usage, record)).map(|(id, _)| *id).collect()
     }
 }

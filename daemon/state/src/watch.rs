@@ -1,4 +1,6 @@
 //! Watch keys: what an apply changed, in the form that blocking queries wait for.
+//!
+//! A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
 
 use nomadd_model::{AllocationId, DeploymentId, EvaluationId, NodeId, Text};
 

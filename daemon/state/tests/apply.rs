@@ -47,14 +47,14 @@ impl Cluster {
         Time(self.index as i64 * 1_000).plus(Duration::from_secs(self.seconds))
     }
     #[track_caller]
-    fn accept(&mut self, command: Command) -> Applied {
+    fn expect_accepted(&mut self, command: Command) -> Applied {
         let applied = self.apply(command);
         assert_eq!(applied.response.refused(), None);
         applied
     }
     /// Applies a command that must be rejected and change nothing.
     #[track_caller]
-    fn refuse(&mut self, command: Command) -> Refused {
+    fn expect_refused(&mut self, command: Command) -> Refused {
         let applied = self.apply(command);
         assert_eq!((applied.changes, applied.events), (vec![], vec![]));
         applied.response.refused().unwrap().clone()
@@ -62,10 +62,10 @@ impl Cluster {
     fn change_node(&mut self, id: NodeId, change: impl FnOnce(&mut Node)) {
         let mut node = (**self.state.node(id).unwrap()).clone();
         change(&mut node);
-        self.accept(Command::NodeRegister(NodeRegister { node: Arc::new(node), ..NodeRegister::default() }));
+        self.expect_accepted(Command::NodeRegister(NodeRegister { node: Arc::new(node), ..NodeRegister::default() }));
     }
     fn node_status(&mut self, id: NodeId, status: NodeStatus) -> Applied {
-        self.accept(Command::NodeStatus(NodeStatusSet { id, status, ..NodeStatusSet::default() }))
+        self.expect_accepted(Command::NodeStatus(NodeStatusSet { id, status, ..NodeStatusSet::default() }))
     }
     fn add_node(&mut self, id: NodeId) {
         let mut node = Node { id, name: "n1".into(), status: NodeStatus::Ready, ..Node::default() };
@@ -125,10 +125,10 @@ impl Cluster {
     fn place(&mut self, placements: &[(u8, i64)]) -> PlanResult {
         self.commit(self.plan(placements))
     }
-    fn client(&mut self, id: u8, client_status: ClientStatus) {
-        self.client_with(id, client_status, None);
+    fn set_client_status(&mut self, id: u8, client_status: ClientStatus) {
+        self.set_client_status_and_health(id, client_status, None);
     }
-    fn client_with(&mut self, id: u8, client_status: ClientStatus, healthy: Option<bool>) {
+    fn set_client_status_and_health(&mut self, id: u8, client_status: ClientStatus, healthy: Option<bool>) {
         let update = AllocationClientUpdate {
             id: allocation(id),
             client_status,
@@ -146,7 +146,7 @@ impl Cluster {
     fn allocation(&self, id: u8) -> &Arc<Allocation> {
         self.state.allocation(allocation(id)).unwrap()
     }
-    fn used(&self) -> i64 {
+    fn used_cpu(&self) -> i64 {
         self.state.node_usage(NODE).unwrap().cpu_shares
     }
 }
@@ -192,7 +192,7 @@ fn a_plan_is_committed_as_far_as_its_nodes_have_capacity() {
     let result = cluster.commit(plan);
     assert_eq!((result.placed, &result.rejected_nodes, &result.rejected), (1, &vec![NODE], &vec![allocation(2)]));
     assert_eq!(result.refresh_index, cluster.index);
-    assert_eq!(cluster.used(), 600);
+    assert_eq!(cluster.used_cpu(), 600);
     assert_eq!(cluster.allocation(3).name, "j.web[3]");
     assert_eq!(cluster.allocation(3).node_name, "n1");
 
@@ -232,7 +232,7 @@ fn a_negative_amount_adds_no_capacity() {
     cluster.register(2);
     assert_eq!(cluster.place(&[(1, -5000), (2, 900)]).placed, 2);
     assert_eq!(cluster.place(&[(3, 200)]).placed, 0);
-    assert_eq!(cluster.used(), 900);
+    assert_eq!(cluster.used_cpu(), 900);
 }
 
 #[test]
@@ -240,18 +240,18 @@ fn a_stopped_allocation_holds_its_capacity_until_its_client_is_done_or_a_success
     let mut cluster = Cluster::new();
     cluster.register(1);
     cluster.place(&[(1, 800)]);
-    cluster.client(1, ClientStatus::Running);
+    cluster.set_client_status(1, ClientStatus::Running);
     let mut stopping = cluster.plan(&[]);
     stopping.stops = vec![stop(1)];
     cluster.commit(stopping);
     assert_eq!(cluster.place(&[(2, 800)]).placed, 0, "the first one may still run");
     let mut again = cluster.plan(&[(9, 800)]);
     again.placements[0].placements[0].index = 1;
-    assert_eq!(cluster.commit(again).placed, 1, "one of the same name waits for it on its node");
-    assert_eq!(cluster.used(), 800);
-    cluster.client(1, ClientStatus::Complete);
-    cluster.client(9, ClientStatus::Complete);
-    assert_eq!(cluster.used(), 0);
+    assert_eq!(cluster.commit(again).placed, 1, "a successor with the same name may use its capacity");
+    assert_eq!(cluster.used_cpu(), 800);
+    cluster.set_client_status(1, ClientStatus::Complete);
+    cluster.set_client_status(9, ClientStatus::Complete);
+    assert_eq!(cluster.used_cpu(), 0);
     assert_eq!(cluster.place(&[(2, 800)]).placed, 1);
 
     // A destructive update on a full node: the successor takes over the resources, and the client starts it once the
@@ -260,10 +260,10 @@ fn a_stopped_allocation_holds_its_capacity_until_its_client_is_done_or_a_success
     update.stops = vec![stop(2)];
     update.placements[0].placements[0].previous = allocation(2);
     assert_eq!(cluster.commit(update).placed, 1);
-    assert_eq!(cluster.used(), 900);
+    assert_eq!(cluster.used_cpu(), 900);
     assert_eq!(cluster.allocation(2).next_allocation, allocation(3));
-    cluster.client(2, ClientStatus::Complete);
-    assert_eq!(cluster.used(), 900, "what was handed over is not given back again");
+    cluster.set_client_status(2, ClientStatus::Complete);
+    assert_eq!(cluster.used_cpu(), 900, "resources that went to the successor are not freed twice");
 }
 
 #[test]
@@ -283,11 +283,15 @@ fn a_delayed_batch_is_ignored_after_a_newer_one() {
         [1, 2].map(|id| cluster.allocation(id).client_status)
     };
     let (running, complete, failed) = (ClientStatus::Running, ClientStatus::Complete, ClientStatus::Failed);
-    assert_eq!(report(&[(7, 1, running), (7, 2, running)]), [running, running], "all of a batch is taken");
+    assert_eq!(report(&[(7, 1, running), (7, 2, running)]), [running, running], "every update of a batch is applied");
     assert_eq!(report(&[(8, 1, complete)]), [complete, running]);
-    assert_eq!(report(&[(7, 1, running), (7, 2, failed)]), [complete, running], "a late one changes nothing");
-    assert_eq!(report(&[(8, 1, running)]), [complete, running], "the same one a second time neither");
-    assert_eq!(report(&[(9, 2, failed), (8, 2, running)]), [complete, failed], "nor in one entry with a newer one");
+    assert_eq!(report(&[(7, 1, running), (7, 2, failed)]), [complete, running], "a delayed batch is ignored");
+    assert_eq!(report(&[(8, 1, running)]), [complete, running], "a repeated batch is ignored");
+    assert_eq!(
+        report(&[(9, 2, failed), (8, 2, running)]),
+        [complete, failed],
+        "a delayed batch is ignored in the log entry of a newer one"
+    );
     let stored = {
         let mut bytes = Vec::new();
         snapshot::write(&cluster.state, &mut bytes).unwrap();
@@ -295,10 +299,13 @@ fn a_delayed_batch_is_ignored_after_a_newer_one() {
     };
     assert_eq!((stored.last_update_sequence(NODE), &stored), (9, &cluster.state), "snapshots keep it");
     cluster.apply(Command::NodeDeregister(NodeDeregister { ids: vec![NODE], ..NodeDeregister::default() }));
-    let late = AllocationClientUpdate { id: allocation(1), client_status: complete, number: 10, ..Default::default() };
-    cluster
-        .apply(Command::AllocationClientUpdate(AllocationClientUpdates { updates: vec![late], evaluations: vec![] }));
-    assert_eq!(cluster.state.last_update_sequence(NODE), 0, "a node that was forgotten begins anew");
+    let delayed =
+        AllocationClientUpdate { id: allocation(1), client_status: complete, number: 10, ..Default::default() };
+    cluster.apply(Command::AllocationClientUpdate(AllocationClientUpdates {
+        updates: vec![delayed],
+        evaluations: vec![],
+    }));
+    assert_eq!(cluster.state.last_update_sequence(NODE), 0, "a removed node has no sequence number");
 }
 
 #[test]
@@ -350,8 +357,8 @@ fn nodes_that_are_down_ineligible_or_draining_get_nothing() {
         strategy: Some(DrainStrategy::default()),
         ..NodeDrainSet::default()
     });
-    let gone = Command::NodeDeregister(NodeDeregister { ids: vec![NODE], evaluations: vec![] });
-    for command in [eligibility, down, drain, gone] {
+    let deregister = Command::NodeDeregister(NodeDeregister { ids: vec![NODE], evaluations: vec![] });
+    for command in [eligibility, down, drain, deregister] {
         let mut cluster = Cluster::new();
         cluster.register(1);
         cluster.apply(command.clone());
@@ -372,7 +379,7 @@ fn a_preempted_allocation_frees_capacity_for_the_one_that_evicts_it() {
     assert_eq!(evicted.desired_status, DesiredStatus::Evict);
     assert_eq!(evicted.desired_description, format!("Preempted by alloc ID {}", allocation(2)).as_str());
     assert_eq!(evicted.preempted_by_allocation, allocation(2));
-    assert_eq!(cluster.used(), 900);
+    assert_eq!(cluster.used_cpu(), 900);
 }
 
 #[test]
@@ -405,15 +412,15 @@ fn nothing_is_stopped_for_a_successor_that_finds_no_capacity() {
     update.placements[0].placements[0].node_id = full;
     update.placements[0].placements[0].previous = allocation(1);
     update.placements[0].placements[2].previous = allocation(3);
-    let mut alone = update.clone();
+    let mut reduced = update.clone();
     let result = cluster.commit(update);
     assert_eq!((result.placed, result.rejected_nodes.len()), (0, 2));
     assert_eq!(cluster.allocation(1).desired_status, DesiredStatus::Run);
     assert_eq!(cluster.allocation(3).desired_status, DesiredStatus::Run);
 
-    alone.placements[0].placements.remove(1);
-    alone.snapshot_index = cluster.index;
-    assert_eq!(cluster.commit(alone).placed, 1);
+    reduced.placements[0].placements.remove(1);
+    reduced.snapshot_index = cluster.index;
+    assert_eq!(cluster.commit(reduced).placed, 1);
     assert_eq!(cluster.allocation(1).desired_status, DesiredStatus::Run);
     assert_eq!(cluster.allocation(3).desired_status, DesiredStatus::Stop);
 
@@ -422,7 +429,11 @@ fn nothing_is_stopped_for_a_successor_that_finds_no_capacity() {
     lost.placements[0].placements[0].node_id = full;
     lost.placements[0].placements[0].previous = allocation(1);
     assert_eq!(cluster.commit(lost).placed, 0);
-    assert_eq!(cluster.allocation(1).client_status, ClientStatus::Lost, "it is so in any case");
+    assert_eq!(
+        cluster.allocation(1).client_status,
+        ClientStatus::Lost,
+        "it is lost even though its successor was rejected"
+    );
 }
 
 #[test]
@@ -433,10 +444,10 @@ fn a_lost_allocation_whose_client_comes_back_gets_no_capacity_again() {
     let mut plan = cluster.plan(&[]);
     plan.stops = vec![AllocationStop { client_status: Some(ClientStatus::Lost), ..stop(1) }];
     cluster.commit(plan);
-    assert_eq!(cluster.used(), 0);
+    assert_eq!(cluster.used_cpu(), 0);
     cluster.place(&[(2, 900)]);
-    cluster.client(1, ClientStatus::Running);
-    assert_eq!(cluster.used(), 900);
+    cluster.set_client_status(1, ClientStatus::Running);
+    assert_eq!(cluster.used_cpu(), 900);
     assert_eq!(cluster.allocation(1).alloc_states.len(), 1);
 }
 
@@ -532,11 +543,11 @@ fn nodes_are_sent_server_changes_but_not_their_own_updates() {
     // The shutdown delay can be skipped for an allocation that is already stopping.
     let transition = DesiredTransition { no_shutdown_delay: Some(true), ..DesiredTransition::default() };
     let transitions = vec![AllocationTransition { id: allocation(2), transition }];
-    let hurry = AllocationDesiredTransitions { transitions, evaluations: vec![] };
-    assert_eq!(cluster.apply(Command::AllocationDesiredTransition(hurry)).assigned, [(NODE, allocation(2))]);
+    let skip_delay = AllocationDesiredTransitions { transitions, evaluations: vec![] };
+    assert_eq!(cluster.apply(Command::AllocationDesiredTransition(skip_delay)).assigned, [(NODE, allocation(2))]);
     let (namespace, id) = ("default".into(), "j".into());
-    let hurry = JobDeregister { namespace, id, no_shutdown_delay: true, ..JobDeregister::default() };
-    assert_eq!(cluster.apply(Command::JobDeregister(hurry)).assigned, [(NODE, allocation(2))]);
+    let skip_delay = JobDeregister { namespace, id, no_shutdown_delay: true, ..JobDeregister::default() };
+    assert_eq!(cluster.apply(Command::JobDeregister(skip_delay)).assigned, [(NODE, allocation(2))]);
     let removed = cluster
         .apply(Command::EvaluationDelete(EvaluationDelete { evaluations: vec![], allocations: vec![allocation(1)] }));
     assert_eq!(removed.assigned, [(NODE, allocation(1))]);

@@ -64,7 +64,7 @@ struct PlacementSpec {
     node: u8,
     size: u8,
     previous: u8,
-    own: bool,
+    has_own_resources: bool,
 }
 
 fn operation() -> impl Strategy<Value = Operation> {
@@ -97,8 +97,15 @@ fn operation() -> impl Strategy<Value = Operation> {
 }
 
 fn plan() -> impl Strategy<Value = PlanSpec> {
-    let placement = (0u8..24, 0u8..4, 0u8..6, 0u8..24, any::<bool>())
-        .prop_map(|(allocation, node, size, previous, own)| PlacementSpec { allocation, node, size, previous, own });
+    let placement = (0u8..24, 0u8..4, 0u8..6, 0u8..24, any::<bool>()).prop_map(
+        |(allocation, node, size, previous, has_own_resources)| PlacementSpec {
+            allocation,
+            node,
+            size,
+            previous,
+            has_own_resources,
+        },
+    );
     (
         0u8..4,
         prop::bool::weighted(0.15),
@@ -136,7 +143,7 @@ fn evaluation_id(number: u8) -> EvaluationId {
 fn deployment_id(number: u8) -> DeploymentId {
     DeploymentId([number + 1; 16])
 }
-fn of<T: Copy>(all: &[T], number: u8) -> T {
+fn pick<T: Copy>(all: &[T], number: u8) -> T {
     all[usize::from(number) % all.len()]
 }
 
@@ -148,12 +155,12 @@ fn node(number: u8) -> Node {
         node_max_allocs: if number == 0 { 3 } else { 0 },
         ..Node::default()
     };
-    let has = &mut node.node_resources;
-    has.cpu.cpu_shares = 1000;
-    has.cpu.reservable_cpu_cores = vec![0, 1, 2];
-    has.memory.memory_mb = 1000;
-    has.disk.disk_mb = 1000;
-    has.devices = vec![NodeDeviceResource {
+    let total = &mut node.node_resources;
+    total.cpu.cpu_shares = 1000;
+    total.cpu.reservable_cpu_cores = vec![0, 1, 2];
+    total.memory.memory_mb = 1000;
+    total.disk.disk_mb = 1000;
+    total.devices = vec![NodeDeviceResource {
         kind: "gpu".into(),
         instances: vec![NodeDevice { id: "g0".into(), healthy: true, ..NodeDevice::default() }],
         ..NodeDeviceResource::default()
@@ -262,7 +269,7 @@ fn command(state: &State, operation: &Operation) -> Command {
         }
         Operation::Status { node, status } => Command::NodeStatus(NodeStatusSet {
             id: node_id(node),
-            status: of(NodeStatus::ALL, status),
+            status: pick(NodeStatus::ALL, status),
             ..NodeStatusSet::default()
         }),
         Operation::Eligible { node, eligible } => Command::NodeEligibility(NodeEligibilitySet {
@@ -278,7 +285,7 @@ fn command(state: &State, operation: &Operation) -> Command {
         }),
         Operation::Evaluate { evaluation: number, job, status, queued } => {
             Command::EvaluationUpsert(EvaluationUpsert {
-                evaluations: vec![evaluation(number, job, of(EvaluationStatus::ALL, status), queued)],
+                evaluations: vec![evaluation(number, job, pick(EvaluationStatus::ALL, status), queued)],
             })
         }
         Operation::Delete { evaluation, allocation } => Command::EvaluationDelete(EvaluationDelete {
@@ -288,7 +295,7 @@ fn command(state: &State, operation: &Operation) -> Command {
         Operation::Client { allocation, status, healthy } => Command::AllocationClientUpdate(AllocationClientUpdates {
             updates: vec![AllocationClientUpdate {
                 id: allocation_id(allocation),
-                client_status: of(ClientStatus::ALL, status),
+                client_status: pick(ClientStatus::ALL, status),
                 task_states: [("t".into(), TaskState::default())].into(),
                 deployment_status: Some(AllocDeploymentStatus { healthy, ..AllocDeploymentStatus::default() }),
                 ..AllocationClientUpdate::default()
@@ -309,7 +316,7 @@ fn command(state: &State, operation: &Operation) -> Command {
         Operation::DeploymentStatus { deployment, status } => Command::DeploymentStatus(DeploymentStatusSet {
             update: DeploymentStatusUpdate {
                 deployment_id: deployment_id(deployment),
-                status: of(DeploymentStatus::ALL, status),
+                status: pick(DeploymentStatus::ALL, status),
                 description: "as told".into(),
             },
             ..DeploymentStatusSet::default()
@@ -342,7 +349,7 @@ fn plan_of(state: &State, operation: &PlanSpec) -> Plan {
             id: allocation_id(placement.allocation),
             node_id: node_id(placement.node),
             index: at as u64,
-            resources: placement.own.then(|| Arc::new(resources(placement.size))),
+            resources: placement.has_own_resources.then(|| Arc::new(resources(placement.size))),
             previous: if placement.previous < 12 { allocation_id(placement.previous) } else { AllocationId::NONE },
             deployment_id: operation.deployment.map(deployment_id).unwrap_or_default(),
             canary: placement.size == 5,
@@ -413,16 +420,16 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_arrives_the_state_holds_together(wishes in prop::collection::vec(operation(), 1..60)) {
+    fn whatever_arrives_the_state_holds_together(operations in prop::collection::vec(operation(), 1..60)) {
         let (mut state, mut twin) = (State::new(), State::new());
-        for (at, operation) in wishes.iter().enumerate() {
+        for (at, operation) in operations.iter().enumerate() {
             let (index, now) = (10 + at as u64, Time(1_000 + at as i64));
             let command = command(&state, operation);
             let encoded = command.encode().unwrap();
-            let held = state.clone();
-            let before = held.verify();
+            let earlier_state = state.clone();
+            let before = earlier_state.verify();
             let applied = state.apply(index, now, command);
-            prop_assert_eq!(held.verify(), before, "a held snapshot changed");
+            prop_assert_eq!(earlier_state.verify(), before, "a held snapshot changed");
             let again = twin.apply(index, now, Command::decode(&encoded).unwrap());
             prop_assert_eq!(&applied.response, &again.response);
             prop_assert_eq!(&applied.changes, &again.changes);

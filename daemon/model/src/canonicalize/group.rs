@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{JobContext, service, some_each, some_list, some_map, task};
+use super::{JobContext, convert_non_empty, non_empty_list, non_empty_map, service, task};
 use crate::enums::JobType;
 use crate::group::{
     Affinity, DisconnectStrategy, EphemeralDisk, MigrateStrategy, ReschedulePolicy, RestartPolicy, ScalingPolicy,
@@ -13,7 +13,7 @@ use crate::resources::{NetworkResource, Port};
 use crate::spec;
 use crate::value::{ObjectId, Text};
 
-pub(super) fn group(written: spec::TaskGroup, place: &JobContext) -> TaskGroup {
+pub(super) fn group(submitted: spec::TaskGroup, context: &JobContext) -> TaskGroup {
     let spec::TaskGroup {
         name,
         count,
@@ -39,22 +39,24 @@ pub(super) fn group(written: spec::TaskGroup, place: &JobContext) -> TaskGroup {
         scaling,
         consul,
         prevent_reschedule_on_lost,
-    } = written;
+    } = submitted;
     let name: Text = name.unwrap_or_default().into();
     let count = match count.unwrap_or(1) {
-        0 if place.kind == JobType::System => 1,
+        0 if context.kind == JobType::System => 1,
         count => count,
     };
     let restart_policy = RestartPolicy::from(restart_policy.unwrap_or_default());
     let consul_namespace = consul.as_ref().map(|consul| consul.namespace.clone()).unwrap_or_default();
-    let scaling = scaling.map(|written| {
-        let target = [("Namespace", &place.namespace), ("Job", &place.job_id), ("Group", &name)];
-        scaling_policy(written, count, &target)
+    let scaling = scaling.map(|submitted| {
+        let target = [("Namespace", &context.namespace), ("Job", &context.job_id), ("Group", &name)];
+        scaling_policy(submitted, count, &target)
     });
     let services = services.unwrap_or_default().into_iter();
-    let services = services.map(|written| service::service(written, place, &name, None, &consul_namespace)).collect();
+    let services =
+        services.map(|submitted| service::service(submitted, context, &name, None, &consul_namespace)).collect();
     let tasks = tasks.unwrap_or_default().into_iter();
-    let tasks = tasks.map(|written| task::task(written, place, &name, &restart_policy, &consul_namespace)).collect();
+    let tasks =
+        tasks.map(|submitted| task::task(submitted, context, &name, &restart_policy, &consul_namespace)).collect();
     TaskGroup {
         affinities: affinities.unwrap_or_default().into_iter().map(Affinity::from).collect(),
         depends_on,
@@ -84,7 +86,7 @@ pub(super) fn group(written: spec::TaskGroup, place: &JobContext) -> TaskGroup {
 }
 
 /// `target` identifies what the policy scales. `count` is the default minimum.
-pub(super) fn scaling_policy(written: spec::ScalingPolicy, count: i64, target: &[(&str, &Text)]) -> ScalingPolicy {
+pub(super) fn scaling_policy(submitted: spec::ScalingPolicy, count: i64, target: &[(&str, &Text)]) -> ScalingPolicy {
     let spec::ScalingPolicy {
         min,
         max,
@@ -96,7 +98,7 @@ pub(super) fn scaling_policy(written: spec::ScalingPolicy, count: i64, target: &
         target: _,
         create_index,
         modify_index,
-    } = written;
+    } = submitted;
     let target: BTreeMap<String, String> =
         target.iter().map(|(name, value)| ((*name).to_owned(), value.to_string())).collect();
     ScalingPolicy {
@@ -144,21 +146,21 @@ impl From<&TaskGroup> for spec::TaskGroup {
         Self {
             name: Some(name.to_string()),
             count: Some(*count),
-            constraints: some_list(constraints),
-            affinities: some_each(affinities),
+            constraints: non_empty_list(constraints),
+            affinities: convert_non_empty(affinities),
             depends_on: depends_on.clone(),
-            tasks: some_each(tasks),
-            spreads: some_each(spreads),
-            volumes: some_map(volumes),
+            tasks: convert_non_empty(tasks),
+            spreads: convert_non_empty(spreads),
+            volumes: non_empty_map(volumes),
             restart_policy: Some(restart_policy.into()),
             disconnect: disconnect.as_ref().map(spec::DisconnectStrategy::from),
             reschedule_policy: reschedule_policy.as_ref().map(spec::ReschedulePolicy::from),
             ephemeral_disk: Some(ephemeral_disk.into()),
             update: update.as_ref().map(spec::UpdateStrategy::from),
             migrate: migrate.as_ref().map(spec::MigrateStrategy::from),
-            networks: some_each(networks),
-            meta: some_map(meta),
-            services: some_each(services),
+            networks: convert_non_empty(networks),
+            meta: non_empty_map(meta),
+            services: convert_non_empty(services),
             shutdown_delay: *shutdown_delay,
             max_run_duration: *max_run_duration,
             stop_after_client_disconnect: *stop_after_client_disconnect,
@@ -182,7 +184,7 @@ impl From<&ScalingPolicy> for spec::ScalingPolicy {
             kind: kind.clone(),
             id: id.to_string(),
             namespace: namespace.clone(),
-            target: some_map(target),
+            target: non_empty_map(target),
             create_index: *create_index,
             modify_index: *modify_index,
         }
@@ -193,8 +195,8 @@ impl From<&ScalingPolicy> for spec::ScalingPolicy {
 macro_rules! conversions {
     ($($name:ident { $($field:ident),* $(,)? })*) => {$(
         impl From<spec::$name> for $name {
-            fn from(written: spec::$name) -> Self {
-                let spec::$name { $($field),* } = written;
+            fn from(submitted: spec::$name) -> Self {
+                let spec::$name { $($field),* } = submitted;
                 Self { $($field: $field.unwrap_or_default()),* }
             }
         }
@@ -214,8 +216,8 @@ conversions! {
 }
 
 impl From<spec::DisconnectStrategy> for DisconnectStrategy {
-    fn from(written: spec::DisconnectStrategy) -> Self {
-        let spec::DisconnectStrategy { lost_after, stop_on_client_after, replace, reconcile } = written;
+    fn from(submitted: spec::DisconnectStrategy) -> Self {
+        let spec::DisconnectStrategy { lost_after, stop_on_client_after, replace, reconcile } = submitted;
         Self {
             lost_after,
             reconcile: reconcile.unwrap_or_default(),
@@ -238,8 +240,8 @@ impl From<&DisconnectStrategy> for spec::DisconnectStrategy {
 }
 
 impl From<spec::Affinity> for Affinity {
-    fn from(written: spec::Affinity) -> Self {
-        let spec::Affinity { l_target, r_target, operand, weight } = written;
+    fn from(submitted: spec::Affinity) -> Self {
+        let spec::Affinity { l_target, r_target, operand, weight } = submitted;
         Self { l_target, operand, r_target, weight: weight.unwrap_or(50) }
     }
 }
@@ -252,8 +254,8 @@ impl From<&Affinity> for spec::Affinity {
 }
 
 impl From<spec::Spread> for Spread {
-    fn from(written: spec::Spread) -> Self {
-        let spec::Spread { attribute, weight, spread_target } = written;
+    fn from(submitted: spec::Spread) -> Self {
+        let spec::Spread { attribute, weight, spread_target } = submitted;
         Self { attribute, spread_target: spread_target.unwrap_or_default(), weight: weight.unwrap_or(50) }
     }
 }
@@ -261,14 +263,14 @@ impl From<spec::Spread> for Spread {
 impl From<&Spread> for spec::Spread {
     fn from(spread: &Spread) -> Self {
         let Spread { attribute, spread_target, weight } = spread;
-        Self { attribute: attribute.clone(), weight: Some(*weight), spread_target: some_list(spread_target) }
+        Self { attribute: attribute.clone(), weight: Some(*weight), spread_target: non_empty_list(spread_target) }
     }
 }
 
 impl From<spec::NetworkResource> for NetworkResource {
-    fn from(written: spec::NetworkResource) -> Self {
+    fn from(submitted: spec::NetworkResource) -> Self {
         let spec::NetworkResource { mode, device, cidr, ip, dns, reserved_ports, dynamic_ports, hostname, mbits, cni } =
-            written;
+            submitted;
         let ports = |ports: Option<Vec<spec::Port>>| ports.unwrap_or_default().into_iter().map(Port::from).collect();
         Self {
             cidr,
@@ -295,18 +297,18 @@ impl From<&NetworkResource> for spec::NetworkResource {
             cidr: cidr.clone(),
             ip: ip.clone(),
             dns: dns.clone(),
-            reserved_ports: some_each(reserved_ports),
-            dynamic_ports: some_each(dynamic_ports),
+            reserved_ports: convert_non_empty(reserved_ports),
+            dynamic_ports: convert_non_empty(dynamic_ports),
             hostname: hostname.clone(),
-            mbits: super::some_number(*mbits),
+            mbits: super::non_zero(*mbits),
             cni: cni.clone(),
         }
     }
 }
 
 impl From<spec::Port> for Port {
-    fn from(written: spec::Port) -> Self {
-        let spec::Port { label, value, to, host_network, ignore_collision } = written;
+    fn from(submitted: spec::Port) -> Self {
+        let spec::Port { label, value, to, host_network, ignore_collision } = submitted;
         let host_network = if host_network.is_empty() { "default".into() } else { host_network };
         Self { host_network, ignore_collision, label, to, value }
     }

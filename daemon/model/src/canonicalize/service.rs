@@ -1,14 +1,14 @@
 //! Converts a service and its checks to and from their canonical form.
 
-use super::{JobContext, some_each, some_list, some_map};
+use super::{JobContext, convert_non_empty, non_empty_list, non_empty_map};
 use crate::service::{CheckRestart, Service, ServiceCheck};
 use crate::spec;
 use crate::value::{Duration, Text};
 
 /// `task` is the task that contains the service, or `None` for a group service.
 pub(super) fn service(
-    written: spec::Service,
-    place: &JobContext,
+    submitted: spec::Service,
+    context: &JobContext,
     group: &Text,
     task: Option<&str>,
     consul_namespace: &str,
@@ -35,19 +35,19 @@ pub(super) fn service(
         provider,
         cluster,
         kind,
-    } = written;
-    let of_task = task.unwrap_or("group");
-    let base = format!("{}-{group}-{of_task}", place.job);
-    let known =
-        [("BASE", base.as_str()), ("JOB", place.job.as_str()), ("TASKGROUP", group.as_str()), ("TASK", of_task)];
-    let name = named(&name, &known);
+    } = submitted;
+    let task_label = task.unwrap_or("group");
+    let base = format!("{}-{group}-{task_label}", context.job);
+    let variables =
+        [("BASE", base.as_str()), ("JOB", context.job.as_str()), ("TASKGROUP", group.as_str()), ("TASK", task_label)];
+    let name = interpolate_name(&name, &variables);
     let namespace = match (provider.as_str(), consul_namespace) {
-        ("nomad", _) => place.namespace.clone(),
+        ("nomad", _) => context.namespace.clone(),
         (_, "") => "default".into(),
         (_, namespace) => namespace.into(),
     };
     let task_name = if task_name.is_empty() { task.unwrap_or_default().to_owned() } else { task_name };
-    let checks = checks.unwrap_or_default().into_iter().map(|written| check(written, &name, &task_name)).collect();
+    let checks = checks.unwrap_or_default().into_iter().map(|submitted| check(submitted, &name, &task_name)).collect();
     Service {
         address,
         address_mode,
@@ -73,15 +73,15 @@ pub(super) fn service(
 }
 
 /// Resolves the references in a service name that servers know, and leaves the others for the client.
-fn named(written: &str, known: &[(&str, &str)]) -> String {
-    let mut parts = written.split("${");
+fn interpolate_name(submitted: &str, variables: &[(&str, &str)]) -> String {
+    let mut parts = submitted.split("${");
     let mut name = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let found = part.split_once('}').and_then(|(reference, after)| {
-            known.iter().find(|(word, _)| *word == reference).map(|(_, value)| [*value, after])
+        let replacement = part.split_once('}').and_then(|(reference, after)| {
+            variables.iter().find(|(variable, _)| *variable == reference).map(|(_, value)| [*value, after])
         });
         // Stop expanding a name that is already far too long; admission will reject it.
-        match found.filter(|_| name.len() < 1024) {
+        match replacement.filter(|_| name.len() < 1024) {
             Some(pieces) => name.extend(pieces),
             None => name.extend(["${", part]),
         }
@@ -89,7 +89,7 @@ fn named(written: &str, known: &[(&str, &str)]) -> String {
     name
 }
 
-fn check(written: spec::ServiceCheck, service: &str, task: &str) -> ServiceCheck {
+fn check(submitted: spec::ServiceCheck, service: &str, task: &str) -> ServiceCheck {
     let spec::ServiceCheck {
         name,
         kind,
@@ -118,7 +118,7 @@ fn check(written: spec::ServiceCheck, service: &str, task: &str) -> ServiceCheck
         failures_before_warning,
         body,
         on_update,
-    } = written;
+    } = submitted;
     ServiceCheck {
         address_mode,
         advertise,
@@ -155,8 +155,8 @@ fn check(written: spec::ServiceCheck, service: &str, task: &str) -> ServiceCheck
 }
 
 impl From<spec::CheckRestart> for CheckRestart {
-    fn from(written: spec::CheckRestart) -> Self {
-        let spec::CheckRestart { limit, grace, ignore_warnings } = written;
+    fn from(submitted: spec::CheckRestart) -> Self {
+        let spec::CheckRestart { limit, grace, ignore_warnings } = submitted;
         Self { grace: grace.unwrap_or(Duration::from_secs(1)), ignore_warnings, limit }
     }
 }
@@ -194,18 +194,18 @@ impl From<&Service> for spec::Service {
         } = service;
         Self {
             name: name.clone(),
-            tags: some_list(tags),
-            canary_tags: some_list(canary_tags),
+            tags: non_empty_list(tags),
+            canary_tags: non_empty_list(canary_tags),
             enable_tag_override: *enable_tag_override,
             port_label: port_label.clone(),
             address_mode: address_mode.clone(),
             address: address.clone(),
-            checks: some_each(checks),
+            checks: convert_non_empty(checks),
             check_restart: None,
             connect: connect.clone(),
-            meta: some_map(meta),
-            canary_meta: some_map(canary_meta),
-            tagged_addresses: some_map(tagged_addresses),
+            meta: non_empty_map(meta),
+            canary_meta: non_empty_map(canary_meta),
+            tagged_addresses: non_empty_map(tagged_addresses),
             task_name: task_name.clone(),
             on_update: on_update.clone(),
             identity: identity.clone(),
@@ -248,12 +248,12 @@ impl From<&ServiceCheck> for spec::ServiceCheck {
             timeout,
             kind,
         } = check;
-        let header = header.iter().map(|(name, values)| (name.clone(), some_list(values))).collect();
+        let header = header.iter().map(|(name, values)| (name.clone(), non_empty_list(values))).collect();
         Self {
             name: name.clone(),
             kind: kind.clone(),
             command: command.clone(),
-            args: some_list(args),
+            args: non_empty_list(args),
             path: path.clone(),
             protocol: protocol.clone(),
             port_label: port_label.clone(),
@@ -266,7 +266,7 @@ impl From<&ServiceCheck> for spec::ServiceCheck {
             notes: notes.clone(),
             tls_server_name: tls_server_name.clone(),
             tls_skip_verify: *tls_skip_verify,
-            header: some_map(&header),
+            header: non_empty_map(&header),
             method: method.clone(),
             check_restart: check_restart.as_ref().map(spec::CheckRestart::from),
             grpc_service: grpc_service.clone(),

@@ -1,6 +1,6 @@
 //! Converts a task and its blocks to and from their canonical form.
 
-use super::{JobContext, group, seconds, service, some_each, some_list, some_map, some_number};
+use super::{JobContext, convert_non_empty, group, non_empty_list, non_empty_map, non_zero, seconds, service};
 use crate::group::{Affinity, RestartPolicy};
 use crate::resources::{NetworkResource, RequestedDevice, Resources};
 use crate::spec;
@@ -11,8 +11,8 @@ use crate::value::{Duration, Text};
 const AUDIENCE: &str = "nomadproject.io";
 
 pub(super) fn task(
-    written: spec::Task,
-    place: &JobContext,
+    submitted: spec::Task,
+    context: &JobContext,
     group_name: &Text,
     group_restart: &RestartPolicy,
     consul_namespace: &str,
@@ -49,18 +49,19 @@ pub(super) fn task(
         identities,
         actions,
         schedule,
-    } = written;
+    } = submitted;
     let consul_namespace = consul.as_ref().map_or(consul_namespace, |consul| consul.namespace.as_str()).to_owned();
     let services = services.unwrap_or_default().into_iter();
-    let services =
-        services.map(|written| service::service(written, place, group_name, Some(&name), &consul_namespace)).collect();
+    let services = services
+        .map(|submitted| service::service(submitted, context, group_name, Some(&name), &consul_namespace))
+        .collect();
     let name: Text = name.into();
     let scaling_policies = scaling_policies.unwrap_or_default().into_iter();
     let scaling_policies = scaling_policies
-        .map(|written| {
+        .map(|submitted| {
             let target =
-                [("Namespace", &place.namespace), ("Job", &place.job_id), ("Group", group_name), ("Task", &name)];
-            group::scaling_policy(written, 0, &target)
+                [("Namespace", &context.namespace), ("Job", &context.job_id), ("Group", group_name), ("Task", &name)];
+            group::scaling_policy(submitted, 0, &target)
         })
         .collect();
     Task {
@@ -99,16 +100,16 @@ pub(super) fn task(
 }
 
 /// The default identity of a task. A job cannot choose its name or audience.
-fn default_identity(written: Option<spec::WorkloadIdentity>) -> spec::WorkloadIdentity {
+fn default_identity(submitted: Option<spec::WorkloadIdentity>) -> spec::WorkloadIdentity {
     spec::WorkloadIdentity {
         name: "default".into(),
         audience: Some(vec![AUDIENCE.into()]),
-        ..written.unwrap_or_default()
+        ..submitted.unwrap_or_default()
     }
 }
 
 impl From<spec::Resources> for Resources {
-    fn from(written: spec::Resources) -> Self {
+    fn from(submitted: spec::Resources) -> Self {
         let spec::Resources {
             cpu,
             cores,
@@ -120,7 +121,7 @@ impl From<spec::Resources> for Resources {
             numa,
             secrets_mb,
             iops,
-        } = written;
+        } = submitted;
         Self {
             cpu: cpu.unwrap_or_default(),
             cores: cores.unwrap_or_default(),
@@ -144,20 +145,20 @@ impl From<&Resources> for spec::Resources {
             cpu: Some(*cpu),
             cores: Some(*cores),
             memory_mb: Some(*memory_mb),
-            memory_max_mb: some_number(*memory_max_mb),
-            disk_mb: some_number(*disk_mb),
-            networks: some_each(networks),
-            devices: some_each(devices),
+            memory_max_mb: non_zero(*memory_max_mb),
+            disk_mb: non_zero(*disk_mb),
+            networks: convert_non_empty(networks),
+            devices: convert_non_empty(devices),
             numa: numa.clone(),
-            secrets_mb: some_number(*secrets_mb),
-            iops: some_number(*iops),
+            secrets_mb: non_zero(*secrets_mb),
+            iops: non_zero(*iops),
         }
     }
 }
 
 impl From<spec::RequestedDevice> for RequestedDevice {
-    fn from(written: spec::RequestedDevice) -> Self {
-        let spec::RequestedDevice { name, count, constraints, affinities } = written;
+    fn from(submitted: spec::RequestedDevice) -> Self {
+        let spec::RequestedDevice { name, count, constraints, affinities } = submitted;
         Self {
             affinities: affinities.unwrap_or_default().into_iter().map(Affinity::from).collect(),
             constraints: constraints.unwrap_or_default(),
@@ -173,15 +174,15 @@ impl From<&RequestedDevice> for spec::RequestedDevice {
         Self {
             name: name.clone(),
             count: Some(*count),
-            constraints: some_list(constraints),
-            affinities: some_each(affinities),
+            constraints: non_empty_list(constraints),
+            affinities: convert_non_empty(affinities),
         }
     }
 }
 
 impl From<spec::LogConfig> for LogConfig {
-    fn from(written: spec::LogConfig) -> Self {
-        let spec::LogConfig { max_files, max_file_size_mb, enabled: _, disabled } = written;
+    fn from(submitted: spec::LogConfig) -> Self {
+        let spec::LogConfig { max_files, max_file_size_mb, enabled: _, disabled } = submitted;
         Self {
             disabled: disabled.unwrap_or_default(),
             max_file_size_mb: max_file_size_mb.unwrap_or_default(),
@@ -191,7 +192,7 @@ impl From<spec::LogConfig> for LogConfig {
 }
 
 impl From<spec::TaskArtifact> for TaskArtifact {
-    fn from(written: spec::TaskArtifact) -> Self {
+    fn from(submitted: spec::TaskArtifact) -> Self {
         let spec::TaskArtifact {
             getter_source,
             getter_options,
@@ -200,7 +201,7 @@ impl From<spec::TaskArtifact> for TaskArtifact {
             getter_insecure,
             relative_dest,
             chown,
-        } = written;
+        } = submitted;
         Self {
             chown,
             getter_headers: getter_headers.unwrap_or_default(),
@@ -214,7 +215,7 @@ impl From<spec::TaskArtifact> for TaskArtifact {
 }
 
 impl From<spec::Template> for Template {
-    fn from(written: spec::Template) -> Self {
+    fn from(submitted: spec::Template) -> Self {
         let spec::Template {
             source_path,
             dest_path,
@@ -234,7 +235,7 @@ impl From<spec::Template> for Template {
             wait,
             err_missing_key,
             engine,
-        } = written;
+        } = submitted;
         Self {
             change_mode: change_mode.unwrap_or_default(),
             change_script: change_script.map(ChangeScript::from),
@@ -259,8 +260,8 @@ impl From<spec::Template> for Template {
 }
 
 impl From<spec::ChangeScript> for ChangeScript {
-    fn from(written: spec::ChangeScript) -> Self {
-        let spec::ChangeScript { command, args, timeout, fail_on_error, run_on_first_render } = written;
+    fn from(submitted: spec::ChangeScript) -> Self {
+        let spec::ChangeScript { command, args, timeout, fail_on_error, run_on_first_render } = submitted;
         Self {
             args: args.unwrap_or_default(),
             command: command.unwrap_or_default(),
@@ -272,7 +273,7 @@ impl From<spec::ChangeScript> for ChangeScript {
 }
 
 impl From<spec::Vault> for Vault {
-    fn from(written: spec::Vault) -> Self {
+    fn from(submitted: spec::Vault) -> Self {
         let spec::Vault {
             policies,
             role,
@@ -283,7 +284,7 @@ impl From<spec::Vault> for Vault {
             change_mode,
             change_signal,
             allow_token_expiration,
-        } = written;
+        } = submitted;
         Self {
             allow_token_expiration: allow_token_expiration.unwrap_or_default(),
             change_mode: change_mode.unwrap_or_default(),
@@ -299,8 +300,8 @@ impl From<spec::Vault> for Vault {
 }
 
 impl From<spec::VolumeMount> for VolumeMount {
-    fn from(written: spec::VolumeMount) -> Self {
-        let spec::VolumeMount { volume, destination, read_only, propagation_mode, se_linux_label } = written;
+    fn from(submitted: spec::VolumeMount) -> Self {
+        let spec::VolumeMount { volume, destination, read_only, propagation_mode, se_linux_label } = submitted;
         Self {
             destination: destination.unwrap_or_default(),
             propagation_mode: propagation_mode.unwrap_or_default(),
@@ -352,13 +353,13 @@ impl From<&Task> for spec::Task {
             user: user.clone(),
             lifecycle: lifecycle.clone(),
             config: (!config.is_empty()).then(|| config.clone()),
-            constraints: some_list(constraints),
-            affinities: some_each(affinities),
-            env: some_map(env),
-            services: some_each(services),
+            constraints: non_empty_list(constraints),
+            affinities: convert_non_empty(affinities),
+            env: non_empty_map(env),
+            services: convert_non_empty(services),
             resources: Some(resources.into()),
             restart_policy: restart_policy.as_ref().map(spec::RestartPolicy::from),
-            meta: some_map(meta),
+            meta: non_empty_map(meta),
             kill_timeout: Some(*kill_timeout),
             log_config: Some(spec::LogConfig {
                 max_files: Some(*max_files),
@@ -366,22 +367,22 @@ impl From<&Task> for spec::Task {
                 enabled: None,
                 disabled: Some(*disabled),
             }),
-            artifacts: some_each(artifacts),
+            artifacts: convert_non_empty(artifacts),
             vault: vault.as_ref().map(spec::Vault::from),
             consul: consul.clone(),
-            templates: some_each(templates),
+            templates: convert_non_empty(templates),
             dispatch_payload: dispatch_payload.clone(),
-            volume_mounts: some_each(volume_mounts),
+            volume_mounts: convert_non_empty(volume_mounts),
             csi_plugin_config: csi_plugin_config.clone(),
             leader: *leader,
             shutdown_delay: *shutdown_delay,
             kill_signal: kill_signal.clone(),
             kind: kind.clone(),
-            scaling_policies: some_each(scaling_policies),
-            secrets: some_list(secrets),
+            scaling_policies: convert_non_empty(scaling_policies),
+            secrets: non_empty_list(secrets),
             identity: identity.clone(),
-            identities: some_list(identities),
-            actions: some_list(actions),
+            identities: non_empty_list(identities),
+            actions: non_empty_list(actions),
             schedule: schedule.clone(),
         }
     }
@@ -400,8 +401,8 @@ impl From<&TaskArtifact> for spec::TaskArtifact {
         } = artifact;
         Self {
             getter_source: Some(getter_source.clone()),
-            getter_options: some_map(getter_options),
-            getter_headers: some_map(getter_headers),
+            getter_options: non_empty_map(getter_options),
+            getter_headers: non_empty_map(getter_headers),
             getter_mode: Some(getter_mode.clone()),
             getter_insecure: Some(*getter_insecure),
             relative_dest: Some(relative_dest.clone()),
@@ -482,7 +483,7 @@ impl From<&Vault> for spec::Vault {
             role,
         } = vault;
         Self {
-            policies: some_list(policies),
+            policies: non_empty_list(policies),
             role: role.clone(),
             namespace: Some(namespace.clone()),
             cluster: cluster.clone(),

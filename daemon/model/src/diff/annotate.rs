@@ -13,7 +13,7 @@ pub fn annotate(diff: &mut JobDiff, annotations: Option<&PlanAnnotations>) {
         if let Some(updates) = annotations.and_then(|plan| plan.desired_tg_updates.get(&group.name)) {
             let DesiredUpdates { canary, destructive_update, ignore, in_place_update, migrate, place, stop, .. } =
                 updates;
-            for (count, what) in [
+            for (count, action) in [
                 (canary, "canary"),
                 (destructive_update, "create/destroy update"),
                 (ignore, "ignore"),
@@ -23,16 +23,16 @@ pub fn annotate(diff: &mut JobDiff, annotations: Option<&PlanAnnotations>) {
                 (stop, "destroy"),
             ] {
                 if *count > 0 {
-                    group.updates.insert(what.to_owned(), *count);
+                    group.updates.insert(action.to_owned(), *count);
                 }
             }
         }
         for field in group.fields.iter_mut().filter(|field| field.name == "Count") {
             annotate_count(field);
         }
-        let whole = matches!(group.kind.as_str(), "Added" | "Deleted");
+        let with_group = matches!(group.kind.as_str(), "Added" | "Deleted");
         for task in &mut group.tasks {
-            annotate_task(task, whole);
+            annotate_task(task, with_group);
         }
     }
 }
@@ -50,13 +50,13 @@ fn annotate_count(field: &mut FieldDiff) {
     field.annotations = vec![if grows { CREATE } else { DESTROY }.to_owned()];
 }
 
-/// `whole` is whether the task is added or removed with its group. This is coarser than `update::tasks_updated`, as in
+/// `with_group` is whether the task is added or removed with its group. This is coarser than `update::tasks_updated`, as in
 /// Nomad.
-fn annotate_task(task: &mut TaskDiff, whole: bool) {
+fn annotate_task(task: &mut TaskDiff, with_group: bool) {
     let annotation = match task.kind.as_str() {
         "None" => return,
-        "Added" if whole => CREATE,
-        "Deleted" if whole => DESTROY,
+        "Added" if with_group => CREATE,
+        "Deleted" if with_group => DESTROY,
         _ if replaces(task) => REPLACE,
         _ => IN_PLACE,
     };

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::object::{
-    Flat, Kind, block, edited, fields, flatten, from_flat, index_by, named_blocks, plain, set, set_of_blocks,
+    Flat, Kind, block, edited, fields, flatten, from_flat, index_by, named_blocks, scalar_block, set, set_of_blocks,
     string_set,
 };
-use super::{Detail, of, service, spreads, task};
+use super::{Detail, list_field, service, spreads, task};
 use crate::group::{ScalingPolicy, TaskGroup};
 use crate::job::Job;
 use crate::plan::{ObjectDiff, TaskGroupDiff};
@@ -16,26 +16,26 @@ use crate::value::Text;
 
 /// Diffs the groups of two jobs, matched and sorted by name. Unchanged groups have the type `None`.
 pub(super) fn groups(old: Option<&Job>, new: Option<&Job>, detail: Detail) -> Vec<TaskGroupDiff> {
-    let (old, new) = (of(old, |job| &job.task_groups), of(new, |job| &job.task_groups));
+    let (old, new) = (list_field(old, |job| &job.task_groups), list_field(new, |job| &job.task_groups));
     let (old, new) = (index_by(old, |group| group.name.clone()), index_by(new, |group| group.name.clone()));
     let names: BTreeSet<&Text> = old.keys().chain(new.keys()).collect();
     names.into_iter().map(|name| group(name, old.get(name).copied(), new.get(name).copied(), detail)).collect()
 }
 
 fn group(name: &Text, old: Option<&TaskGroup>, new: Option<&TaskGroup>, detail: Detail) -> TaskGroupDiff {
-    let kind = match Kind::of(old, new) {
+    let kind = match Kind::from_sides(old, new) {
         Kind::Edited => edited(old != new),
         kind => kind,
     };
     if kind == Kind::None {
-        let tasks = task::tasks(of(old, |group| &group.tasks), of(new, |group| &group.tasks), detail);
+        let tasks = task::tasks(list_field(old, |group| &group.tasks), list_field(new, |group| &group.tasks), detail);
         return TaskGroupDiff { name: name.to_string(), tasks, kind: kind.into(), ..TaskGroupDiff::default() };
     }
     TaskGroupDiff {
         fields: fields(&flatten(old, &["Name"]), &flatten(new, &["Name"]), Detail::Changed),
         name: name.to_string(),
         objects: objects(old, new, detail),
-        tasks: task::tasks(of(old, |group| &group.tasks), of(new, |group| &group.tasks), detail),
+        tasks: task::tasks(list_field(old, |group| &group.tasks), list_field(new, |group| &group.tasks), detail),
         kind: kind.into(),
         updates: Default::default(),
     }
@@ -43,28 +43,51 @@ fn group(name: &Text, old: Option<&TaskGroup>, new: Option<&TaskGroup>, detail: 
 
 fn objects(old: Option<&TaskGroup>, new: Option<&TaskGroup>, detail: Detail) -> Vec<ObjectDiff> {
     let mut objects = Vec::new();
-    objects.extend(set("Constraint", of(old, |group| &group.constraints), of(new, |group| &group.constraints), detail));
-    objects.extend(set("Affinity", of(old, |group| &group.affinities), of(new, |group| &group.affinities), detail));
-    objects.extend(set("DependsOn", of(old, |group| &group.depends_on), of(new, |group| &group.depends_on), detail));
-    objects.extend(spreads(of(old, |group| &group.spreads), of(new, |group| &group.spreads), detail));
-    macro_rules! plain_block {
+    objects.extend(set(
+        "Constraint",
+        list_field(old, |group| &group.constraints),
+        list_field(new, |group| &group.constraints),
+        detail,
+    ));
+    objects.extend(set(
+        "Affinity",
+        list_field(old, |group| &group.affinities),
+        list_field(new, |group| &group.affinities),
+        detail,
+    ));
+    objects.extend(set(
+        "DependsOn",
+        list_field(old, |group| &group.depends_on),
+        list_field(new, |group| &group.depends_on),
+        detail,
+    ));
+    objects.extend(spreads(list_field(old, |group| &group.spreads), list_field(new, |group| &group.spreads), detail));
+    macro_rules! optional_block {
         ($name:literal, $field:ident, $skip:expr) => {
             let (old, new) = (old.and_then(|group| group.$field.as_ref()), new.and_then(|group| group.$field.as_ref()));
-            objects.extend(plain($name, old, new, $skip, detail));
+            objects.extend(scalar_block($name, old, new, $skip, detail));
         };
     }
-    let (of_old, of_new) = (old.map(|group| &group.restart_policy), new.map(|group| &group.restart_policy));
-    objects.extend(plain("RestartPolicy", of_old, of_new, &[], detail));
-    plain_block!("Migrate", migrate, &[]);
-    plain_block!("ReschedulePolicy", reschedule_policy, &[]);
-    plain_block!("Disconnect", disconnect, &[]);
-    plain_block!("Consul", consul, &[]);
-    let (of_old, of_new) = (old.map(|group| &group.ephemeral_disk), new.map(|group| &group.ephemeral_disk));
-    objects.extend(plain("EphemeralDisk", of_old, of_new, &[], detail));
+    let (old_block, new_block) = (old.map(|group| &group.restart_policy), new.map(|group| &group.restart_policy));
+    objects.extend(scalar_block("RestartPolicy", old_block, new_block, &[], detail));
+    optional_block!("Migrate", migrate, &[]);
+    optional_block!("ReschedulePolicy", reschedule_policy, &[]);
+    optional_block!("Disconnect", disconnect, &[]);
+    optional_block!("Consul", consul, &[]);
+    let (old_block, new_block) = (old.map(|group| &group.ephemeral_disk), new.map(|group| &group.ephemeral_disk));
+    objects.extend(scalar_block("EphemeralDisk", old_block, new_block, &[], detail));
     // `Stagger` is shown at the job level.
-    plain_block!("Update", update, &["Stagger"]);
-    objects.extend(networks(of(old, |group| &group.networks), of(new, |group| &group.networks), detail));
-    objects.extend(service::services(of(old, |group| &group.services), of(new, |group| &group.services), detail));
+    optional_block!("Update", update, &["Stagger"]);
+    objects.extend(networks(
+        list_field(old, |group| &group.networks),
+        list_field(new, |group| &group.networks),
+        detail,
+    ));
+    objects.extend(service::services(
+        list_field(old, |group| &group.services),
+        list_field(new, |group| &group.services),
+        detail,
+    ));
     let volumes = |group: Option<&TaskGroup>| -> Vec<VolumeRequest> {
         group.map(|group| group.volumes.values().cloned().collect()).unwrap_or_default()
     };
@@ -109,7 +132,7 @@ pub(super) fn scaling_diff(
         fields,
         name: "Scaling".into(),
         objects: inner.into_iter().collect(),
-        kind: Kind::of(old, new).into(),
+        kind: Kind::from_sides(old, new).into(),
     })
 }
 
@@ -127,14 +150,14 @@ fn network(old: Option<&NetworkResource>, new: Option<&NetworkResource>, detail:
     };
     let mut objects = ports(
         "Static Port",
-        of(old, |network| &network.reserved_ports),
-        of(new, |network| &network.reserved_ports),
+        list_field(old, |network| &network.reserved_ports),
+        list_field(new, |network| &network.reserved_ports),
         detail,
     );
     objects.extend(ports(
         "Dynamic Port",
-        of(old, |network| &network.dynamic_ports),
-        of(new, |network| &network.dynamic_ports),
+        list_field(old, |network| &network.dynamic_ports),
+        list_field(new, |network| &network.dynamic_ports),
         detail,
     ));
     let dns = |network: Option<&NetworkResource>| network.and_then(|network| network.dns.clone());
@@ -152,9 +175,9 @@ fn network(old: Option<&NetworkResource>, new: Option<&NetworkResource>, detail:
         objects.extend(block("DNS", old_dns.as_ref(), new_dns.as_ref(), &[], children, detail));
     }
     let cni = |network: Option<&NetworkResource>| network.and_then(|network| network.cni.clone());
-    objects.extend(plain("CNIConfig", cni(old).as_ref(), cni(new).as_ref(), &[], detail));
+    objects.extend(scalar_block("CNIConfig", cni(old).as_ref(), cni(new).as_ref(), &[], detail));
     let fields = fields(&flat(old), &flat(new), detail);
-    Some(ObjectDiff { fields, name: "Network".into(), objects, kind: Kind::of(old, new).into() })
+    Some(ObjectDiff { fields, name: "Network".into(), objects, kind: Kind::from_sides(old, new).into() })
 }
 
 fn ports(name: &str, old: &[Port], new: &[Port], detail: Detail) -> Vec<ObjectDiff> {

@@ -31,7 +31,7 @@ impl Kind {
     }
 
     /// The type of change, given which sides are present.
-    pub(super) fn of<T>(old: Option<&T>, new: Option<&T>) -> Self {
+    pub(super) fn from_sides<T>(old: Option<&T>, new: Option<&T>) -> Self {
         match (old, new) {
             (None, None) => Self::None,
             (None, Some(_)) => Self::Added,
@@ -95,20 +95,20 @@ fn text(value: &Value) -> Option<String> {
 
 /// Flattens a free-form map recursively: `args[0]`, `labels[0][name]`.
 pub(super) fn flatten_deep(map: &serde_json::Map<String, Value>) -> Flat {
-    fn walk(place: String, value: &Value, flat: &mut Flat) {
+    fn walk(path: String, value: &Value, flat: &mut Flat) {
         match value {
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
-                    walk(format!("{place}[{index}]"), item, flat);
+                    walk(format!("{path}[{index}]"), item, flat);
                 }
             }
             Value::Object(fields) => {
                 for (name, field) in fields {
-                    walk(format!("{place}[{name}]"), field, flat);
+                    walk(format!("{path}[{name}]"), field, flat);
                 }
             }
             value => {
-                flat.insert(place, text(value).unwrap_or_else(|| "nil".into()));
+                flat.insert(path, text(value).unwrap_or_else(|| "nil".into()));
             }
         }
     }
@@ -142,12 +142,14 @@ fn field(name: &str, old: String, new: String) -> FieldDiff {
 
 /// Diffs a set of strings, with one field per string.
 pub(super) fn string_set<T: AsRef<str>>(name: &str, old: &[T], new: &[T], detail: Detail) -> Option<ObjectDiff> {
-    let side = |words: &[T]| -> BTreeSet<String> { words.iter().map(|word| word.as_ref().to_owned()).collect() };
+    let side =
+        |strings: &[T]| -> BTreeSet<String> { strings.iter().map(|string| string.as_ref().to_owned()).collect() };
     let (old, new) = (side(old), side(new));
     let mut fields: Vec<FieldDiff> =
-        new.difference(&old).map(|word| field(name, String::new(), word.clone())).collect();
+        new.difference(&old).map(|string| field(name, String::new(), string.clone())).collect();
     let added = !fields.is_empty();
-    let deleted: Vec<FieldDiff> = old.difference(&new).map(|word| field(name, word.clone(), String::new())).collect();
+    let deleted: Vec<FieldDiff> =
+        old.difference(&new).map(|string| field(name, string.clone(), String::new())).collect();
     let kind = match (added, !deleted.is_empty()) {
         (false, false) => return None,
         (true, false) => Kind::Added,
@@ -156,14 +158,14 @@ pub(super) fn string_set<T: AsRef<str>>(name: &str, old: &[T], new: &[T], detail
     };
     fields.extend(deleted);
     if detail == Detail::Context {
-        fields.extend(old.intersection(&new).map(|word| field(name, word.clone(), word.clone())));
+        fields.extend(old.intersection(&new).map(|string| field(name, string.clone(), string.clone())));
     }
     fields.sort_by(field_order);
     Some(ObjectDiff { fields, name: name.to_owned(), objects: Vec::new(), kind: kind.into() })
 }
 
 /// Diffs a block of scalar fields. Returns `None` if none changed.
-pub(super) fn plain<T: Serialize>(
+pub(super) fn scalar_block<T: Serialize>(
     name: &str,
     old: Option<&T>,
     new: Option<&T>,
@@ -173,7 +175,7 @@ pub(super) fn plain<T: Serialize>(
     from_flat(name, &flatten(old, skip), &flatten(new, skip), detail)
 }
 
-/// Like `plain`, for fields that are already flattened.
+/// Like `scalar_block`, for fields that are already flattened.
 pub(super) fn from_flat(name: &str, old: &Flat, new: &Flat, detail: Detail) -> Option<ObjectDiff> {
     let fields = fields(old, new, detail);
     let any = |kind: Kind| fields.iter().any(|field| field.kind == kind.as_str());
@@ -199,12 +201,12 @@ pub(super) fn block<T: Serialize + PartialEq>(
         return None;
     }
     let fields = fields(&flatten(old, skip), &flatten(new, skip), detail);
-    Some(ObjectDiff { fields, name: name.to_owned(), objects, kind: Kind::of(old, new).into() })
+    Some(ObjectDiff { fields, name: name.to_owned(), objects, kind: Kind::from_sides(old, new).into() })
 }
 
 /// Diffs an unordered list of blocks with scalar fields.
 pub(super) fn set<T: Serialize + PartialEq>(name: &str, old: &[T], new: &[T], detail: Detail) -> Vec<ObjectDiff> {
-    set_of_blocks(old, new, |old, new| plain(name, old, new, &[], detail))
+    set_of_blocks(old, new, |old, new| scalar_block(name, old, new, &[], detail))
 }
 
 /// Like `set`. `compare` is called with a single side for each added or removed block.
@@ -219,11 +221,11 @@ pub(super) fn set_of_blocks<T: Serialize + PartialEq>(
     // Blocks have no order or hash of their own, so they are indexed by their JSON.
     let key = |block: &T| serde_json::to_string(block).unwrap_or_default();
     let (in_old, in_new) = (index_by(old, key), index_by(new, key));
-    let gone =
+    let removed =
         old.iter().filter(|block| !in_new.contains_key(&key(block))).filter_map(|block| compare(Some(block), None));
-    let come =
+    let added =
         new.iter().filter(|block| !in_old.contains_key(&key(block))).filter_map(|block| compare(None, Some(block)));
-    let mut objects: Vec<ObjectDiff> = gone.chain(come).collect();
+    let mut objects: Vec<ObjectDiff> = removed.chain(added).collect();
     objects.sort_by(object_order);
     objects
 }
@@ -236,9 +238,9 @@ pub(super) fn named_blocks<T, K: Ord>(
     compare: impl Fn(Option<&T>, Option<&T>) -> Option<ObjectDiff>,
 ) -> Vec<ObjectDiff> {
     let (in_old, in_new) = (index_by(old, &key), index_by(new, &key));
-    let kept = old.iter().map(|block| (Some(block), in_new.get(&key(block)).copied()));
-    let come = new.iter().filter(|block| !in_old.contains_key(&key(block))).map(|block| (None, Some(block)));
-    let mut objects: Vec<ObjectDiff> = kept.chain(come).filter_map(|(old, new)| compare(old, new)).collect();
+    let existing = old.iter().map(|block| (Some(block), in_new.get(&key(block)).copied()));
+    let added = new.iter().filter(|block| !in_old.contains_key(&key(block))).map(|block| (None, Some(block)));
+    let mut objects: Vec<ObjectDiff> = existing.chain(added).filter_map(|(old, new)| compare(old, new)).collect();
     objects.sort_by(object_order);
     objects
 }

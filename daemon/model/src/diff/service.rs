@@ -1,7 +1,7 @@
 //! Diffs of services and their checks.
 
-use super::object::{block, named_blocks, plain, string_set};
-use super::{Detail, of, task};
+use super::object::{block, named_blocks, scalar_block, string_set};
+use super::{Detail, list_field, task};
 use crate::plan::ObjectDiff;
 use crate::service::{Service, ServiceCheck};
 use crate::spec::ConsulConnect;
@@ -23,14 +23,19 @@ fn service(old: Option<&Service>, new: Option<&Service>, detail: Detail) -> Opti
     let mut objects = Vec::new();
     objects.extend(string_set(
         "CanaryTags",
-        of(old, |service| &service.canary_tags),
-        of(new, |service| &service.canary_tags),
+        list_field(old, |service| &service.canary_tags),
+        list_field(new, |service| &service.canary_tags),
         detail,
     ));
-    objects.extend(string_set("Tags", of(old, |service| &service.tags), of(new, |service| &service.tags), detail));
+    objects.extend(string_set(
+        "Tags",
+        list_field(old, |service| &service.tags),
+        list_field(new, |service| &service.tags),
+        detail,
+    ));
     objects.extend(named_blocks(
-        of(old, |service| &service.checks),
-        of(new, |service| &service.checks),
+        list_field(old, |service| &service.checks),
+        list_field(new, |service| &service.checks),
         |check| check.name.clone(),
         |old, new| check(old, new, detail),
     ));
@@ -39,34 +44,39 @@ fn service(old: Option<&Service>, new: Option<&Service>, detail: Detail) -> Opti
     let identity = |service: Option<&Service>| service.and_then(|service| service.identity.clone());
     objects.extend(task::identity(identity(old).as_ref(), identity(new).as_ref(), detail));
     let weights = |service: Option<&Service>| service.and_then(|service| service.weights.clone());
-    objects.extend(plain("Weights", weights(old).as_ref(), weights(new).as_ref(), &[], detail));
+    objects.extend(scalar_block("Weights", weights(old).as_ref(), weights(new).as_ref(), &[], detail));
     block("Service", old, new, &[], objects, detail)
 }
 
 fn check(old: Option<&ServiceCheck>, new: Option<&ServiceCheck>, detail: Detail) -> Option<ObjectDiff> {
     let mut objects = Vec::new();
-    objects.extend(string_set("Args", of(old, |check| &check.args), of(new, |check| &check.args), detail));
+    objects.extend(string_set(
+        "Args",
+        list_field(old, |check| &check.args),
+        list_field(new, |check| &check.args),
+        detail,
+    ));
     let header = |check: Option<&ServiceCheck>| check.map(|check| check.header.clone()).unwrap_or_default();
     let (old_header, new_header) = (header(old), header(new));
     if old_header != new_header {
         let mut lines = Vec::new();
         let names: std::collections::BTreeSet<_> = old_header.keys().chain(new_header.keys()).collect();
         for name in names {
-            let of_name = |header: &std::collections::BTreeMap<String, Vec<String>>| {
+            let values_in = |header: &std::collections::BTreeMap<String, Vec<String>>| {
                 header.get(name).cloned().unwrap_or_default()
             };
-            lines.extend(string_set(name, &of_name(&old_header), &of_name(&new_header), detail));
+            lines.extend(string_set(name, &values_in(&old_header), &values_in(&new_header), detail));
         }
         let present = |header: &std::collections::BTreeMap<String, Vec<String>>| (!header.is_empty()).then_some(());
         objects.push(ObjectDiff {
             fields: Vec::new(),
             name: "Header".into(),
             objects: lines,
-            kind: super::object::Kind::of(present(&old_header).as_ref(), present(&new_header).as_ref()).into(),
+            kind: super::object::Kind::from_sides(present(&old_header).as_ref(), present(&new_header).as_ref()).into(),
         });
     }
     let restart = |check: Option<&ServiceCheck>| check.and_then(|check| check.check_restart.clone());
-    objects.extend(plain("CheckRestart", restart(old).as_ref(), restart(new).as_ref(), &[], detail));
+    objects.extend(scalar_block("CheckRestart", restart(old).as_ref(), restart(new).as_ref(), &[], detail));
     block("Check", old, new, &[], objects, detail)
 }
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::object::{
-    Kind, block, edited, fields, flatten, flatten_deep, from_flat, index_by, named_blocks, plain, set, set_of_blocks,
-    string_set,
+    Kind, block, edited, fields, flatten, flatten_deep, from_flat, index_by, named_blocks, scalar_block, set,
+    set_of_blocks, string_set,
 };
-use super::{Detail, group, of, service};
+use super::{Detail, group, list_field, service};
 use crate::plan::{ObjectDiff, TaskDiff};
 use crate::resources::{RequestedDevice, Resources};
 use crate::spec::WorkloadIdentity;
@@ -21,7 +21,7 @@ pub(super) fn tasks(old: &[Task], new: &[Task], detail: Detail) -> Vec<TaskDiff>
 }
 
 fn task(name: &Text, old: Option<&Task>, new: Option<&Task>, detail: Detail) -> TaskDiff {
-    let kind = match Kind::of(old, new) {
+    let kind = match Kind::from_sides(old, new) {
         Kind::Edited => edited(old != new),
         kind => kind,
     };
@@ -38,12 +38,17 @@ fn objects(old: Option<&Task>, new: Option<&Task>, detail: Detail) -> Vec<Object
     macro_rules! optional {
         ($name:literal, $field:ident) => {
             let (old, new) = (old.and_then(|task| task.$field.as_ref()), new.and_then(|task| task.$field.as_ref()));
-            objects.extend(plain($name, old, new, &[], detail));
+            objects.extend(scalar_block($name, old, new, &[], detail));
         };
     }
     macro_rules! list {
         ($name:literal, $field:ident) => {
-            objects.extend(set($name, of(old, |task| &task.$field), of(new, |task| &task.$field), detail));
+            objects.extend(set(
+                $name,
+                list_field(old, |task| &task.$field),
+                list_field(new, |task| &task.$field),
+                detail,
+            ));
         };
     }
     list!("Constraint", constraints);
@@ -58,44 +63,56 @@ fn objects(old: Option<&Task>, new: Option<&Task>, detail: Detail) -> Vec<Object
     });
     objects.extend(config);
     objects.extend(resources(old.map(|task| &task.resources), new.map(|task| &task.resources), detail));
-    let (of_old, of_new) = (old.map(|task| &task.log_config), new.map(|task| &task.log_config));
-    objects.extend(plain("LogConfig", of_old, of_new, &[], detail));
+    let (old_block, new_block) = (old.map(|task| &task.log_config), new.map(|task| &task.log_config));
+    objects.extend(scalar_block("LogConfig", old_block, new_block, &[], detail));
     if let (Some(old), Some(new)) = (old, new) {
-        objects.extend(plain("RestartPolicy", old.restart_policy.as_ref(), new.restart_policy.as_ref(), &[], detail));
+        objects.extend(scalar_block(
+            "RestartPolicy",
+            old.restart_policy.as_ref(),
+            new.restart_policy.as_ref(),
+            &[],
+            detail,
+        ));
     }
     optional!("Lifecycle", lifecycle);
     optional!("DispatchPayload", dispatch_payload);
     optional!("CSIPluginConfig", csi_plugin_config);
     optional!("Consul", consul);
     objects.extend(set_of_blocks(
-        of(old, |task| &task.artifacts),
-        of(new, |task| &task.artifacts),
+        list_field(old, |task| &task.artifacts),
+        list_field(new, |task| &task.artifacts),
         |old: Option<&TaskArtifact>, new| block("Artifact", old, new, &[], Vec::new(), detail),
     ));
-    objects.extend(service::services(of(old, |task| &task.services), of(new, |task| &task.services), detail));
+    objects.extend(service::services(
+        list_field(old, |task| &task.services),
+        list_field(new, |task| &task.services),
+        detail,
+    ));
     let vault = |task: Option<&Task>| task.and_then(|task| task.vault.clone());
     objects.extend(vault_diff(vault(old).as_ref(), vault(new).as_ref(), detail));
-    objects.extend(set_of_blocks(of(old, |task| &task.templates), of(new, |task| &task.templates), |old, new| {
-        template(old, new, detail)
-    }));
+    objects.extend(set_of_blocks(
+        list_field(old, |task| &task.templates),
+        list_field(new, |task| &task.templates),
+        |old, new| template(old, new, detail),
+    ));
     list!("VolumeMount", volume_mounts);
     objects.extend(named_blocks(
-        of(old, |task| &task.scaling_policies),
-        of(new, |task| &task.scaling_policies),
+        list_field(old, |task| &task.scaling_policies),
+        list_field(new, |task| &task.scaling_policies),
         |policy| policy.kind.clone(),
         |old, new| group::scaling_diff(old, new, detail),
     ));
-    let own = |task: Option<&Task>| task.and_then(|task| task.identity.clone());
-    objects.extend(identity(own(old).as_ref(), own(new).as_ref(), detail));
+    let default_identity = |task: Option<&Task>| task.and_then(|task| task.identity.clone());
+    objects.extend(identity(default_identity(old).as_ref(), default_identity(new).as_ref(), detail));
     objects.extend(named_blocks(
-        of(old, |task| &task.identities),
-        of(new, |task| &task.identities),
+        list_field(old, |task| &task.identities),
+        list_field(new, |task| &task.identities),
         |identity| identity.name.clone(),
         |old, new| identity(old, new, detail),
     ));
     objects.extend(named_blocks(
-        of(old, |task| &task.actions),
-        of(new, |task| &task.actions),
+        list_field(old, |task| &task.actions),
+        list_field(new, |task| &task.actions),
         |action| action.name.clone(),
         |old, new| {
             let arguments = |action: Option<&crate::spec::Action>| {
@@ -106,27 +123,35 @@ fn objects(old: Option<&Task>, new: Option<&Task>, detail: Detail) -> Vec<Object
         },
     ));
     objects.extend(named_blocks(
-        of(old, |task| &task.secrets),
-        of(new, |task| &task.secrets),
+        list_field(old, |task| &task.secrets),
+        list_field(new, |task| &task.secrets),
         |secret| secret.name.clone(),
         |old, new| block("Secret", old, new, &[], Vec::new(), detail),
     ));
     let cron =
         |task: Option<&Task>| task.and_then(|task| task.schedule.as_ref()).and_then(|schedule| schedule.cron.clone());
-    objects.extend(plain("Schedule", cron(old).as_ref(), cron(new).as_ref(), &[], detail));
+    objects.extend(scalar_block("Schedule", cron(old).as_ref(), cron(new).as_ref(), &[], detail));
     objects
 }
 
 fn resources(old: Option<&Resources>, new: Option<&Resources>, detail: Detail) -> Option<ObjectDiff> {
     let mut objects = Vec::new();
-    objects.extend(group::networks(of(old, |wanted| &wanted.networks), of(new, |wanted| &wanted.networks), detail));
-    objects.extend(set_of_blocks(of(old, |wanted| &wanted.devices), of(new, |wanted| &wanted.devices), |old, new| {
-        let mut children = set("Constraint", of(old, constraints), of(new, constraints), detail);
-        children.extend(set("Affinity", of(old, affinities), of(new, affinities), detail));
-        block("Device", old, new, &[], children, detail)
-    }));
-    let numa = |wanted: Option<&Resources>| wanted.and_then(|wanted| wanted.numa.clone());
-    objects.extend(plain("NUMA", numa(old).as_ref(), numa(new).as_ref(), &[], detail));
+    objects.extend(group::networks(
+        list_field(old, |requested| &requested.networks),
+        list_field(new, |requested| &requested.networks),
+        detail,
+    ));
+    objects.extend(set_of_blocks(
+        list_field(old, |requested| &requested.devices),
+        list_field(new, |requested| &requested.devices),
+        |old, new| {
+            let mut children = set("Constraint", list_field(old, constraints), list_field(new, constraints), detail);
+            children.extend(set("Affinity", list_field(old, affinities), list_field(new, affinities), detail));
+            block("Device", old, new, &[], children, detail)
+        },
+    ));
+    let numa = |requested: Option<&Resources>| requested.and_then(|requested| requested.numa.clone());
+    objects.extend(scalar_block("NUMA", numa(old).as_ref(), numa(new).as_ref(), &[], detail));
     block("Resources", old, new, &[], objects, detail)
 }
 
@@ -139,7 +164,12 @@ fn affinities(device: &RequestedDevice) -> &Vec<crate::group::Affinity> {
 }
 
 fn vault_diff(old: Option<&Vault>, new: Option<&Vault>, detail: Detail) -> Option<ObjectDiff> {
-    let policies = string_set("Policies", of(old, |vault| &vault.policies), of(new, |vault| &vault.policies), detail);
+    let policies = string_set(
+        "Policies",
+        list_field(old, |vault| &vault.policies),
+        list_field(new, |vault| &vault.policies),
+        detail,
+    );
     block("Vault", old, new, &[], policies.into_iter().collect(), detail)
 }
 
@@ -148,13 +178,13 @@ fn template(old: Option<&Template>, new: Option<&Template>, detail: Detail) -> O
     let (old_script, new_script) = (script(old), script(new));
     let arguments = string_set(
         "Args",
-        of(old_script.as_ref(), |script| &script.args),
-        of(new_script.as_ref(), |script| &script.args),
+        list_field(old_script.as_ref(), |script| &script.args),
+        list_field(new_script.as_ref(), |script| &script.args),
         detail,
     );
     let wait = |template: Option<&Template>| template.and_then(|template| template.wait.clone());
     let mut objects = Vec::new();
-    objects.extend(plain("Wait", wait(old).as_ref(), wait(new).as_ref(), &[], detail));
+    objects.extend(scalar_block("Wait", wait(old).as_ref(), wait(new).as_ref(), &[], detail));
     objects.extend(block(
         "ChangeScript",
         old_script.as_ref(),

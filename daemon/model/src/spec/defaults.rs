@@ -27,23 +27,23 @@ pub struct NameTooLong {
 }
 
 /// Fills an absent value.
-fn or<T>(slot: &mut Option<T>, value: T) {
+fn set_default<T>(slot: &mut Option<T>, value: T) {
     if slot.is_none() {
         *slot = Some(value);
     }
 }
 
 /// Fills an empty string.
-fn or_text(slot: &mut String, value: &str) {
+fn set_default_if_empty(slot: &mut String, value: &str) {
     if slot.is_empty() {
         value.clone_into(slot);
     }
 }
 
-/// Overrides a value with `upper`, if that is set.
-fn override_with<T: Clone>(slot: &mut Option<T>, upper: &Option<T>) {
-    if upper.is_some() {
-        slot.clone_from(upper);
+/// Overrides a value with `overrides`, if that is set.
+fn override_with<T: Clone>(slot: &mut Option<T>, overrides: &Option<T>) {
+    if overrides.is_some() {
+        slot.clone_from(overrides);
     }
 }
 
@@ -54,7 +54,7 @@ impl Job {
         let groups = || self.task_groups.iter().flatten();
         let tasks = || groups().flat_map(|group| group.tasks.iter().flatten());
         let services = groups().map(|group| &group.services).chain(tasks().map(|task| &task.services));
-        let of_job = [
+        let job_names = [
             self.id.as_deref(),
             self.name.as_deref(),
             self.namespace.as_deref(),
@@ -63,16 +63,16 @@ impl Job {
             self.reschedule.as_ref().and_then(|reschedule| reschedule.delay_function.as_deref()),
             self.migrate.as_ref().and_then(|migrate| migrate.health_check.as_deref()),
         ];
-        let of_groups = groups().flat_map(|group| {
+        let group_names = groups().flat_map(|group| {
             let mode = group.restart_policy.as_ref().and_then(|restart| restart.mode.as_deref());
             [group.name.as_deref(), mode, group.consul.as_ref().map(|consul| consul.namespace.as_str())]
         });
-        let of_tasks = tasks()
+        let task_names = tasks()
             .flat_map(|task| [Some(task.name.as_str()), task.consul.as_ref().map(|consul| consul.namespace.as_str())]);
-        let of_services = services.flatten().flatten().flat_map(|service| {
+        let service_names = services.flatten().flatten().flat_map(|service| {
             [&service.name, &service.task_name, &service.on_update].map(|text| Some(text.as_str()))
         });
-        let mut names = of_job.into_iter().chain(of_groups).chain(of_tasks).chain(of_services).flatten();
+        let mut names = job_names.into_iter().chain(group_names).chain(task_names).chain(service_names).flatten();
         match names.find(|name| name.len() > MAX_NAME_BYTES) {
             Some(name) => Err(NameTooLong { start: name.chars().take(32).collect(), length: name.len() }),
             None => Ok(()),
@@ -81,9 +81,9 @@ impl Job {
 
     /// Fills in Nomad's client-side defaults, in place; idempotent.
     pub fn fill_defaults(&mut self) {
-        or(&mut self.id, String::new());
+        set_default(&mut self.id, String::new());
         let id = self.id.clone().unwrap_or_default();
-        or(&mut self.name, id);
+        set_default(&mut self.name, id);
         for text in [
             &mut self.parent_id,
             &mut self.node_pool,
@@ -93,18 +93,18 @@ impl Job {
             &mut self.status,
             &mut self.status_description,
         ] {
-            or(text, String::new());
+            set_default(text, String::new());
         }
         for flag in [&mut self.stop, &mut self.all_at_once, &mut self.stable] {
-            or(flag, false);
+            set_default(flag, false);
         }
         for number in [&mut self.version, &mut self.create_index, &mut self.modify_index, &mut self.job_modify_index] {
-            or(number, 0);
+            set_default(number, 0);
         }
-        or(&mut self.namespace, "default".into());
-        or(&mut self.priority, 50);
-        or(&mut self.region, "global".into());
-        or(&mut self.kind, JobType::Service.as_str().into());
+        set_default(&mut self.namespace, "default".into());
+        set_default(&mut self.priority, 50);
+        set_default(&mut self.region, "global".into());
+        set_default(&mut self.kind, JobType::Service.as_str().into());
         // An invalid job type is rejected later. As in Nomad, it gets the batch defaults here.
         let kind = self.kind.as_deref().unwrap_or_default().parse().unwrap_or(JobType::Batch);
         if let Some(periodic) = &mut self.periodic {
@@ -138,29 +138,29 @@ impl Job {
 
 impl PeriodicConfig {
     fn fill_defaults(&mut self) {
-        or(&mut self.enabled, true);
-        or(&mut self.spec, String::new());
-        or(&mut self.specs, Vec::new());
-        or(&mut self.spec_type, "cron".into());
-        or(&mut self.prohibit_overlap, false);
-        or(&mut self.time_zone, "UTC".into());
+        set_default(&mut self.enabled, true);
+        set_default(&mut self.spec, String::new());
+        set_default(&mut self.specs, Vec::new());
+        set_default(&mut self.spec_type, "cron".into());
+        set_default(&mut self.prohibit_overlap, false);
+        set_default(&mut self.time_zone, "UTC".into());
         if let Some(zone) = &mut self.time_zone {
-            or_text(zone, "UTC");
+            set_default_if_empty(zone, "UTC");
         }
     }
 }
 
 impl UpdateStrategy {
     pub(super) fn fill_defaults(&mut self) {
-        or(&mut self.max_parallel, 1);
-        or(&mut self.stagger, Duration::from_secs(30));
-        or(&mut self.health_check, "checks".into());
-        or(&mut self.min_healthy_time, Duration::from_secs(10));
-        or(&mut self.healthy_deadline, Duration::from_secs(300));
-        or(&mut self.progress_deadline, Duration::from_secs(600));
-        or(&mut self.canary, 0);
-        or(&mut self.auto_revert, false);
-        or(&mut self.auto_promote, false);
+        set_default(&mut self.max_parallel, 1);
+        set_default(&mut self.stagger, Duration::from_secs(30));
+        set_default(&mut self.health_check, "checks".into());
+        set_default(&mut self.min_healthy_time, Duration::from_secs(10));
+        set_default(&mut self.healthy_deadline, Duration::from_secs(300));
+        set_default(&mut self.progress_deadline, Duration::from_secs(600));
+        set_default(&mut self.canary, 0);
+        set_default(&mut self.auto_revert, false);
+        set_default(&mut self.auto_promote, false);
     }
 
     /// Whether every field is zero, which is how servers show a job without an update block.
@@ -178,14 +178,14 @@ impl UpdateStrategy {
         } = self;
         [stagger, min_healthy_time, healthy_deadline, progress_deadline]
             .into_iter()
-            .all(|span| span.unwrap_or_default().0 == 0)
+            .all(|duration| duration.unwrap_or_default().0 == 0)
             && [max_parallel, canary].into_iter().all(|number| number.unwrap_or_default() == 0)
             && [auto_revert, auto_promote].into_iter().all(|flag| !flag.unwrap_or_default())
             && health_check.as_deref().unwrap_or_default().is_empty()
     }
 
-    /// Overrides these fields with those that `upper` sets.
-    fn merge(&mut self, upper: &Self) {
+    /// Overrides these fields with those that `overrides` sets.
+    fn merge(&mut self, overrides: &Self) {
         let Self {
             stagger,
             max_parallel,
@@ -196,7 +196,7 @@ impl UpdateStrategy {
             canary,
             auto_revert,
             auto_promote,
-        } = upper;
+        } = overrides;
         override_with(&mut self.stagger, stagger);
         override_with(&mut self.max_parallel, max_parallel);
         override_with(&mut self.health_check, health_check);
@@ -212,24 +212,24 @@ impl UpdateStrategy {
 impl Multiregion {
     fn fill_defaults(&mut self) {
         let MultiregionStrategy { max_parallel, on_failure } = self.strategy.get_or_insert_default();
-        or(max_parallel, 0);
-        or(on_failure, String::new());
+        set_default(max_parallel, 0);
+        set_default(on_failure, String::new());
         for MultiregionRegion { count, datacenters, meta, .. } in self.regions.get_or_insert_default() {
-            or(count, 1);
-            or(datacenters, Vec::new());
-            or(meta, Default::default());
+            set_default(count, 1);
+            set_default(datacenters, Vec::new());
+            set_default(meta, Default::default());
         }
     }
 }
 
 impl Spread {
     fn fill_defaults(&mut self) {
-        or(&mut self.weight, 50);
+        set_default(&mut self.weight, 50);
     }
 }
 
 impl Affinity {
     fn fill_defaults(&mut self) {
-        or(&mut self.weight, 50);
+        set_default(&mut self.weight, 50);
     }
 }

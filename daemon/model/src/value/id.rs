@@ -96,14 +96,14 @@ fn write_uuid(bytes: [u8; 16], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     }
     const HEX: &[u8; 16] = b"0123456789abcdef";
     let mut text = [b'-'; 36];
-    let mut at = 0;
+    let mut position = 0;
     for (index, byte) in bytes.into_iter().enumerate() {
         if matches!(index, 4 | 6 | 8 | 10) {
-            at += 1;
+            position += 1;
         }
-        text[at] = HEX[usize::from(byte >> 4)];
-        text[at + 1] = HEX[usize::from(byte & 15)];
-        at += 2;
+        text[position] = HEX[usize::from(byte >> 4)];
+        text[position + 1] = HEX[usize::from(byte & 15)];
+        position += 2;
     }
     f.write_str(std::str::from_utf8(&text).unwrap_or_default())
 }
@@ -115,17 +115,17 @@ fn parse_uuid(text: &str) -> Result<[u8; 16], InvalidId> {
     if text.len() != 36 {
         return Err(InvalidId::Length);
     }
-    let bad = || InvalidId::Form(text.to_owned());
+    let invalid = || InvalidId::Form(text.to_owned());
     let mut bytes = [0; 16];
     let mut nibbles = 0;
-    for (at, c) in text.bytes().enumerate() {
-        if matches!(at, 8 | 13 | 18 | 23) {
+    for (position, c) in text.bytes().enumerate() {
+        if matches!(position, 8 | 13 | 18 | 23) {
             if c != b'-' {
-                return Err(bad());
+                return Err(invalid());
             }
             continue;
         }
-        let digit = (c as char).to_digit(16).ok_or_else(bad)? as u8;
+        let digit = (c as char).to_digit(16).ok_or_else(invalid)? as u8;
         bytes[nibbles / 2] |= if nibbles % 2 == 0 { digit << 4 } else { digit };
         nibbles += 1;
     }

@@ -24,14 +24,14 @@ impl<'de> Deserialize<'de> for TextDuration {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(serde::Deserialize)]
         #[serde(untagged, expecting = "a duration such as \"1h\", or nanoseconds")]
-        enum Written {
+        enum Encoded {
             Nanoseconds(i64),
             Text(String),
         }
-        match Written::deserialize(deserializer)? {
-            Written::Nanoseconds(nanoseconds) => Ok(Self(Duration(nanoseconds))),
-            Written::Text(text) if text.is_empty() => Ok(Self::default()),
-            Written::Text(text) => Duration::parse(&text).map(Self).map_err(D::Error::custom),
+        match Encoded::deserialize(deserializer)? {
+            Encoded::Nanoseconds(nanoseconds) => Ok(Self(Duration(nanoseconds))),
+            Encoded::Text(text) if text.is_empty() => Ok(Self::default()),
+            Encoded::Text(text) => Duration::parse(&text).map(Self).map_err(D::Error::custom),
         }
     }
 }

@@ -36,7 +36,7 @@ impl Duration {
 
     /// Parses Go's duration syntax: `300ms`, `-1.5h`, `2h45m`.
     pub fn parse(text: &str) -> Result<Self, InvalidDuration> {
-        let bad = || InvalidDuration(text.to_owned());
+        let invalid = || InvalidDuration(text.to_owned());
         let (negative, mut rest) = match text.as_bytes().first() {
             Some(b'-') => (true, &text[1..]),
             Some(b'+') => (false, &text[1..]),
@@ -46,11 +46,11 @@ impl Duration {
             return Ok(Self(0));
         }
         if rest.is_empty() {
-            return Err(bad());
+            return Err(invalid());
         }
         let mut total: i128 = 0;
         while !rest.is_empty() {
-            let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(bad)?;
+            let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(invalid)?;
             let (number, tail) = rest.split_at(digits);
             let unit_end = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
             let (unit, tail) = tail.split_at(unit_end);
@@ -61,25 +61,25 @@ impl Duration {
                 "s" => 1_000_000_000,
                 "m" => 60_000_000_000,
                 "h" => 3_600_000_000_000,
-                _ => return Err(bad()),
+                _ => return Err(invalid()),
             };
             let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
             if whole.is_empty() && fraction.is_empty() || number.matches('.').count() > 1 {
-                return Err(bad());
+                return Err(invalid());
             }
             if !whole.is_empty() {
-                let whole = whole.parse::<i128>().map_err(|_| bad())?.checked_mul(scale).ok_or_else(bad)?;
+                let whole = whole.parse::<i128>().map_err(|_| invalid())?.checked_mul(scale).ok_or_else(invalid)?;
                 total = total.saturating_add(whole);
             }
-            let mut part = scale;
+            let mut digit_scale = scale;
             for digit in fraction.bytes() {
-                part /= 10;
-                total = total.saturating_add(i128::from(digit - b'0') * part);
+                digit_scale /= 10;
+                total = total.saturating_add(i128::from(digit - b'0') * digit_scale);
             }
             rest = tail;
         }
         let nanos = if negative { -total } else { total };
-        i64::try_from(nanos).map(Self).map_err(|_| bad())
+        i64::try_from(nanos).map(Self).map_err(|_| invalid())
     }
 }
 
@@ -168,8 +168,8 @@ impl Time {
         self.0
     }
     /// Adds a duration.
-    pub const fn plus(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(span.0))
+    pub const fn plus(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(duration.0))
     }
     /// The duration since an earlier instant.
     pub const fn since(self, earlier: Self) -> Duration {
@@ -199,28 +199,28 @@ impl Time {
         let number = |range: std::ops::Range<usize>| text.get(range)?.parse::<i64>().ok();
         let separators = [(4, b'-'), (7, b'-'), (13, b':'), (16, b':')];
         if bytes.len() < 20
-            || separators.iter().any(|&(at, c)| bytes[at] != c)
+            || separators.iter().any(|&(position, c)| bytes[position] != c)
             || !matches!(bytes[10], b'T' | b't' | b' ')
         {
             return None;
         }
         let (year, month, day) = (number(0..4)?, number(5..7)?, number(8..10)?);
         let (hour, minute, second) = (number(11..13)?, number(14..16)?, number(17..19)?);
-        let mut at = 19;
+        let mut position = 19;
         let mut nanos = 0;
-        if bytes[at] == b'.' {
-            at += 1;
+        if bytes[position] == b'.' {
+            position += 1;
             let mut scale = NANOS;
-            while at < bytes.len() && bytes[at].is_ascii_digit() {
+            while position < bytes.len() && bytes[position].is_ascii_digit() {
                 scale /= 10;
-                nanos += i64::from(bytes[at] - b'0') * scale;
-                at += 1;
+                nanos += i64::from(bytes[position] - b'0') * scale;
+                position += 1;
             }
         }
-        let offset = match bytes.get(at)? {
+        let offset = match bytes.get(position)? {
             b'Z' | b'z' => 0,
             sign @ (b'+' | b'-') => {
-                let minutes = number(at + 1..at + 3)? * 60 + number(at + 4..at + 6)?;
+                let minutes = number(position + 1..position + 3)? * 60 + number(position + 4..position + 6)?;
                 if *sign == b'-' { -minutes } else { minutes }
             }
             _ => return None,

@@ -15,7 +15,7 @@ pub fn exchange(path: &str) -> Option<(Value, Value)> {
         return None;
     };
     let request: String = text.lines().filter_map(|line| line.strip_prefix("> ")).collect::<Vec<_>>().join("\n");
-    let answer = text.split_once("\nHTTP/1.1").unwrap().1.split_once("\n\n").unwrap().1;
+    let response = text.split_once("\nHTTP/1.1").unwrap().1.split_once("\n\n").unwrap().1;
     let json = |text: &str| if text.trim().is_empty() { Value::Null } else { serde_json::from_str(text).unwrap() };
-    Some((json(&request), json(answer)))
+    Some((json(&request), json(response)))
 }

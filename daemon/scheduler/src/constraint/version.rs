@@ -79,25 +79,28 @@ impl Version {
     }
 
     /// Orders a packaged version against a requirement. The suffix counts only as far as the requirement spells it out.
-    fn compare_packaged(&self, wanted: &Self) -> Ordering {
-        self.compare_segments(wanted).then_with(|| {
-            if ["rc", "alpha", "beta"].iter().any(|word| wanted.prerelease.starts_with(word)) {
+    fn compare_packaged(&self, required: &Self) -> Ordering {
+        self.compare_segments(required).then_with(|| {
+            if ["rc", "alpha", "beta"].iter().any(|word| required.prerelease.starts_with(word)) {
                 return Ordering::Greater;
             }
-            let mut own = suffix_parts(&self.prerelease);
-            let mut orderings = suffix_parts(&wanted.prerelease)
-                .map(|part| own.next().map_or(Ordering::Less, |own| compare_prereleases(own, part)));
+            let mut actual = suffix_parts(&self.prerelease);
+            let mut orderings = suffix_parts(&required.prerelease)
+                .map(|part| actual.next().map_or(Ordering::Less, |actual| compare_prereleases(actual, part)));
             orderings.find(|ordering| ordering.is_ne()).unwrap_or(Ordering::Equal)
         })
     }
 
-    fn segment(&self, at: usize) -> u64 {
-        self.segments.get(at).copied().unwrap_or(0)
+    fn segment(&self, position: usize) -> u64 {
+        self.segments.get(position).copied().unwrap_or(0)
     }
 
     fn compare_segments(&self, other: &Self) -> Ordering {
         let longest = self.segments.len().max(other.segments.len());
-        (0..longest).map(|at| self.segment(at).cmp(&other.segment(at))).find(|o| o.is_ne()).unwrap_or(Ordering::Equal)
+        (0..longest)
+            .map(|position| self.segment(position).cmp(&other.segment(position)))
+            .find(|o| o.is_ne())
+            .unwrap_or(Ordering::Equal)
     }
 }
 
@@ -172,8 +175,8 @@ impl Requirements {
         let mut all = Vec::new();
         for part in text.split(',') {
             let part = part.trim();
-            let digits = part.find(|c: char| !matches!(c, '=' | '!' | '<' | '>' | '~')).unwrap_or(part.len());
-            let operator = match part.get(..digits).unwrap_or_default() {
+            let operator_end = part.find(|c: char| !matches!(c, '=' | '!' | '<' | '>' | '~')).unwrap_or(part.len());
+            let operator = match part.get(..operator_end).unwrap_or_default() {
                 "" | "=" => Operator::Equal,
                 "!=" => Operator::Different,
                 ">" => Operator::Greater,
@@ -184,7 +187,7 @@ impl Requirements {
                 "~>" => Operator::Pessimistic,
                 _ => return Err(VersionError::Malformed(part.to_owned())),
             };
-            let version = part.get(digits..).unwrap_or_default();
+            let version = part.get(operator_end..).unwrap_or_default();
             let version = Version::parse(version).or_else(|| Version::parse_packaged(version));
             all.push((operator, version.ok_or_else(|| VersionError::Malformed(part.to_owned()))?));
         }
@@ -193,11 +196,11 @@ impl Requirements {
 
     /// Whether a version satisfies all of them.
     pub fn match_version(&self, version: &Version) -> bool {
-        self.all.iter().all(|(operator, wanted)| self.one(*operator, version, wanted))
+        self.all.iter().all(|(operator, required)| self.satisfies(*operator, version, required))
     }
 
-    fn one(&self, operator: Operator, version: &Version, wanted: &Version) -> bool {
-        let ordering = if version.is_packaged { version.compare_packaged(wanted) } else { version.cmp(wanted) };
+    fn satisfies(&self, operator: Operator, version: &Version, required: &Version) -> bool {
+        let ordering = if version.is_packaged { version.compare_packaged(required) } else { version.cmp(required) };
         match operator {
             Operator::Equal => return ordering.is_eq(),
             Operator::Different => return ordering.is_ne(),
@@ -205,9 +208,13 @@ impl Requirements {
         }
         // Under the loose rules, a pre-release only satisfies a requirement that names a pre-release of the same
         // version.
-        let (is, named) = (version.is_prerelease(), !version.is_packaged && !wanted.prerelease.is_empty());
-        let bases_differ = version.compare_segments(wanted).is_ne();
-        if !self.strict && (is && (!named || bases_differ) || operator == Operator::Pessimistic && !is && named) {
+        let (is_prerelease, requires_prerelease) =
+            (version.is_prerelease(), !version.is_packaged && !required.prerelease.is_empty());
+        let bases_differ = version.compare_segments(required).is_ne();
+        if !self.strict
+            && (is_prerelease && (!requires_prerelease || bases_differ)
+                || operator == Operator::Pessimistic && !is_prerelease && requires_prerelease)
+        {
             return false;
         }
         match operator {
@@ -217,8 +224,8 @@ impl Requirements {
             Operator::LessOrEqual => ordering.is_le(),
             Operator::Pessimistic => {
                 // All written segments but the last are fixed; the last one and what follows may grow.
-                let fixed = wanted.written.saturating_sub(1);
-                ordering.is_ge() && (0..fixed).all(|at| version.segment(at) == wanted.segment(at))
+                let fixed = required.written.saturating_sub(1);
+                ordering.is_ge() && (0..fixed).all(|position| version.segment(position) == required.segment(position))
             }
             Operator::Equal | Operator::Different => false,
         }

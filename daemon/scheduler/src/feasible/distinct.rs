@@ -41,11 +41,11 @@ impl Properties {
 
     /// Checks that a node can take one more allocation.
     pub fn check(&self, node: &Node) -> Result<(), String> {
-        self.refusal(node).map_or(Ok(()), |(_, reason)| Err(reason))
+        self.violation(node).map_or(Ok(()), |(_, reason)| Err(reason))
     }
 
     /// The first property whose limit a node has reached, with the reason.
-    pub fn refusal(&self, node: &Node) -> Option<(&DistinctProperty, String)> {
+    pub fn violation(&self, node: &Node) -> Option<(&DistinctProperty, String)> {
         self.all.iter().find_map(|(property, counts)| {
             let Some(value) = value_of(&property.target, node) else {
                 return Some((property, format!("missing property {:?}", property.name)));

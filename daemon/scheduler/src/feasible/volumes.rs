@@ -33,7 +33,7 @@ impl Planned {
         self.uses.entry(node).or_default().extend(uses);
     }
 
-    fn on(&self, node: NodeId) -> impl Iterator<Item = &(Text, String, VolumeRequest)> {
+    fn uses_on(&self, node: NodeId) -> impl Iterator<Item = &(Text, String, VolumeRequest)> {
         self.uses.get(&node).into_iter().flatten()
     }
 }
@@ -122,7 +122,7 @@ struct HostNeed<'a> {
     request: &'a VolumeRequest,
     name: String,
     /// If there are any, the allocation must go to one of these nodes. Each comes with its sticky claim.
-    homes: Vec<(NodeId, Option<String>)>,
+    data_nodes: Vec<(NodeId, Option<String>)>,
 }
 
 impl<'a> Needs<'a> {
@@ -136,7 +136,11 @@ impl<'a> Needs<'a> {
                 let unusable = volume.as_ref().and_then(|volume| unusable(state, ask, request, volume));
                 csi.push(CsiNeed { request, id: source, volume, unusable });
             } else {
-                host.push(HostNeed { request, homes: homes(state, ask, request, &source, planned), name: source });
+                host.push(HostNeed {
+                    request,
+                    data_nodes: data_nodes(state, ask, request, &source, planned),
+                    name: source,
+                });
             }
         }
         Self { index, csi, host }
@@ -175,7 +179,7 @@ impl<'a> Needs<'a> {
         let claimed =
             state.csi_volumes_on(node.id).map(|stored| &stored.volume).filter(|volume| volume.plugin_id == plugin);
         let mut volumes: BTreeSet<_> = claimed.map(|volume| (volume.namespace.as_str(), volume.id.as_str())).collect();
-        let in_plan = planned.on(node.id).map(|(_, id, request)| (id, request));
+        let in_plan = planned.uses_on(node.id).map(|(_, id, request)| (id, request));
         for (id, request) in in_plan.chain(self.csi.iter().map(|need| (&need.id, need.request))) {
             if request.is_csi() && plugin_of(request, state.csi_volume(namespace, id)) == Some(plugin) {
                 volumes.insert((namespace, id));
@@ -203,8 +207,8 @@ fn unusable(state: &State, ask: &Ask<'_>, request: &VolumeRequest, stored: &Stor
     // A claim of the same job is not a conflict: the new allocation usually replaces its holder, and waits for it on
     // the client.
     let mut conflicts = stored.conflicts(&modes.access_mode, read_only);
-    let held = conflicts.find(|held| held.job_id != ask.job.id || state.allocation(held.alloc_id).is_none())?;
-    Some(Obstacle::Claimed { id, holder: state.describe_claim(stored, held), read_only })
+    let claim = conflicts.find(|claim| claim.job_id != ask.job.id || state.allocation(claim.alloc_id).is_none())?;
+    Some(Obstacle::Claimed { id, holder: state.describe_claim(stored, claim), read_only })
 }
 
 impl CsiNeed<'_> {
@@ -218,11 +222,13 @@ impl CsiNeed<'_> {
             return Err(Obstacle::PluginUnhealthy { plugin: plugin(), description: info.health_description.clone() });
         }
         let topologies = self.volume.as_ref().map_or(&[][..], |stored| &stored.volume.topologies);
-        let own = info.node_info.as_ref().and_then(|info| info.accessible_topology.as_ref());
-        let reaches = |topology: &CSITopology| {
-            topology.segments.iter().all(|(key, value)| own.and_then(|own| own.segments.get(key)) == Some(value))
+        let node_topology = info.node_info.as_ref().and_then(|info| info.accessible_topology.as_ref());
+        let is_accessible = |topology: &CSITopology| {
+            topology.segments.iter().all(|(key, value)| {
+                node_topology.and_then(|node_topology| node_topology.segments.get(key)) == Some(value)
+            })
         };
-        if !topologies.is_empty() && !topologies.iter().any(reaches) {
+        if !topologies.is_empty() && !topologies.iter().any(is_accessible) {
             return Err(Obstacle::Topology { id: id() });
         }
         if (info.requires_controller_plugin || self.volume.is_none()) && !ask.csi_controllers.contains(name) {
@@ -233,7 +239,7 @@ impl CsiNeed<'_> {
 }
 
 /// The nodes that already hold the allocation's data.
-fn homes(
+fn data_nodes(
     state: &State,
     ask: &Ask<'_>,
     request: &VolumeRequest,
@@ -249,7 +255,7 @@ fn homes(
         let is_user = |user: &Allocation| {
             user.job_id == job.id && user.task_group == *group && is_live(user) && !planned.stopped.contains(&user.id)
         };
-        planned.on(node).any(|(by, source, _)| by == group && source == name)
+        planned.uses_on(node).any(|(used_by, source, _)| used_by == group && source == name)
             || state.host_volume_uses(node, &job.namespace, name).any(|(user, _)| is_user(user))
     };
     if request.sticky {
@@ -275,21 +281,21 @@ fn homes(
 impl HostNeed<'_> {
     fn check(&self, state: &State, ask: &Ask<'_>, node: &Node, index: u64, planned: &Planned) -> Result<(), Obstacle> {
         let (request, name) = (self.request, || self.name.clone());
-        if let Some((home, claim)) = self.homes.first()
-            && !self.homes.iter().any(|(home, _)| *home == node.id)
+        if let Some((home, claim)) = self.data_nodes.first()
+            && !self.data_nodes.iter().any(|(home, _)| *home == node.id)
         {
             return Err(Obstacle::HostElsewhere { name: name(), node: *home, claim: claim.clone() });
         }
         let advertised = node.host_volumes.get(&self.name);
-        if advertised.is_some_and(|found| found.read_only && !request.read_only) {
+        if advertised.is_some_and(|host_volume| host_volume.read_only && !request.read_only) {
             return Err(Obstacle::HostMissing { name: name() });
         }
         match (state.host_volume_on(node.id, &self.name), advertised, &request.create) {
             (Some(stored), ..) => self.check_dynamic(state, ask, stored)?,
-            (None, Some(found), _) if found.id.is_empty() => {
+            (None, Some(host_volume), _) if host_volume.id.is_empty() => {
                 // Job versions that predate dynamic volumes keep using static ones.
-                let must_stick = request.sticky && !ask.features.is_empty();
-                return if must_stick { Err(Obstacle::HostStatic { name: name() }) } else { Ok(()) };
+                let requires_dynamic = request.sticky && !ask.features.is_empty();
+                return if requires_dynamic { Err(Obstacle::HostStatic { name: name() }) } else { Ok(()) };
             }
             (None, None, Some(create)) => {
                 let plugin = if create.plugin_id.is_empty() { "mkdir" } else { &create.plugin_id };
@@ -306,7 +312,7 @@ impl HostNeed<'_> {
         };
         let excludes = |other: &VolumeRequest| !other.is_csi() && host_requests_conflict(request, other);
         let mut uses = state.host_volume_uses(node.id, &ask.job.namespace, &self.name);
-        if planned.on(node.id).any(|(_, source, other)| *source == self.name && excludes(other))
+        if planned.uses_on(node.id).any(|(_, source, other)| *source == self.name && excludes(other))
             || uses.any(|(user, other)| excludes(other) && !is_replaced(user))
         {
             return Err(Obstacle::HostInUse { name: name() });
@@ -330,7 +336,9 @@ impl HostNeed<'_> {
         let attachment_mode = if request.attachment_mode.is_empty() { "file-system" } else { &request.attachment_mode };
         let offered = &volume.requested_capabilities;
         if offered.is_empty()
-            || offered.iter().any(|found| found.access_mode == access_mode && found.attachment_mode == attachment_mode)
+            || offered.iter().any(|capability| {
+                capability.access_mode == access_mode && capability.attachment_mode == attachment_mode
+            })
         {
             return Ok(());
         }

@@ -18,23 +18,23 @@ impl Run<'_, '_> {
     /// The scores of a row before the placement is charged to it.
     pub fn explain(&self, placer: &Placer<'_>, row: u32, penalties: &[u32]) -> NodeScoreMeta {
         let mut scores = BTreeMap::new();
-        let Some((found, node)) = placer.fleet.row(row).zip(placer.fleet.node(row)) else {
+        let Some((node_row, node)) = placer.fleet.row(row).zip(placer.fleet.node(row)) else {
             return NodeScoreMeta::default();
         };
         let amount = amount_on(self.ask, node);
-        let mut list = vec![binpack::fill(placer.algorithm, found.used.plus(amount), found.capacity)];
+        let mut list = vec![binpack::fill(placer.algorithm, node_row.used.plus(amount), node_row.capacity)];
         scores.insert("binpack".to_owned(), list[0]);
         let collisions = get(&self.group_count, row);
-        let anti = if collisions > 0 { binpack::anti_affinity(collisions, self.ask.group.count) } else { 0.0 };
+        let anti_affinity = if collisions > 0 { binpack::anti_affinity(collisions, self.ask.group.count) } else { 0.0 };
         let penalty = if penalties.contains(&row) { -1.0 } else { 0.0 };
         let affinity = self.affinity.get(row as usize).copied().unwrap_or(0.0);
-        for (name, score, counts) in [
-            ("job-anti-affinity", anti, collisions > 0),
+        for (name, score, applies) in [
+            ("job-anti-affinity", anti_affinity, collisions > 0),
             ("node-reschedule-penalty", penalty, penalty != 0.0),
             ("node-affinity", affinity, !self.ask.affinities.is_empty()),
         ] {
             scores.insert(name.to_owned(), score);
-            if counts {
+            if applies {
                 list.push(score);
             }
         }
@@ -74,26 +74,26 @@ impl Run<'_, '_> {
             node_pool: self.ask.job.node_pool.clone(),
             ..AllocationMetric::default()
         };
-        for out in &self.statuses.reasons {
-            let count: i64 = out.rows.iter().sum();
+        for exclusion in &self.statuses.reasons {
+            let count: i64 = exclusion.rows.iter().sum();
             if count == 0 {
                 continue;
             }
-            let (total, reasons, classes) = if out.kind != ExclusionKind::Exhausted {
+            let (total, reasons, classes) = if exclusion.kind != ExclusionKind::Exhausted {
                 (&mut metric.nodes_filtered, &mut metric.constraint_filtered, &mut metric.class_filtered)
             } else {
                 (&mut metric.nodes_exhausted, &mut metric.dimension_exhausted, &mut metric.class_exhausted)
             };
             *total += count;
-            *reasons.entry(out.text.clone()).or_default() += count;
-            for (count, name) in out.rows.iter().zip(placer.fleet.node_classes()) {
+            *reasons.entry(exclusion.text.clone()).or_default() += count;
+            for (count, name) in exclusion.rows.iter().zip(placer.fleet.node_classes()) {
                 if *count > 0 && !name.is_empty() {
                     *classes.entry(name.to_string()).or_default() += count;
                 }
             }
         }
         if metric.dimension_exhausted.keys().any(|dimension| matches!(dimension.as_str(), "memory" | "cpu")) {
-            metric.resources_exhausted = resources_asked(self.ask.group);
+            metric.resources_exhausted = requested_resources(self.ask.group);
         }
         metric
     }
@@ -104,7 +104,7 @@ impl Run<'_, '_> {
         let mut eligibility = BTreeMap::new();
         for (class, ready) in placer.fleet.classes().iter().zip(&placer.ready_nodes.by_class) {
             if *ready > 0 {
-                let eligible = feasible::lasting_verdict(self.ask, &class.sample).is_ok();
+                let eligible = feasible::check_stable_class_rules(self.ask, &class.sample).is_ok();
                 *eligibility.entry(class.computed.to_string()).or_insert(false) |= eligible;
             }
         }
@@ -112,11 +112,11 @@ impl Run<'_, '_> {
     }
 }
 
-fn resources_asked(group: &TaskGroup) -> BTreeMap<String, Resources> {
-    let asked = |resources: &Resources| Resources {
+fn requested_resources(group: &TaskGroup) -> BTreeMap<String, Resources> {
+    let requested = |resources: &Resources| Resources {
         cpu: resources.cpu,
         memory_mb: resources.memory_mb,
         ..Resources::default()
     };
-    group.tasks.iter().map(|task| (task.name.to_string(), asked(&task.resources))).collect()
+    group.tasks.iter().map(|task| (task.name.to_string(), requested(&task.resources))).collect()
 }

@@ -34,53 +34,57 @@ pub(super) enum ExclusionKind {
 #[derive(Debug)]
 pub(super) struct RowStatuses {
     /// Per row: `OUT_OF_SCOPE`, `CANDIDATE`, or 2 plus the index of the reason.
-    pub(super) of: Vec<u32>,
+    pub(super) by_row: Vec<u32>,
     pub(super) reasons: Vec<Exclusion>,
 }
 
 impl RowStatuses {
-    /// All rows unseen.
-    pub(super) fn new(of: Vec<u32>) -> Self {
-        Self { of, reasons: Vec::new() }
+    /// Takes a zeroed buffer, so every row starts as `OUT_OF_SCOPE`.
+    pub(super) fn new(by_row: Vec<u32>) -> Self {
+        Self { by_row, reasons: Vec::new() }
     }
 
     /// The status of a row.
     pub(super) fn get(&self, row: u32) -> u32 {
-        self.of.get(row as usize).copied().unwrap_or(OUT_OF_SCOPE)
+        self.by_row.get(row as usize).copied().unwrap_or(OUT_OF_SCOPE)
     }
 
     /// The kind of reason for which a row is excluded, if it is.
     pub(super) fn exclusion_kind(&self, row: u32) -> Option<ExclusionKind> {
-        (self.get(row) as usize).checked_sub(2).and_then(|at| self.reasons.get(at)).map(|out| out.kind)
+        (self.get(row) as usize)
+            .checked_sub(2)
+            .and_then(|position| self.reasons.get(position))
+            .map(|exclusion| exclusion.kind)
     }
 
     /// The status value for a reason, which is registered if it is new.
     pub(super) fn reason(&mut self, text: impl Into<String> + AsRef<str>, kind: ExclusionKind) -> u32 {
-        let known = self.reasons.iter().position(|out| out.kind == kind && out.text == text.as_ref());
-        let at = known.unwrap_or_else(|| {
+        let existing =
+            self.reasons.iter().position(|exclusion| exclusion.kind == kind && exclusion.text == text.as_ref());
+        let position = existing.unwrap_or_else(|| {
             self.reasons.push(Exclusion { text: text.into(), kind, rows: Vec::new() });
             self.reasons.len() - 1
         });
-        at as u32 + 2
+        position as u32 + 2
     }
 
     /// Sets the status of a row.
     pub(super) fn set(&mut self, fleet: &Fleet, row: u32, status: u32) {
-        let Some(slot) = self.of.get_mut(row as usize) else { return };
+        let Some(slot) = self.by_row.get_mut(row as usize) else { return };
         let before = std::mem::replace(slot, status);
         if before <= CANDIDATE && status <= CANDIDATE {
             return;
         }
         let class = fleet.row(row).and_then(|row| fleet.classes().get(row.class as usize));
         let Some(class) = class.map(|class| class.node_class as usize) else { return };
-        for (status, by) in [(before, -1), (status, 1)] {
-            let out = (status as usize).checked_sub(2).and_then(|at| self.reasons.get_mut(at));
-            let Some(out) = out else { continue };
-            if out.rows.len() <= class {
-                out.rows.resize(class + 1, 0);
+        for (status, delta) in [(before, -1), (status, 1)] {
+            let exclusion = (status as usize).checked_sub(2).and_then(|position| self.reasons.get_mut(position));
+            let Some(exclusion) = exclusion else { continue };
+            if exclusion.rows.len() <= class {
+                exclusion.rows.resize(class + 1, 0);
             }
-            if let Some(count) = out.rows.get_mut(class) {
-                *count += by;
+            if let Some(count) = exclusion.rows.get_mut(class) {
+                *count += delta;
             }
         }
     }

@@ -64,15 +64,15 @@ impl<'a, 'b> Run<'a, 'b> {
         if let Some(score_cache) = score_cache {
             placer.fleet.put_score_cache(score_cache);
         }
-        run.index.settle();
+        run.index.build_heaps();
         run
     }
 
     /// Returns the borrowed buffers to the fleet.
     pub fn finish(self, placer: &mut Placer<'_>) {
         let Self { statuses, tuples, group_count, job_count, index, .. } = self;
-        let (stamps, entries) = index.into_lists();
-        for list in [statuses.of, tuples, group_count, job_count, stamps] {
+        let (stamps, entries) = index.into_buffers();
+        for list in [statuses.by_row, tuples, group_count, job_count, stamps] {
             placer.fleet.buffers.put(list);
         }
         placer.fleet.buffers.entries = entries;
@@ -81,7 +81,7 @@ impl<'a, 'b> Run<'a, 'b> {
     /// Counts the existing allocations.
     fn count_live(&mut self, placer: &Placer<'_>) {
         let ask = self.ask;
-        let own = placer.live.get(&ask.group.name).into_iter().flat_map(|rows| rows.values());
+        let group_rows = placer.live.get(&ask.group.name).into_iter().flat_map(|rows| rows.values());
         // Other groups matter only to a job-level `distinct_*` constraint.
         let counts_job = ask.distinct_hosts == Some(Scope::Job)
             || ask.distinct_properties.iter().any(|property| property.scope == Scope::Job);
@@ -91,11 +91,11 @@ impl<'a, 'b> Run<'a, 'b> {
             groups.flat_map(|(_, rows)| rows.values()).chain(&placer.placed)
         });
         let others = others.into_iter().flatten().map(|row| (*row, false));
-        for (row, same_group) in own.map(|row| (*row, true)).chain(others) {
-            bump(&mut self.job_count, row, 1);
+        for (row, same_group) in group_rows.map(|row| (*row, true)).chain(others) {
+            adjust_count(&mut self.job_count, row, 1);
             let Some(node) = placer.fleet.node(row) else { continue };
             if same_group {
-                bump(&mut self.group_count, row, 1);
+                adjust_count(&mut self.group_count, row, 1);
                 let tuple = self.index.spreads.tuple(node);
                 self.index.spreads.count(tuple, 1);
             }
@@ -111,17 +111,17 @@ impl<'a, 'b> Run<'a, 'b> {
         let unique_spread = self.index.spreads.is_unique();
         // Cached per class: the exclusion reason, or the affinity score and spread tuple.
         let mut classes: Vec<Option<(u32, f64, u32)>> = vec![None; placer.fleet.classes().len()];
-        for (at, mark) in placer.fleet.flags().iter().enumerate() {
-            let class = mark.class();
-            if !mark.is_ready() || placer.ready_nodes.by_class.get(class).is_none_or(|count| *count == 0) {
+        for (position, row_flags) in placer.fleet.flags().iter().enumerate() {
+            let class = row_flags.class();
+            if !row_flags.is_ready() || placer.ready_nodes.by_class.get(class).is_none_or(|count| *count == 0) {
                 continue;
             }
-            let number = at as u32;
+            let row_number = position as u32;
             let (verdict, mut affinity, mut tuple) = match classes.get(class).copied().flatten() {
-                Some(known) => known,
+                Some(cached) => cached,
                 None => {
                     let Some(entry) = placer.fleet.classes().get(class) else { continue };
-                    let known = match feasible::class_verdict(ask, &entry.sample) {
+                    let cached = match feasible::class_verdict(ask, &entry.sample) {
                         Err(reason) => (self.reason(reason, ExclusionKind::Filtered), 0.0, 0),
                         Ok(()) => {
                             let affinity = if unique_affinity { 0.0 } else { affinity_of(ask, &entry.sample) };
@@ -130,20 +130,20 @@ impl<'a, 'b> Run<'a, 'b> {
                         }
                     };
                     if let Some(slot) = classes.get_mut(class) {
-                        *slot = Some(known);
+                        *slot = Some(cached);
                     }
-                    known
+                    cached
                 }
             };
             if verdict != CANDIDATE {
-                self.set_status(placer, number, verdict);
+                self.set_status(placer, row_number, verdict);
                 continue;
             }
             if per_node || unique_affinity || unique_spread {
-                let Some(node) = placer.fleet.node(number) else { continue };
+                let Some(node) = placer.fleet.node(row_number) else { continue };
                 if per_node && let Err(reason) = feasible::node_verdict(ask, node) {
                     let reason = self.reason(reason, ExclusionKind::Filtered);
-                    self.set_status(placer, number, reason);
+                    self.set_status(placer, row_number, reason);
                     continue;
                 }
                 if unique_affinity {
@@ -153,20 +153,20 @@ impl<'a, 'b> Run<'a, 'b> {
                     tuple = self.index.spreads.tuple(node);
                 }
             }
-            set(&mut self.tuples, number, tuple);
-            set(&mut self.affinity, number, affinity);
-            self.set_status(placer, number, CANDIDATE);
+            set(&mut self.tuples, row_number, tuple);
+            set(&mut self.affinity, row_number, affinity);
+            self.set_status(placer, row_number, CANDIDATE);
             let mut score_cache = score_cache
                 .as_mut()
-                .and_then(|score_cache| score_cache.fills.get_mut(at))
-                .filter(|_| !mark.is_changed());
+                .and_then(|score_cache| score_cache.scores.get_mut(position))
+                .filter(|_| !row_flags.is_changed());
             // The cache holds scores only for nodes that fit, and does not cover `distinct_hosts`.
-            let known = score_cache.as_deref().copied().filter(|fill| !fill.is_nan() && ask.distinct_hosts.is_none());
-            let fill = match known {
+            let cached = score_cache.as_deref().copied().filter(|fill| !fill.is_nan() && ask.distinct_hosts.is_none());
+            let fill = match cached {
                 Some(fill) => fill,
                 None => {
-                    let Some(row) = placer.fleet.row(number) else { continue };
-                    let Some(amount) = self.amount(placer, number, row) else { continue };
+                    let Some(row) = placer.fleet.row(row_number) else { continue };
+                    let Some(amount) = self.amount(placer, row_number, row) else { continue };
                     let fill = binpack::fill(placer.algorithm, row.used.plus(amount), row.capacity);
                     if let Some(slot) = &mut score_cache {
                         **slot = fill;
@@ -174,8 +174,8 @@ impl<'a, 'b> Run<'a, 'b> {
                     fill
                 }
             };
-            let (scores, sum) = self.sum(number, fill);
-            self.index.add(number, tuple, scores, sum);
+            let (scores, sum) = self.score_totals(row_number, fill);
+            self.index.add(row_number, tuple, scores, sum);
         }
     }
 
@@ -201,7 +201,7 @@ impl<'a, 'b> Run<'a, 'b> {
 
     /// The rows that only lack resources.
     pub fn feasible_rows(&self) -> Vec<u32> {
-        (0..self.statuses.of.len() as u32).filter(|row| self.is_feasible(*row)).collect()
+        (0..self.statuses.by_row.len() as u32).filter(|row| self.is_feasible(*row)).collect()
     }
 
     fn set_status(&mut self, placer: &Placer<'_>, row: u32, status: u32) {
@@ -215,13 +215,13 @@ impl<'a, 'b> Run<'a, 'b> {
     /// The count and sum of a row's scores, without spread and penalty. For an excluded row, records the reason and
     /// returns `None`.
     fn score(&mut self, placer: &Placer<'_>, row: u32) -> Option<(u32, f64)> {
-        let found = placer.fleet.row(row)?;
-        let amount = self.amount(placer, row, found)?;
-        Some(self.sum(row, binpack::fill(placer.algorithm, found.used.plus(amount), found.capacity)))
+        let node_row = placer.fleet.row(row)?;
+        let amount = self.amount(placer, row, node_row)?;
+        Some(self.score_totals(row, binpack::fill(placer.algorithm, node_row.used.plus(amount), node_row.capacity)))
     }
 
     /// The resources that the group would use on a row. For an excluded row, records the reason and returns `None`.
-    fn amount(&mut self, placer: &Placer<'_>, row: u32, found: &Row) -> Option<Amount> {
+    fn amount(&mut self, placer: &Placer<'_>, row: u32, node_row: &Row) -> Option<Amount> {
         let taken = match self.ask.distinct_hosts {
             Some(Scope::Job) => get(&self.job_count, row) > 0,
             Some(Scope::Group) => get(&self.group_count, row) > 0,
@@ -236,7 +236,7 @@ impl<'a, 'b> Run<'a, 'b> {
             (1.., Some(node)) => amount_on(self.ask, node),
             _ => self.ask.amount,
         };
-        if let Some(dimension) = found.exhausted_dimension(amount) {
+        if let Some(dimension) = node_row.exhausted_dimension(amount) {
             let reason = self.reason(dimension, ExclusionKind::Exhausted);
             self.set_status(placer, row, reason);
             return None;
@@ -245,7 +245,7 @@ impl<'a, 'b> Run<'a, 'b> {
     }
 
     /// The count and sum of a row's scores, given its bin-packing score.
-    fn sum(&self, row: u32, fill: f64) -> (u32, f64) {
+    fn score_totals(&self, row: u32, fill: f64) -> (u32, f64) {
         let (mut scores, mut sum) = (1, fill);
         let collisions = get(&self.group_count, row);
         if collisions > 0 {
@@ -291,8 +291,8 @@ impl<'a, 'b> Run<'a, 'b> {
         let Some(row) = placer.fleet.find(allocation.node_id) else { return };
         if counted.is_some() {
             let same_group = allocation.task_group == self.ask.group.name;
-            let by = if add { 1 } else { -1 };
-            self.count(placer, row, same_group, by);
+            let delta = if add { 1 } else { -1 };
+            self.count(placer, row, same_group, delta);
             if !add {
                 // Freeing a property value may make parked nodes candidates again.
                 let parked = std::mem::take(&mut self.property_parked);
@@ -310,19 +310,19 @@ impl<'a, 'b> Run<'a, 'b> {
         }
     }
 
-    fn count(&mut self, placer: &Placer<'_>, row: u32, same_group: bool, by: i64) {
-        bump(&mut self.job_count, row, by);
+    fn count(&mut self, placer: &Placer<'_>, row: u32, same_group: bool, delta: i64) {
+        adjust_count(&mut self.job_count, row, delta);
         let Some(node) = placer.fleet.node(row) else { return };
         if same_group {
-            bump(&mut self.group_count, row, by);
+            adjust_count(&mut self.group_count, row, delta);
             if !self.index.spreads.is_empty() {
                 // Existing allocations may be on nodes that are not candidates and have no cached tuple.
-                let known = self.statuses.get(row) == CANDIDATE;
-                let tuple = if known { get(&self.tuples, row) } else { self.index.spreads.tuple(node) };
-                self.index.count(tuple, by);
+                let is_cached = self.statuses.get(row) == CANDIDATE;
+                let tuple = if is_cached { get(&self.tuples, row) } else { self.index.spreads.tuple(node) };
+                self.index.count(tuple, delta);
             }
         }
-        self.properties.count(node, same_group, by > 0);
+        self.properties.count(node, same_group, delta > 0);
     }
 
     /// Finds the best node for one allocation. Call `take` with the result before placing the next one.
@@ -333,7 +333,7 @@ impl<'a, 'b> Run<'a, 'b> {
         if let Some(choice) = request.preferred.and_then(|row| self.place_on(placer, row, request)) {
             return Some(choice);
         }
-        let mut aside: Vec<Entry> = Vec::new();
+        let mut set_aside: Vec<Entry> = Vec::new();
         let mut penalised: Option<(Entry, f64)> = None;
         let mut chosen = None;
         while let Some(entry) = self.index.pop() {
@@ -341,21 +341,21 @@ impl<'a, 'b> Run<'a, 'b> {
             if request.penalties.contains(&entry.row) {
                 let score = self.with_penalty(&entry);
                 match &mut penalised {
-                    Some((held, best)) if *best < score => {
-                        aside.push(std::mem::replace(held, entry));
+                    Some((penalised_entry, best)) if *best < score => {
+                        set_aside.push(std::mem::replace(penalised_entry, entry));
                         *best = score;
                     }
-                    Some(_) => aside.push(entry),
+                    Some(_) => set_aside.push(entry),
                     None => penalised = Some((entry, score)),
                 }
                 continue;
             }
             // A penalised node still wins if its score after the penalty is higher.
-            if let Some((held, best)) = penalised.take_if(|(_, best)| *best > score)
-                && let Some(resources) = self.verify(placer, held.row, request)
+            if let Some((penalised_entry, best)) = penalised.take_if(|(_, best)| *best > score)
+                && let Some(resources) = self.verify(placer, penalised_entry.row, request)
             {
-                aside.push(entry);
-                chosen = Some((held, best, resources));
+                set_aside.push(entry);
+                chosen = Some((penalised_entry, best, resources));
                 break;
             }
             if let Some(resources) = self.verify(placer, entry.row, request) {
@@ -364,14 +364,14 @@ impl<'a, 'b> Run<'a, 'b> {
             }
         }
         if chosen.is_none()
-            && let Some((held, best)) = penalised.take()
-            && let Some(resources) = self.verify(placer, held.row, request)
+            && let Some((penalised_entry, best)) = penalised.take()
+            && let Some(resources) = self.verify(placer, penalised_entry.row, request)
         {
-            chosen = Some((held, best, resources));
+            chosen = Some((penalised_entry, best, resources));
         }
         let cost = self.index.last_cost();
-        aside.extend(penalised.map(|(entry, _)| entry));
-        for entry in aside {
+        set_aside.extend(penalised.map(|(entry, _)| entry));
+        for entry in set_aside {
             self.index.put_back(entry);
         }
         let (entry, score, resources) = chosen?;
@@ -498,8 +498,8 @@ fn set<T>(values: &mut [T], row: u32, value: T) {
     }
 }
 
-fn bump(counts: &mut [u32], row: u32, by: i64) {
+fn adjust_count(counts: &mut [u32], row: u32, delta: i64) {
     if let Some(count) = counts.get_mut(row as usize) {
-        *count = u32::try_from(i64::from(*count) + by).unwrap_or(0);
+        *count = u32::try_from(i64::from(*count) + delta).unwrap_or(0);
     }
 }

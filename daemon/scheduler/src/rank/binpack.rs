@@ -37,15 +37,15 @@ impl Amount {
             disk: self.disk.saturating_sub(other.disk),
         }
     }
-    /// The first dimension in which `self` plus `more` exceeds `capacity`. Dimensions that `more` does not request are
+    /// The first dimension in which `self` plus `extra` exceeds `capacity`. Dimensions that `extra` does not request are
     /// ignored.
     #[inline]
-    pub const fn exceeds(self, more: Self, capacity: Self) -> Option<&'static str> {
-        if more.cpu > 0 && self.cpu.saturating_add(more.cpu) > capacity.cpu {
+    pub const fn exceeds(self, extra: Self, capacity: Self) -> Option<&'static str> {
+        if extra.cpu > 0 && self.cpu.saturating_add(extra.cpu) > capacity.cpu {
             Some("cpu")
-        } else if more.memory > 0 && self.memory.saturating_add(more.memory) > capacity.memory {
+        } else if extra.memory > 0 && self.memory.saturating_add(extra.memory) > capacity.memory {
             Some("memory")
-        } else if more.disk > 0 && self.disk.saturating_add(more.disk) > capacity.disk {
+        } else if extra.disk > 0 && self.disk.saturating_add(extra.disk) > capacity.disk {
             Some("disk")
         } else {
             None
@@ -67,8 +67,8 @@ pub enum Algorithm {
 #[inline]
 pub fn fill(algorithm: Algorithm, used: Amount, capacity: Amount) -> f64 {
     let free = |used: i64, capacity: i64| if capacity <= 0 { 0.0 } else { 1.0 - used as f64 / capacity as f64 };
-    let ten = |exponent: f64| (exponent * std::f64::consts::LOG2_10).exp2();
-    let total = ten(free(used.cpu, capacity.cpu)) + ten(free(used.memory, capacity.memory));
+    let pow10 = |exponent: f64| (exponent * std::f64::consts::LOG2_10).exp2();
+    let total = pow10(free(used.cpu, capacity.cpu)) + pow10(free(used.memory, capacity.memory));
     match algorithm {
         Algorithm::Binpack => (20.0 - total).clamp(0.0, 18.0) / 18.0,
         Algorithm::Spread => (total - 2.0).clamp(0.0, 18.0) / 18.0,

@@ -52,7 +52,7 @@ impl Ord for Entry {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Cost {
     best: f64,
-    given: f64,
+    traded: f64,
 }
 
 #[derive(Debug)]
@@ -69,18 +69,18 @@ pub struct Index {
     ids: HashMap<(u32, u32), u32>,
     by_tuple: Vec<Vec<u32>>,
     /// The final score of each bucket's top entry, or -inf for an empty bucket.
-    finals: Vec<f64>,
+    final_scores: Vec<f64>,
     /// The current stamp of each row. Entries with another stamp are stale.
     stamps: Vec<u32>,
     seed: u64,
     coarse: bool,
     spare: Vec<Vec<Entry>>,
     /// During bulk insertion: the key and bucket of the previous candidate.
-    filling: ((u32, u32), u32),
-    lists: Vec<Vec<Entry>>,
-    /// The sum of the best scores so far. `given` is the part of it that was traded for spreads.
+    last_bucket: ((u32, u32), u32),
+    pending_entries: Vec<Vec<Entry>>,
+    /// The sum of the best scores so far. `traded` is the part of it that was traded for spreads.
     best_sum: f64,
-    given: f64,
+    traded: f64,
     last: Cost,
     /// The group's spread state.
     pub spreads: Spreads,
@@ -93,22 +93,22 @@ impl Index {
             buckets: Vec::new(),
             ids: HashMap::new(),
             by_tuple: Vec::new(),
-            finals: Vec::new(),
+            final_scores: Vec::new(),
             coarse: stamps.len() >= MIN_NODES_FOR_COARSE_SCORES,
             stamps,
             spare,
-            filling: ((u32::MAX, u32::MAX), 0),
-            lists: Vec::new(),
+            last_bucket: ((u32::MAX, u32::MAX), 0),
+            pending_entries: Vec::new(),
             seed,
             best_sum: 0.0,
-            given: 0.0,
+            traded: 0.0,
             last: Cost::default(),
             spreads,
         }
     }
 
     /// Returns the buffers that were passed to `new`.
-    pub fn into_lists(self) -> (Vec<u32>, Vec<Vec<Entry>>) {
+    pub fn into_buffers(self) -> (Vec<u32>, Vec<Vec<Entry>>) {
         let Self { stamps, mut spare, buckets, .. } = self;
         for bucket in buckets {
             let mut list = bucket.heap.into_vec();
@@ -130,42 +130,42 @@ impl Index {
     }
 
     fn bucket(&mut self, tuple: u32, scores: u32) -> u32 {
-        if let Some(known) = self.ids.get(&(tuple, scores)) {
-            return *known;
+        if let Some(existing) = self.ids.get(&(tuple, scores)) {
+            return *existing;
         }
         let id = self.buckets.len() as u32;
         self.ids.insert((tuple, scores), id);
         self.buckets.push(Bucket { tuple, scores, heap: BinaryHeap::new() });
-        self.finals.push(f64::NEG_INFINITY);
-        let at = tuple as usize;
-        if self.by_tuple.len() <= at {
-            self.by_tuple.resize_with(at + 1, Vec::new);
+        self.final_scores.push(f64::NEG_INFINITY);
+        let position = tuple as usize;
+        if self.by_tuple.len() <= position {
+            self.by_tuple.resize_with(position + 1, Vec::new);
         }
-        if let Some(buckets) = self.by_tuple.get_mut(at) {
+        if let Some(buckets) = self.by_tuple.get_mut(position) {
             buckets.push(id);
         }
         id
     }
 
-    /// Adds a candidate during bulk insertion, which `settle` completes.
+    /// Adds a candidate during bulk insertion, which `build_heaps` completes.
     #[inline]
     pub fn add(&mut self, row: u32, tuple: u32, scores: u32, sum: f64) {
-        let (of, bucket) = self.filling;
-        let bucket = if of == (tuple, scores) { bucket } else { self.bucket(tuple, scores) };
-        self.filling = ((tuple, scores), bucket);
-        while self.lists.len() <= bucket as usize {
-            self.lists.push(self.spare.pop().unwrap_or_default());
+        let (previous_key, bucket) = self.last_bucket;
+        let bucket = if previous_key == (tuple, scores) { bucket } else { self.bucket(tuple, scores) };
+        self.last_bucket = ((tuple, scores), bucket);
+        while self.pending_entries.len() <= bucket as usize {
+            self.pending_entries.push(self.spare.pop().unwrap_or_default());
         }
         let stamp = self.stamps.get(row as usize).copied().unwrap_or(0);
         let entry = Entry { key: self.key(row, sum), sum, row, stamp, bucket };
-        if let Some(list) = self.lists.get_mut(bucket as usize) {
+        if let Some(list) = self.pending_entries.get_mut(bucket as usize) {
             list.push(entry);
         }
     }
 
     /// Builds the heaps from the added candidates.
-    pub fn settle(&mut self) {
-        for (bucket, list) in self.buckets.iter_mut().zip(std::mem::take(&mut self.lists)) {
+    pub fn build_heaps(&mut self) {
+        for (bucket, list) in self.buckets.iter_mut().zip(std::mem::take(&mut self.pending_entries)) {
             bucket.heap = BinaryHeap::from(list);
         }
         self.spreads.refresh_all();
@@ -219,17 +219,17 @@ impl Index {
     /// Charges a chosen entry's cost to the spread budget.
     pub fn spend(&mut self, cost: Cost) {
         self.best_sum += cost.best.abs();
-        self.given += cost.given;
+        self.traded += cost.traded;
     }
 
     /// Removes and returns the best candidate.
     pub fn pop(&mut self) -> Option<Entry> {
         loop {
-            let (at, cost) = self.best_bucket()?;
+            let (position, cost) = self.best_bucket()?;
             self.last = cost;
-            let bucket = self.buckets.get_mut(at)?;
+            let bucket = self.buckets.get_mut(position)?;
             let entry = bucket.heap.pop();
-            self.refresh_final(at);
+            self.refresh_final(position);
             match entry {
                 Some(entry) if self.is_current(&entry) => return Some(entry),
                 _ => {}
@@ -239,55 +239,55 @@ impl Index {
 
     fn best_bucket(&self) -> Option<(usize, Cost)> {
         let mut best = f64::NEG_INFINITY;
-        let mut at = 0;
-        for (bucket, score) in self.finals.iter().enumerate() {
+        let mut position = 0;
+        for (bucket, score) in self.final_scores.iter().enumerate() {
             if *score > best {
-                (best, at) = (*score, bucket);
+                (best, position) = (*score, bucket);
             }
         }
         if best == f64::NEG_INFINITY {
             return None;
         }
         if self.spreads.is_empty() {
-            return Some((at, Cost { best, given: 0.0 }));
+            return Some((position, Cost { best, traded: 0.0 }));
         }
         // Spread values below their target come first, while the budget lasts.
-        let budget = SPREAD_BUDGET * (self.best_sum + best.abs()) - self.given;
+        let budget = SPREAD_BUDGET * (self.best_sum + best.abs()) - self.traded;
         let floor = best - budget.min(SPREAD_LIMIT * best.abs());
         let mut chosen = (floor, None);
-        for (bucket, (score, found)) in self.finals.iter().zip(&self.buckets).enumerate() {
-            if *score >= chosen.0 && !self.spreads.is_full(found.tuple) {
+        for (bucket, (score, candidate)) in self.final_scores.iter().zip(&self.buckets).enumerate() {
+            if *score >= chosen.0 && !self.spreads.is_full(candidate.tuple) {
                 chosen = (*score, Some(bucket));
             }
         }
-        let (score, at) = chosen.1.map_or((best, at), |bucket| (chosen.0, bucket));
-        Some((at, Cost { best, given: best - score }))
+        let (score, position) = chosen.1.map_or((best, position), |bucket| (chosen.0, bucket));
+        Some((position, Cost { best, traded: best - score }))
     }
 
-    fn refresh_final(&mut self, at: usize) {
-        let Some(bucket) = self.buckets.get_mut(at) else { return };
+    fn refresh_final(&mut self, position: usize) {
+        let Some(bucket) = self.buckets.get_mut(position) else { return };
         // Drop stale entries from the top, or a bucket without live entries could rank best.
         while bucket.heap.peek().is_some_and(|top| self.stamps.get(top.row as usize) != Some(&top.stamp)) {
             bucket.heap.pop();
         }
         let score = bucket.heap.peek().map(|top| mean(top.sum, bucket.scores, self.spreads.boost(bucket.tuple)));
-        if let Some(slot) = self.finals.get_mut(at) {
+        if let Some(slot) = self.final_scores.get_mut(position) {
             *slot = score.unwrap_or(f64::NEG_INFINITY);
         }
     }
 
     fn refresh_finals(&mut self) {
-        for at in 0..self.buckets.len() {
-            self.refresh_final(at);
+        for position in 0..self.buckets.len() {
+            self.refresh_final(position);
         }
     }
 
     /// Adds or removes an allocation in the spread counts, and rescores the affected buckets.
-    pub fn count(&mut self, tuple: u32, by: i64) {
+    pub fn count(&mut self, tuple: u32, delta: i64) {
         if self.spreads.is_empty() {
             return;
         }
-        self.spreads.count(tuple, by);
+        self.spreads.count(tuple, delta);
         match self.spreads.refresh(tuple) {
             None => self.refresh_finals(),
             Some(tuples) => {
@@ -322,7 +322,7 @@ mod tests {
         for (row, scores, sum) in [(0, 1, 0.2), (1, 1, 0.9), (2, 2, 1.0), (3, 1, 0.6)] {
             index.add(row, 0, scores, sum);
         }
-        index.settle();
+        index.build_heaps();
         let best = index.pop().unwrap();
         assert_eq!((best.row, index.final_score(&best)), (1, 0.9));
         index.put(1, 0, 2, 0.3);
@@ -338,7 +338,7 @@ mod tests {
         let first = |seed| {
             let mut index = Index::new(vec![0; 1000], Vec::new(), seed, Spreads::new(&[], 0.0, 1));
             (0..1000).for_each(|row| index.add(row, 0, 1, 0.5 + f64::from(row) * 1e-6));
-            index.settle();
+            index.build_heaps();
             index.pop().unwrap().row
         };
         assert_eq!(first(1), first(1));

@@ -19,14 +19,14 @@ struct Block {
     target: Target,
     /// Weight over the sum of weights.
     share: f64,
-    targets: bool,
+    has_targets: bool,
     values: HashMap<String, u32>,
     /// The target count of each value, or `None` if no target covers it.
     desired: Vec<Option<f64>>,
     /// All values that the implicit target covers share one count.
     pool: Vec<u32>,
     used: Vec<i64>,
-    rest: Option<f64>,
+    implicit_target: Option<f64>,
     /// The tuples that contain each value.
     tuples: Vec<Vec<u32>>,
 }
@@ -57,8 +57,8 @@ impl Spreads {
             .map(|ask| Block {
                 target: ask.target.clone(),
                 share: if sum_of_weights > 0.0 { ask.weight / sum_of_weights } else { 0.0 },
-                targets: !ask.desired.is_empty(),
-                rest: ask.desired.get("*").copied(),
+                has_targets: !ask.desired.is_empty(),
+                implicit_target: ask.desired.get("*").copied(),
                 values: HashMap::new(),
                 desired: Vec::new(),
                 pool: Vec::new(),
@@ -110,7 +110,7 @@ impl Spreads {
             let value = match block.target.resolve(node, &id).map(str::to_owned) {
                 None => ABSENT,
                 Some(text) => match block.values.get(&text) {
-                    Some(known) => *known,
+                    Some(existing) => *existing,
                     None => block.intern(&text, None),
                 },
             };
@@ -118,7 +118,7 @@ impl Spreads {
         }
         let next = self.tuples.len() as u32;
         let tuple = match self.ids.get(&values) {
-            Some(known) => *known,
+            Some(existing) => *existing,
             None => {
                 for (block, value) in self.blocks.iter_mut().zip(&values) {
                     if let Some(tuples) = block.tuples.get_mut(*value as usize) {
@@ -141,14 +141,14 @@ impl Spreads {
         self.boosts.len()
     }
 
-    /// Adds (`by` = 1) or removes (-1) an allocation on a node of this tuple. Scores are stale until `refresh`.
-    pub fn count(&mut self, tuple: u32, by: i64) {
+    /// Adds (`delta` = 1) or removes (-1) an allocation on a node of this tuple. Scores are stale until `refresh`.
+    pub fn count(&mut self, tuple: u32, delta: i64) {
         let Some(values) = self.tuples.get(tuple as usize) else { return };
         for (block, value) in self.blocks.iter_mut().zip(values) {
             if let Some(pool) = block.pool.get(*value as usize)
                 && let Some(used) = block.used.get_mut(*pool as usize)
             {
-                *used = (*used + by).max(0);
+                *used = (*used + delta).max(0);
             }
         }
     }
@@ -177,28 +177,28 @@ impl Spreads {
     /// Recomputes the scores that depend on this tuple's counts. Returns the affected tuples, or `None` for all.
     pub fn refresh(&mut self, tuple: u32) -> Option<Vec<u32>> {
         let lowest = self.lowest;
-        let moved =
-            self.blocks.iter().zip(&self.bounds).any(|(block, bounds)| !block.targets && block.bounds() != *bounds);
-        let pooled = self.blocks.iter().any(|block| block.rest.is_some());
-        if moved || pooled {
+        let bounds_changed =
+            self.blocks.iter().zip(&self.bounds).any(|(block, bounds)| !block.has_targets && block.bounds() != *bounds);
+        let pooled = self.blocks.iter().any(|block| block.implicit_target.is_some());
+        if bounds_changed || pooled {
             self.refresh_all();
             return None;
         }
         let values = self.tuples.get(tuple as usize).cloned().unwrap_or_default();
-        let mut concerned = Vec::new();
+        let mut affected = Vec::new();
         for (block, value) in self.blocks.iter().zip(&values) {
-            concerned.extend(block.tuples.get(*value as usize).into_iter().flatten().copied());
+            affected.extend(block.tuples.get(*value as usize).into_iter().flatten().copied());
         }
-        concerned.sort_unstable();
-        concerned.dedup();
-        for tuple in &concerned {
+        affected.sort_unstable();
+        affected.dedup();
+        for tuple in &affected {
             self.rescore(*tuple as usize);
         }
         if self.lowest < lowest {
             self.refresh_all();
             return None;
         }
-        Some(concerned)
+        Some(affected)
     }
 
     fn rescore(&mut self, tuple: usize) {
@@ -208,8 +208,8 @@ impl Spreads {
             sum += block.contribution(*value, *bounds, &mut self.lowest);
         }
         let full = self.blocks.iter().zip(values).any(|(block, value)| block.is_full(*value, self.count));
-        if let (Some(slot), Some(over)) = (self.boosts.get_mut(tuple), self.full.get_mut(tuple)) {
-            (*slot, *over) = (sum, full);
+        if let (Some(slot), Some(is_full_slot)) = (self.boosts.get_mut(tuple), self.full.get_mut(tuple)) {
+            (*slot, *is_full_slot) = (sum, full);
         }
     }
 }
@@ -219,7 +219,7 @@ impl Block {
         let id = self.used.len() as u32;
         self.values.insert(value.to_owned(), id);
         // Values without a target fall under the implicit target, which counts them together.
-        let pooled = desired.is_none() && self.rest.is_some();
+        let pooled = desired.is_none() && self.implicit_target.is_some();
         let first = if pooled { (0..id).find(|other| self.is_pooled(*other)) } else { None };
         self.pool.push(first.unwrap_or(id));
         self.desired.push(if pooled { None } else { desired });
@@ -229,7 +229,7 @@ impl Block {
     }
 
     fn is_pooled(&self, value: u32) -> bool {
-        self.rest.is_some() && self.desired.get(value as usize).is_some_and(Option::is_none)
+        self.implicit_target.is_some() && self.desired.get(value as usize).is_some_and(Option::is_none)
     }
 
     fn used(&self, value: u32) -> i64 {
@@ -240,7 +240,7 @@ impl Block {
     /// The minimum and maximum count over the values in use.
     fn bounds(&self) -> (i64, i64) {
         let mut bounds: Option<(i64, i64)> = None;
-        if !self.targets {
+        if !self.has_targets {
             for used in self.used.iter().copied().filter(|used| *used > 0) {
                 bounds = Some(bounds.map_or((used, used), |(low, high)| (low.min(used), high.max(used))));
             }
@@ -250,8 +250,8 @@ impl Block {
 
     /// Whether one more allocation would exceed the value's target, or its share of an even spread.
     fn is_full(&self, value: u32, count: f64) -> bool {
-        let wanted = match self.targets {
-            true => self.desired.get(value as usize).copied().flatten().or(self.rest).unwrap_or(0.0),
+        let wanted = match self.has_targets {
+            true => self.desired.get(value as usize).copied().flatten().or(self.implicit_target).unwrap_or(0.0),
             false => count / self.values.len().max(1) as f64,
         };
         value == ABSENT || (self.used(value) + 1) as f64 > (wanted - 1e-9).ceil()
@@ -261,7 +261,7 @@ impl Block {
         if value == ABSENT {
             return -1.0;
         }
-        if !self.targets {
+        if !self.has_targets {
             let used = self.used(value);
             return match (min, max) {
                 (0, 0) => 0.0,
@@ -270,7 +270,7 @@ impl Block {
                 _ => (max - min) as f64 / min as f64,
             };
         }
-        let desired = self.desired.get(value as usize).copied().flatten().or(self.rest);
+        let desired = self.desired.get(value as usize).copied().flatten().or(self.implicit_target);
         match desired {
             None => -1.0,
             Some(0.0) => *lowest,
@@ -313,7 +313,7 @@ mod tests {
         let ask = || ask(&[("dc1", 6.0), ("dc2", 4.0)]);
         assert_eq!(boosts(ask(), &[("dc1", 2), ("dc2", 3)]), [0.5, 0.0]);
         assert_eq!(boosts(ask(), &[("dc1", 6), ("dc2", 5)]), [-1.0 / 6.0, -0.5]);
-        assert_eq!(boosts(ask(), &[("dc3", 0)]), [-1.0], "a value that nobody wants");
+        assert_eq!(boosts(ask(), &[("dc3", 0)]), [-1.0], "a value without a target");
     }
 
     #[test]

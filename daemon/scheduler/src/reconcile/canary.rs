@@ -39,11 +39,11 @@ impl Roles {
     /// Partitions the allocations of a group.
     pub fn new(cx: &ReconcileContext<'_>, allocations: Vec<Arc<Allocation>>) -> Self {
         let mut roles = Self::default();
-        let current = cx.deployment.filter(|found| found.status != DeploymentStatus::Failed);
+        let current = cx.deployment.filter(|deployment| deployment.status != DeploymentStatus::Failed);
         for allocation in allocations {
             let role = match current {
                 _ if !is_canary(&allocation) => &mut roles.regular,
-                Some(found) if found.id == allocation.deployment_id => &mut roles.canaries,
+                Some(deployment) if deployment.id == allocation.deployment_id => &mut roles.canaries,
                 _ => &mut roles.abandoned,
             };
             role.push(allocation);
@@ -55,8 +55,8 @@ impl Roles {
 impl Baseline {
     /// The newest earlier version among the regular allocations. They pin it, so it can be placed even when it is no longer tracked.
     pub fn of(cx: &ReconcileContext<'_>, regular: &[Arc<Allocation>]) -> Option<Self> {
-        let earlier = regular.iter().filter(|found| is_of_earlier_version(cx, found));
-        let newest = earlier.max_by_key(|found| (found.job_version, found.deployment_id))?;
+        let earlier = regular.iter().filter(|allocation| is_of_earlier_version(cx, allocation));
+        let newest = earlier.max_by_key(|allocation| (allocation.job_version, allocation.deployment_id))?;
         Some(Self { version: newest.job_version, deployment: newest.deployment_id })
     }
 }
@@ -66,10 +66,10 @@ fn is_of_earlier_version(cx: &ReconcileContext<'_>, allocation: &Allocation) -> 
 }
 
 /// The number of canaries that a group needs before its update can proceed; 0 if they are promoted or none are needed.
-pub fn wanted(cx: &ReconcileContext<'_>, group: &TaskGroup, destructive: &AllocationSet) -> usize {
+pub fn desired_count(cx: &ReconcileContext<'_>, group: &TaskGroup, destructive: &AllocationSet) -> usize {
     // Canaries protect running allocations. A failed allocation is replaced directly, as after a revert.
-    let is_update = || destructive.values().any(|found| !is_terminal(found) && is_of_earlier_version(cx, found));
-    let wanted = match cx.deployment.and_then(|found| found.task_groups.get(&group.name)) {
+    let is_update = || destructive.values().any(|item| !is_terminal(item) && is_of_earlier_version(cx, item));
+    let wanted = match cx.deployment.and_then(|item| item.task_groups.get(&group.name)) {
         Some(state) if deployment::is_canarying(cx.deployment, &group.name) => state.desired_canaries,
         None if !cx.batch && !cx.was_deployed(&group.name) && is_update() => {
             strategy(group).map_or(0, |update| update.canary)
@@ -81,7 +81,7 @@ pub fn wanted(cx: &ReconcileContext<'_>, group: &TaskGroup, destructive: &Alloca
 
 /// The indexes for new canaries: first those of the allocations to replace, then the lowest ones that no canary has.
 pub fn indexes(destructive: &AllocationSet, mut taken: BTreeSet<u64>, count: usize) -> Vec<u64> {
-    let to_replace: BTreeSet<u64> = destructive.values().map(|found| index_of(found)).collect();
+    let to_replace: BTreeSet<u64> = destructive.values().map(|allocation| index_of(allocation)).collect();
     to_replace.into_iter().chain(0..).filter(|index| taken.insert(*index)).take(count).collect()
 }
 

@@ -35,14 +35,14 @@ pub fn needs_reconnect(allocation: &Allocation) -> bool {
 /// inherits its ephemeral disk.
 pub fn awaits_successor(job: &Job, allocation: &Allocation) -> bool {
     let has_work = !(job.kind.is_batch() && is_done(allocation));
-    let is_left = match allocation.desired_status {
+    let is_unreplaced = match allocation.desired_status {
         DesiredStatus::Run => allocation.client_status == ClientStatus::Complete && has_work,
         DesiredStatus::Evict => has_work,
         DesiredStatus::Stop => {
             allocation.client_status == ClientStatus::Lost || allocation.desired_transition.migrate == Some(true)
         }
     };
-    is_left && allocation.next_allocation.is_none() && allocation.job_create_index == job.create_index
+    is_unreplaced && allocation.next_allocation.is_none() && allocation.job_create_index == job.create_index
 }
 
 /// Whether an allocation has been unknown for `lost_after`. The status is recorded slightly after its follow-up
@@ -94,14 +94,14 @@ pub fn is_unreachable(cx: &ReconcileContext<'_>, allocation: &Allocation) -> boo
 /// does not wait.
 pub fn blocks_update(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool {
     let node = (cx.node)(allocation.node_id);
-    let host_stops = node.is_some_and(|node| node.status == NodeStatus::Initializing);
+    let host_shutting_down = node.is_some_and(|node| node.status == NodeStatus::Initializing);
     // An allocation of an older version is itself updated, before any that is serving.
     let is_restarting = allocation.client_status == ClientStatus::Pending
-        && (host_stops || needs_reconnect(allocation))
+        && (host_shutting_down || needs_reconnect(allocation))
         && is_healthy(allocation)
         && cx.is_current(allocation);
     (is_restarting || is_unreachable(cx, allocation))
-        && (host_stops || cx.disconnect_rules(allocation).lost_after.is_some())
+        && (host_shutting_down || cx.disconnect_rules(allocation).lost_after.is_some())
 }
 
 /// Sets a terminal client status on stopped allocations whose node went away before reporting one. Otherwise a
@@ -111,12 +111,12 @@ pub fn mark_terminal(cx: &ReconcileContext<'_>, allocations: &mut [Arc<Allocatio
         let node = (cx.node)(found.node_id);
         is_node_gone(node.as_deref(), cx.disconnect_rules(found))
     };
-    let mut buried = Vec::new();
+    let mut stops = Vec::new();
     for allocation in allocations {
         let stopping = allocation.desired_status.is_terminal() && !allocation.client_status.is_terminal();
         if stopping && is_gone(allocation) {
             Arc::make_mut(allocation).client_status = ClientStatus::Lost;
-            buried.push(AllocationStop {
+            stops.push(AllocationStop {
                 id: allocation.id,
                 desired_status: DesiredStatus::Run,
                 desired_description: reason::LOST.into(),
@@ -125,7 +125,7 @@ pub fn mark_terminal(cx: &ReconcileContext<'_>, allocations: &mut [Arc<Allocatio
             });
         }
     }
-    buried
+    stops
 }
 
 /// Whether an allocation with these rules must be treated as lost: its node is down or removed, or is disconnected only
@@ -151,10 +151,10 @@ impl Classes {
 
     fn set_for(&mut self, cx: &ReconcileContext<'_>, allocation: &Allocation) -> &mut AllocationSet {
         let rules = cx.disconnect_rules(allocation);
-        let supports = rules.lost_after.is_some();
+        let supports_disconnect = rules.lost_after.is_some();
         let status = allocation.client_status;
         // An allocation that reconnected and was stopped stays stopped. Another disconnect must not revive it.
-        let is_decided = allocation.desired_status.is_terminal() && status != ClientStatus::Unknown;
+        let is_stopped = allocation.desired_status.is_terminal() && status != ClientStatus::Unknown;
         let may_reconnect = match status {
             ClientStatus::Unknown | ClientStatus::Running => true,
             // Without a replacement this is an ordinary failure: the reschedule policy applies, and the successor
@@ -162,14 +162,14 @@ impl Classes {
             ClientStatus::Failed => allocation.next_allocation.is_some(),
             _ => false,
         };
-        let reconnect = supports && !is_decided && may_reconnect && needs_reconnect(allocation);
+        let reconnect = supports_disconnect && !is_stopped && may_reconnect && needs_reconnect(allocation);
         if reconnect && status == ClientStatus::Failed {
             return &mut self.reconnecting;
         }
         if is_terminal(allocation) && !reconnect {
             return &mut self.untainted;
         }
-        let expired = rules.lost_after.is_some_and(|span| is_expired(cx, allocation, span));
+        let expired = rules.lost_after.is_some_and(|lost_after| is_expired(cx, allocation, lost_after));
         let node = (cx.node)(allocation.node_id);
         let node_status = node.as_ref().map(|node| node.status);
         if expired {
@@ -177,25 +177,26 @@ impl Classes {
         }
         // If no replacement may run alongside it, a pending allocation that inherits a disk must be assumed to start
         // while disconnected.
-        let may_begin = !rules.replace && allocation.previous_allocation.is_some();
+        let may_start = !rules.replace && allocation.previous_allocation.is_some();
         // An allocation that was suspended by a host shutdown, or is waiting to restart, resumes on its node like a
         // running one.
-        let goes_on = status == ClientStatus::Pending && (allocation.has_run() || may_begin);
-        let status = if goes_on { ClientStatus::Running } else { status };
+        let resumes = status == ClientStatus::Pending && (allocation.has_run() || may_start);
+        let status = if resumes { ClientStatus::Running } else { status };
         if node_status == Some(NodeStatus::Disconnected) {
             return match status {
                 ClientStatus::Unknown => &mut self.untainted,
                 ClientStatus::Pending => &mut self.lost,
                 // The node may be `disconnected` only because of other allocations.
-                _ if !supports && rules.replace => &mut self.lost,
+                _ if !supports_disconnect && rules.replace => &mut self.lost,
                 _ => &mut self.disconnecting,
             };
         }
         // Until its client reports after the reconnect, a successor would consider its disk unreachable.
         let awaits_update = status == ClientStatus::Unknown
             && matches!(node_status, Some(NodeStatus::Ready | NodeStatus::Initializing));
-        let moves = allocation.desired_transition.migrate == Some(true) && !allocation.desired_status.is_terminal();
-        if moves && !awaits_update {
+        let should_migrate =
+            allocation.desired_transition.migrate == Some(true) && !allocation.desired_status.is_terminal();
+        if should_migrate && !awaits_update {
             return &mut self.migrate;
         }
         match node_status {

@@ -59,8 +59,8 @@ pub fn current<'a>(
 pub fn cancel_superseded<'a>(
     earlier: impl Iterator<Item = &'a Arc<Deployment>>,
 ) -> impl Iterator<Item = DeploymentStatusUpdate> {
-    earlier.filter(|found| found.status.is_active()).map(|found| DeploymentStatusUpdate {
-        deployment_id: found.id,
+    earlier.filter(|deployment| deployment.status.is_active()).map(|deployment| DeploymentStatusUpdate {
+        deployment_id: deployment.id,
         status: DeploymentStatus::Cancelled,
         description: text::SUPERSEDED.into(),
     })
@@ -110,9 +110,9 @@ pub fn blocks_progress(cx: &ReconcileContext<'_>) -> bool {
 pub fn update_budget<'a>(
     deployment: &Deployment,
     others: impl Iterator<Item = &'a Arc<Allocation>>,
-    most: usize,
+    max_parallel: usize,
 ) -> usize {
-    let mut update_budget = most;
+    let mut update_budget = max_parallel;
     for other in others.filter(|other| other.deployment_id == deployment.id && !is_replaced(other)) {
         match other.deployment_status.as_ref().and_then(|status| status.healthy) {
             Some(false) => return 0,
@@ -125,16 +125,17 @@ pub fn update_budget<'a>(
 
 /// Whether an allocation was never healthy and its deployment has failed. Such an allocation is not rescheduled.
 pub fn has_failed_with(current: Option<&Deployment>, allocation: &Allocation) -> bool {
-    let has_failed =
-        |found: &Deployment| found.status == DeploymentStatus::Failed && found.id == allocation.deployment_id;
+    let has_failed = |deployment: &Deployment| {
+        deployment.status == DeploymentStatus::Failed && deployment.id == allocation.deployment_id
+    };
     current.is_some_and(has_failed) && !classify::is_healthy(allocation)
 }
 
 /// Whether the deployment allows placements that do not replace another allocation.
 pub fn allows_new_placements(current: Option<&Deployment>, group: &str) -> bool {
     match current {
-        Some(found) if found.status == DeploymentStatus::Failed => is_not_known_broken(found, group),
-        Some(found) if found.status == DeploymentStatus::Paused => false,
+        Some(deployment) if deployment.status == DeploymentStatus::Failed => is_not_known_broken(deployment, group),
+        Some(deployment) if deployment.status == DeploymentStatus::Paused => false,
         _ => true,
     }
 }

@@ -76,7 +76,7 @@ struct Partition {
     lost: AllocationSet,
     rescheduled: Rescheduled,
     /// A client may still be stopping a lost allocation, so nothing is placed yet.
-    waits: bool,
+    waits_for_client_stop: bool,
 }
 
 impl Partition {
@@ -103,39 +103,44 @@ impl Reconciler<'_, '_> {
         let Roles { canaries, abandoned, regular } = Roles::new(self.cx, allocations);
         self.stop_abandoned(abandoned);
         let baseline = Baseline::of(self.cx, &regular);
-        let mut left_behind = self.left_behind(&regular);
+        let mut predecessors = self.unreplaced_by_index(&regular);
 
-        let mut sorted = self.sort(regular);
-        self.stop_superseded(&mut sorted.untainted);
-        let mut names = sorted.names();
-        self.stop_surplus(&mut sorted.untainted, &mut sorted.migrate, &mut sorted.rescheduled.now, &mut names);
-        let destructive = self.update(&sorted.untainted);
+        let mut partitioned = self.partition_allocations(regular);
+        self.stop_superseded(&mut partitioned.untainted);
+        let mut names = partitioned.names();
+        self.stop_surplus(
+            &mut partitioned.untainted,
+            &mut partitioned.migrate,
+            &mut partitioned.rescheduled.now,
+            &mut names,
+        );
+        let destructive = self.update(&partitioned.untainted);
 
-        let wanted_canaries = canary::wanted(self.cx, self.group, &destructive);
+        let wanted_canaries = canary::desired_count(self.cx, self.group, &destructive);
         let canarying = wanted_canaries > 0;
         let ready = !deployment::blocks_progress(self.cx) && !canarying;
         let mut update_budget =
-            self.remaining_update_budget(&sorted.untainted, &destructive, &sorted.migrate, canarying);
-        let mut place = self.placements(&sorted, self.count(), |missing| names.next(missing, self.count() as u64));
-        let Partition { untainted, migrate, rescheduled, .. } = sorted;
-        for new in place.iter_mut().filter(|one| one.previous.is_none()) {
-            new.previous = left_behind.remove(&new.index);
+            self.remaining_update_budget(&partitioned.untainted, &destructive, &partitioned.migrate, canarying);
+        let mut place = self.placements(&partitioned, self.count(), |missing| names.next(missing, self.count() as u64));
+        let Partition { untainted, migrate, rescheduled, .. } = partitioned;
+        for new in place.iter_mut().filter(|entry| entry.previous.is_none()) {
+            new.previous = predecessors.remove(&new.index);
         }
         let (place_count, update_count) = (place.len(), destructive.len() + self.result.in_place.len());
         // The deployment does not wait for a disconnected allocation that has a replacement.
-        let unawaited = self.result.in_place.iter().filter(|one| is_replaced(one)).count();
-        let left = place_count + update_count + migrate.len() + rescheduled.now.len() + rescheduled.later.len();
+        let replaced_in_place = self.result.in_place.iter().filter(|entry| is_replaced(entry)).count();
+        let remaining = place_count + update_count + migrate.len() + rescheduled.now.len() + rescheduled.later.len();
         self.result.desired.reschedule_now = rescheduled.now.len() as u64;
         self.result.desired.reschedule_later = rescheduled.later.len() as u64;
         update_budget = self.take_placements(place, &rescheduled.now, ready, update_budget);
-        let mut in_turn: Vec<_> = destructive.values().cloned().collect();
+        let mut update_order: Vec<_> = destructive.values().cloned().collect();
         // Replace broken allocations first, so that recovery from a bad version does not start with the only working
         // one. Replace unreachable ones last, because they may still be running alongside their replacements.
-        in_turn.sort_by_cached_key(|one| (is_serving(one), is_unreachable(self.cx, one), index_of(one)));
-        let now = if ready { update_budget.min(in_turn.len()) } else { 0 };
-        self.result.desired.ignore += (in_turn.len() - now) as u64;
-        self.result.desired.destructive_update += now as u64;
-        for allocation in in_turn.into_iter().take(now) {
+        update_order.sort_by_cached_key(|entry| (is_serving(entry), is_unreachable(self.cx, entry), index_of(entry)));
+        let update_now = if ready { update_budget.min(update_order.len()) } else { 0 };
+        self.result.desired.ignore += (update_order.len() - update_now) as u64;
+        self.result.desired.destructive_update += update_now as u64;
+        for allocation in update_order.into_iter().take(update_now) {
             self.result.destructive.push(PendingPlacement {
                 index: index_of(&allocation),
                 previous: Some(allocation),
@@ -149,48 +154,49 @@ impl Reconciler<'_, '_> {
             self.result.baseline = baseline.zip(Some(std::mem::take(&mut self.result.place)));
             self.place_canaries(canaries, wanted_canaries, &destructive);
         }
-        self.deploy(had_version, place_count + update_count - unawaited, update_count > 0, wanted_canaries);
-        self.result.complete = left == 0 && self.is_deployed(&untainted);
+        self.deploy(had_version, place_count + update_count - replaced_in_place, update_count > 0, wanted_canaries);
+        self.result.complete = remaining == 0 && self.is_deployed(&untainted);
     }
 
     /// Partitions allocations, and records the consequences of failures and lost nodes.
-    fn sort(&mut self, allocations: Vec<Arc<Allocation>>) -> Partition {
-        let waits = self.waits_for_clients(&allocations);
+    fn partition_allocations(&mut self, allocations: Vec<Arc<Allocation>>) -> Partition {
+        let waits_for_client_stop = self.waits_for_clients(&allocations);
         let Classes { untainted, migrate, lost, disconnecting, reconnecting } =
             Classes::new(self.cx, allocations.into_iter());
         let mut rescheduled = Rescheduled::default();
-        let mut untainted = self.sort_failed(untainted, false, &mut rescheduled);
+        let mut untainted = self.partition_failed(untainted, false, &mut rescheduled);
         reconnect::reconcile(self.cx, reconnecting, &mut untainted, self.result);
         // A replacement that lost against its original may itself have been due for rescheduling.
         self.disconnect(disconnecting, &mut untainted, &mut rescheduled);
-        self.plan_later(&rescheduled.later);
+        self.schedule_delayed_reschedules(&rescheduled.later);
         let delayed = self.stop_lost(&lost);
-        Partition { untainted, migrate, lost, rescheduled, waits: waits || delayed }
+        Partition { untainted, migrate, lost, rescheduled, waits_for_client_stop: waits_for_client_stop || delayed }
     }
 
     /// Maintains the desired number of canaries. They fail, migrate and get lost like other allocations, and their
     /// replacements are canaries.
-    fn place_canaries(&mut self, canaries: Vec<Arc<Allocation>>, wanted: usize, destructive: &AllocationSet) {
-        let sorted = self.sort(canaries);
-        self.result.desired.ignore += sorted.untainted.len() as u64;
-        let place =
-            self.placements(&sorted, wanted, |missing| canary::indexes(destructive, sorted.names().into(), missing));
+    fn place_canaries(&mut self, canaries: Vec<Arc<Allocation>>, desired: usize, destructive: &AllocationSet) {
+        let partitioned = self.partition_allocations(canaries);
+        self.result.desired.ignore += partitioned.untainted.len() as u64;
+        let place = self.placements(&partitioned, desired, |missing| {
+            canary::indexes(destructive, partitioned.names().into(), missing)
+        });
         if !deployment::blocks_progress(self.cx) {
             self.result.desired.canary += place.len() as u64;
-            self.result.desired.stop += place.iter().filter(|one| one.stops_previous.is_some()).count() as u64;
-            self.result.place.extend(place.into_iter().map(|one| PendingPlacement { canary: true, ..one }));
-            self.migrate(sorted.migrate);
+            self.result.desired.stop += place.iter().filter(|pending| pending.stops_previous.is_some()).count() as u64;
+            self.result.place.extend(place.into_iter().map(|pending| PendingPlacement { canary: true, ..pending }));
+            self.migrate(partitioned.migrate);
         } else {
-            self.result.desired.stop += sorted.migrate.len() as u64;
-            sorted.migrate.values().for_each(|one| self.result.stop(one, reason::MIGRATING, None));
+            self.result.desired.stop += partitioned.migrate.len() as u64;
+            partitioned.migrate.values().for_each(|pending| self.result.stop(pending, reason::MIGRATING, None));
         }
     }
 
     /// Stops canaries that will never be promoted. A failed one is stopped too, or garbage collection would wait for its replacement.
     fn stop_abandoned(&mut self, abandoned: Vec<Arc<Allocation>>) {
         let (failed, others): (Vec<_>, Vec<_>) =
-            abandoned.into_iter().partition(|one| one.client_status == ClientStatus::Failed);
-        for allocation in failed.iter().filter(|one| !one.desired_status.is_terminal()) {
+            abandoned.into_iter().partition(|canary| canary.client_status == ClientStatus::Failed);
+        for allocation in failed.iter().filter(|canary| !canary.desired_status.is_terminal()) {
             self.result.stop(allocation, reason::NOT_NEEDED, None);
         }
         stop_all(self.cx, others, self.result);
@@ -208,9 +214,11 @@ impl Reconciler<'_, '_> {
     /// Whether the deployment has no allocation left to wait for in this group. Its healthy count includes allocations
     /// that are gone, which must not mask a present one that is not healthy.
     fn is_deployed(&self, untainted: &AllocationSet) -> bool {
-        let Some(found) = self.cx.deployment else { return true };
-        let waits = |one: &Arc<Allocation>| one.deployment_id == found.id && !is_replaced(one) && !is_healthy(one);
-        deployment::is_healthy(found, &self.group.name) && !untainted.values().any(waits)
+        let Some(current) = self.cx.deployment else { return true };
+        let is_pending = |allocation: &Arc<Allocation>| {
+            allocation.deployment_id == current.id && !is_replaced(allocation) && !is_healthy(allocation)
+        };
+        deployment::is_healthy(current, &self.group.name) && !untainted.values().any(is_pending)
     }
 
     /// Whether a client may still be stopping a lost allocation of this group; until then nothing is placed.
@@ -226,34 +234,40 @@ impl Reconciler<'_, '_> {
     /// (`stop_on_client_after`). It includes a margin, because follow-ups count as due slightly early.
     fn stopped_at(&self, allocation: &Allocation) -> Option<Time> {
         // The client follows the version that the allocation runs, not the current one.
-        let made_from = (self.cx.job_of)(allocation)?;
-        let group = made_from.group(&allocation.task_group)?;
+        let running_job = (self.cx.job_of)(allocation)?;
+        let group = running_job.group(&allocation.task_group)?;
         let stop_after = group.disconnect_rules().stop_after?;
-        let begins = self.cx.now.plus(stop_after).plus(group.shutdown_delay.unwrap_or_default());
+        let stop_start = self.cx.now.plus(stop_after).plus(group.shutdown_delay.unwrap_or_default());
         // Tasks stop in phases: the leader, then the other tasks, then the sidecars.
-        let turn = |task: &Task| match &task.lifecycle {
+        let phase_of = |task: &Task| match &task.lifecycle {
             _ if task.leader => 0,
             Some(lifecycle) if lifecycle.sidecar => 2,
             _ => 1,
         };
-        let ended = (0..3).fold(begins, |ended, number| {
-            let tasks = group.tasks.iter().filter(|task| turn(task) == number);
-            tasks.map(|task| ended.plus(task.shutdown_delay).plus(task.kill_timeout)).max().unwrap_or(ended)
+        let phase_end = (0..3).fold(stop_start, |phase_end, phase| {
+            let tasks = group.tasks.iter().filter(|task| phase_of(task) == phase);
+            tasks.map(|task| phase_end.plus(task.shutdown_delay).plus(task.kill_timeout)).max().unwrap_or(phase_end)
         });
-        Some(ended.plus(reschedule::WINDOW))
+        Some(phase_end.plus(reschedule::WINDOW))
     }
 
     /// The allocations that stopped without a replacement, by name index.
-    fn left_behind(&self, allocations: &[Arc<Allocation>]) -> BTreeMap<u64, Arc<Allocation>> {
-        let is_left = |found: &&Arc<Allocation>| self.cx.job.is_some_and(|job| awaits_successor(job, found));
-        let mut left: Vec<_> = allocations.iter().filter(is_left).collect();
-        left.sort_by_key(|found| found.create_index);
-        left.into_iter().map(|found| (index_of(found), found.clone())).collect()
+    fn unreplaced_by_index(&self, allocations: &[Arc<Allocation>]) -> BTreeMap<u64, Arc<Allocation>> {
+        let is_unreplaced =
+            |allocation: &&Arc<Allocation>| self.cx.job.is_some_and(|job| awaits_successor(job, allocation));
+        let mut unreplaced: Vec<_> = allocations.iter().filter(is_unreplaced).collect();
+        unreplaced.sort_by_key(|allocation| allocation.create_index);
+        unreplaced.into_iter().map(|allocation| (index_of(allocation), allocation.clone())).collect()
     }
 
     /// Moves failed allocations into `rescheduled`, as due now or later, and returns the rest.
-    fn sort_failed(&self, set: AllocationSet, disconnecting: bool, rescheduled: &mut Rescheduled) -> AllocationSet {
-        let mut stay = AllocationSet::new();
+    fn partition_failed(
+        &self,
+        set: AllocationSet,
+        disconnecting: bool,
+        rescheduled: &mut Rescheduled,
+    ) -> AllocationSet {
+        let mut remaining = AllocationSet::new();
         for (id, allocation) in set {
             // A terminal allocation that has a successor needs nothing more.
             if has_successor(&allocation) && is_terminal(&allocation) {
@@ -263,7 +277,7 @@ impl Reconciler<'_, '_> {
             if !disconnecting {
                 match self.disposition(&allocation) {
                     Disposition::Stays => {
-                        stay.insert(id, allocation);
+                        remaining.insert(id, allocation);
                         continue;
                     }
                     Disposition::Gone => continue,
@@ -278,14 +292,14 @@ impl Reconciler<'_, '_> {
                     if !self.cx.is_followed_up(&allocation) {
                         rescheduled.later.push((at, allocation.clone()));
                     }
-                    stay.insert(id, allocation);
+                    remaining.insert(id, allocation);
                 }
                 None => {
-                    stay.insert(id, allocation);
+                    remaining.insert(id, allocation);
                 }
             }
         }
-        stay
+        remaining
     }
 
     /// Whether an allocation disconnected while no node had capacity for a replacement. It stays due until one is
@@ -324,10 +338,10 @@ impl Reconciler<'_, '_> {
         let transition = &allocation.desired_transition;
         let marked = [transition.reschedule, transition.force_reschedule].contains(&Some(true));
         // A deployment controls its allocations until they are healthy, and marks those that may be rescheduled.
-        let judged = self.cx.deployment.is_some_and(|deployment| {
+        let awaits_health = self.cx.deployment.is_some_and(|deployment| {
             allocation.deployment_id == deployment.id && deployment.status.is_active() && !is_healthy(allocation)
         });
-        if judged && !marked && !disconnecting {
+        if awaits_health && !marked && !disconnecting {
             return None;
         }
         let now = self.cx.now;
@@ -340,8 +354,8 @@ impl Reconciler<'_, '_> {
         if !reschedule::is_candidate(allocation) {
             return None;
         }
-        let made_from = (self.cx.job_of)(allocation);
-        let policy = reschedule::policy(made_from.as_deref(), allocation);
+        let running_job = (self.cx.job_of)(allocation);
+        let policy = reschedule::policy(running_job.as_deref(), allocation);
         // Clamp the failure time to now: the client's clock may be ahead, or this clock may have been set back.
         let failed = reschedule::failed_at(allocation).min(now);
         let at = reschedule::due(policy, allocation, failed)?;
@@ -358,7 +372,7 @@ impl Reconciler<'_, '_> {
         self.result.desired.disconnect += disconnecting.len() as u64;
         for allocation in disconnecting.values() {
             let followup = match self.cx.disconnect_rules(allocation).lost_after {
-                Some(span) => self.schedule_follow_up(self.cx.now.plus(span), FollowUpKind::Disconnect),
+                Some(lost_after) => self.schedule_follow_up(self.cx.now.plus(lost_after), FollowUpKind::Disconnect),
                 None => EvaluationId::NONE,
             };
             self.result.changes.push(AllocationChange {
@@ -369,26 +383,26 @@ impl Reconciler<'_, '_> {
                 followup,
             });
         }
-        let stay = self.sort_failed(disconnecting, true, rescheduled);
-        untainted.extend(stay);
+        let remaining = self.partition_failed(disconnecting, true, rescheduled);
+        untainted.extend(remaining);
     }
 
     /// Schedules a follow-up evaluation. Those due at about the same time are merged.
     fn schedule_follow_up(&mut self, at: Time, kind: FollowUpKind) -> EvaluationId {
         let known = self
             .result
-            .later
+            .follow_ups
             .iter()
             .find(|later| later.kind == kind && at >= later.at && at.since(later.at) < reschedule::BATCH);
         if let Some(later) = known {
             return later.id;
         }
         let id = (self.new_id)();
-        self.result.later.push(FollowUp { id, at, kind });
+        self.result.follow_ups.push(FollowUp { id, at, kind });
         id
     }
 
-    fn plan_later(&mut self, later: &[(Time, Arc<Allocation>)]) {
+    fn schedule_delayed_reschedules(&mut self, later: &[(Time, Arc<Allocation>)]) {
         let mut later = later.to_vec();
         later.sort_by_key(|(at, allocation)| (*at, allocation.id));
         for (at, allocation) in later {
@@ -441,40 +455,43 @@ impl Reconciler<'_, '_> {
         if surplus == 0 {
             return;
         }
-        let failed =
-            |found: &Allocation| found.client_status == ClientStatus::Failed && !found.desired_status.is_terminal();
+        let failed = |candidate: &Allocation| {
+            candidate.client_status == ClientStatus::Failed && !candidate.desired_status.is_terminal()
+        };
         // First stop the replacement of a reconnected allocation. Otherwise its index would be duplicated and another
         // one missing.
-        let stays = untainted.values().filter(|found| !is_terminal(found) && !is_replaced(found));
-        let held: BTreeSet<_> = stays.map(|found| index_of(found)).collect();
-        let is_back = |found: &Allocation| held.contains(&index_of(found));
+        let running = untainted.values().filter(|candidate| !is_terminal(candidate) && !is_replaced(candidate));
+        let running_indexes: BTreeSet<_> = running.map(|candidate| index_of(candidate)).collect();
+        let is_duplicate = |candidate: &Allocation| running_indexes.contains(&index_of(candidate));
         for set in [&mut *due, &mut *migrate] {
-            surplus -= self.stop_by(set, names, surplus, is_back);
+            surplus -= self.stop_matching(set, names, surplus, is_duplicate);
         }
-        surplus -= self.stop_by(untainted, names, surplus, |found| failed(found) && is_back(found));
+        surplus -=
+            self.stop_matching(untainted, names, surplus, |candidate| failed(candidate) && is_duplicate(candidate));
         if self.group.volumes.values().any(|volume| volume.per_alloc) {
             surplus -= self.stop_highest(untainted, migrate, due, names, surplus);
         }
-        surplus -= self.stop_by(due, names, surplus, |_| true);
+        surplus -= self.stop_matching(due, names, surplus, |_| true);
         let highest = Names::new(migrate.values()).take_highest(surplus);
-        surplus -= self.stop_by(migrate, names, surplus, |allocation| highest.contains(&index_of(allocation)));
+        surplus -= self.stop_matching(migrate, names, surplus, |allocation| highest.contains(&index_of(allocation)));
         // Failed allocations that await rescheduling count too, and are dropped before any running one.
         let mut stoppable: AllocationSet = untainted
             .iter()
-            .filter(|(_, found)| !is_terminal(found) || failed(found))
-            .filter(|(_, found)| self.count() == 0 || !is_replaced(found))
-            .map(|(id, found)| (*id, found.clone()))
+            .filter(|(_, candidate)| !is_terminal(candidate) || failed(candidate))
+            .filter(|(_, candidate)| self.count() == 0 || !is_replaced(candidate))
+            .map(|(id, candidate)| (*id, candidate.clone()))
             .collect();
         let before: BTreeSet<_> = stoppable.keys().copied().collect();
-        surplus -= self.stop_by(&mut stoppable, names, surplus, failed);
+        surplus -= self.stop_matching(&mut stoppable, names, surplus, failed);
         // Each index of a batch job is a distinct part of its work.
         let is_batch = self.cx.batch;
-        let is_away = |found: &Allocation| found.client_status == ClientStatus::Unknown && !is_batch;
-        surplus -= self.stop_by(&mut stoppable, names, surplus, is_away);
+        let is_disconnected = |candidate: &Allocation| candidate.client_status == ClientStatus::Unknown && !is_batch;
+        surplus -= self.stop_matching(&mut stoppable, names, surplus, is_disconnected);
         let highest = Names::new(untainted.values()).take_highest(surplus);
-        surplus -= self.stop_by(&mut stoppable, names, surplus, |allocation| highest.contains(&index_of(allocation)));
+        surplus -=
+            self.stop_matching(&mut stoppable, names, surplus, |allocation| highest.contains(&index_of(allocation)));
         // Names can be duplicated, in which case any allocation is stopped.
-        self.stop_by(&mut stoppable, names, surplus, |_| true);
+        self.stop_matching(&mut stoppable, names, surplus, |_| true);
         for id in before.iter().filter(|id| !stoppable.contains_key(id)) {
             untainted.remove(id);
         }
@@ -486,31 +503,35 @@ impl Reconciler<'_, '_> {
         migrate: &mut AllocationSet,
         due: &mut AllocationSet,
         names: &mut Names,
-        most: usize,
+        limit: usize,
     ) -> usize {
         let all = untainted.values().chain(migrate.values()).chain(due.values());
-        let highest = Names::new(all).take_highest(most);
-        let goes = |found: &Allocation| {
-            let is_over = found.client_status.is_terminal() && found.client_status != ClientStatus::Failed;
-            highest.contains(&index_of(found)) && !is_over && !found.desired_status.is_terminal() && !is_replaced(found)
+        let highest = Names::new(all).take_highest(limit);
+        let should_stop = |allocation: &Allocation| {
+            let has_finished =
+                allocation.client_status.is_terminal() && allocation.client_status != ClientStatus::Failed;
+            highest.contains(&index_of(allocation))
+                && !has_finished
+                && !allocation.desired_status.is_terminal()
+                && !is_replaced(allocation)
         };
-        let mut left = most;
+        let mut remaining = limit;
         for set in [due, migrate, untainted] {
-            left -= self.stop_by(set, names, left, goes);
+            remaining -= self.stop_matching(set, names, remaining, should_stop);
         }
-        most - left
+        limit - remaining
     }
 
-    fn stop_by(
+    fn stop_matching(
         &mut self,
         set: &mut AllocationSet,
         names: &mut Names,
-        most: usize,
-        which: impl Fn(&Allocation) -> bool,
+        limit: usize,
+        predicate: impl Fn(&Allocation) -> bool,
     ) -> usize {
-        let mut chosen: Vec<_> = set.values().filter(|allocation| which(allocation)).cloned().collect();
+        let mut chosen: Vec<_> = set.values().filter(|allocation| predicate(allocation)).cloned().collect();
         chosen.sort_by_key(|allocation| std::cmp::Reverse(index_of(allocation)));
-        chosen.truncate(most);
+        chosen.truncate(limit);
         for allocation in &chosen {
             set.remove(&allocation.id);
             names.free(index_of(allocation));
@@ -551,24 +572,32 @@ impl Reconciler<'_, '_> {
         canarying: bool,
     ) -> usize {
         let Some(update) = strategy(self.group).filter(|_| !destructive.is_empty()) else { return self.count() };
-        let starting = self.result.in_place.iter().filter(|one| !is_serving(one)).count();
+        let starting = self.result.in_place.iter().filter(|allocation| !is_serving(allocation)).count();
         // A failed allocation that is no newer than those to replace is not part of the update, and its reschedule
         // delay may be long.
-        let version = |one: &Arc<Allocation>| (one.job_create_index, one.job_version);
+        let version = |allocation: &Arc<Allocation>| (allocation.job_create_index, allocation.job_version);
         let newest = destructive.values().map(version).max();
-        let is_put_off = |one: &&Arc<Allocation>| {
-            one.client_status == ClientStatus::Failed && Some(version(one)) > newest && self.due(one, false).is_some()
+        let awaits_reschedule = |allocation: &&Arc<Allocation>| {
+            allocation.client_status == ClientStatus::Failed
+                && Some(version(allocation)) > newest
+                && self.due(allocation, false).is_some()
         };
         // The deployment already counts its own allocations that are not yet healthy.
-        let is_health_undecided = |one: &Allocation| {
-            self.cx.deployment.is_some_and(|found| found.id == one.deployment_id) && !is_healthy(one)
+        let is_health_undecided = |allocation: &Allocation| {
+            self.cx.deployment.is_some_and(|current| current.id == allocation.deployment_id) && !is_healthy(allocation)
         };
-        let is_away = |one: &&Arc<Allocation>| blocks_update(self.cx, one) && !is_health_undecided(one);
-        let away = migrate.len() + starting + untainted.values().filter(|one| is_put_off(one) || is_away(one)).count();
+        let is_unavailable =
+            |allocation: &&Arc<Allocation>| blocks_update(self.cx, allocation) && !is_health_undecided(allocation);
+        let unavailable = migrate.len()
+            + starting
+            + untainted
+                .values()
+                .filter(|allocation| awaits_reschedule(allocation) || is_unavailable(allocation))
+                .count();
         // Replacing a broken allocation does not reduce availability.
-        let idle = destructive.values().filter(|one| !is_serving(one)).count();
+        let not_serving = destructive.values().filter(|allocation| !is_serving(allocation)).count();
         let parallel = usize::try_from(update.max_parallel).unwrap_or(0);
-        let update_budget = parallel.saturating_sub(away).max(parallel.min(idle));
+        let update_budget = parallel.saturating_sub(unavailable).max(parallel.min(not_serving));
         let Some(deployment) = self.cx.deployment else { return update_budget };
         if deployment::blocks_progress(self.cx) || canarying {
             return 0;
@@ -579,12 +608,13 @@ impl Reconciler<'_, '_> {
     /// The missing allocations, in placement order.
     fn placements(
         &self,
-        sorted: &Partition,
+        partitioned: &Partition,
         count: usize,
         new_indexes: impl FnOnce(usize) -> Vec<u64>,
     ) -> Vec<PendingPlacement> {
-        let Partition { untainted, migrate, lost, rescheduled: Rescheduled { now: due, .. }, waits } = sorted;
-        if *waits {
+        let Partition { untainted, migrate, lost, rescheduled: Rescheduled { now: due, .. }, waits_for_client_stop } =
+            partitioned;
+        if *waits_for_client_stop {
             return Vec::new();
         }
         let mut place: Vec<PendingPlacement> = by_index(due)
@@ -637,22 +667,22 @@ impl Reconciler<'_, '_> {
             desired.place += place.len() as u64;
             let failed = due.values().filter(|allocation| allocation.client_status == ClientStatus::Failed).count();
             desired.stop += failed as u64;
-            let left = update_budget.saturating_sub(place.len());
+            let remaining = update_budget.saturating_sub(place.len());
             self.result.place.extend(place);
-            return left;
+            return remaining;
         }
         // An allocation that was running and is gone is still replaced, unless it caused the deployment to fail.
         let current = self.cx.deployment;
-        for one in place {
-            let allowed = match &one.previous {
-                Some(previous) => !one.reschedule || !deployment::has_failed_with(current, previous),
+        for pending in place {
+            let allowed = match &pending.previous {
+                Some(previous) => !pending.reschedule || !deployment::has_failed_with(current, previous),
                 // It could not be placed earlier, or its predecessor was garbage collected.
                 None => deployment::allows_new_placements(current, &self.group.name),
             };
             if allowed {
                 desired.place += 1;
-                desired.stop += u64::from(one.stops_previous.is_some());
-                self.result.place.push(one);
+                desired.stop += u64::from(pending.stops_previous.is_some());
+                self.result.place.push(pending);
             }
         }
         update_budget

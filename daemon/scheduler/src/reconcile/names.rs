@@ -29,10 +29,10 @@ impl Names {
     /// Takes the lowest free indexes below `limit`, and then reuses indexes from 0.
     pub fn next(&mut self, count: usize, limit: u64) -> Vec<u64> {
         let mut next: Vec<u64> = (0..limit).filter(|index| !self.0.contains(index)).take(count).collect();
-        let mut again = 0;
+        let mut reused = 0;
         while next.len() < count {
-            next.push(again);
-            again += 1;
+            next.push(reused);
+            reused += 1;
         }
         self.0.extend(&next);
         next
@@ -54,7 +54,7 @@ mod tests {
         let mut names = Names(BTreeSet::from([0, 2, 5]));
         assert_eq!(names.next(2, 4), [1, 3]);
         assert_eq!(names.take_highest(2), BTreeSet::from([5, 3]));
-        assert_eq!(names.next(3, 4), [3, 0, 1], "more than there are names");
+        assert_eq!(names.next(3, 4), [3, 0, 1], "indexes are reused when none is free");
         let allocation = Allocation { name: "a.b[17]".into(), ..Allocation::default() };
         assert_eq!(index_of(&allocation), 17);
     }

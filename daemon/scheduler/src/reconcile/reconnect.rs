@@ -13,24 +13,24 @@ use crate::reconcile::{AllocationSet, GroupResult, ReconcileContext, deployment,
 /// of the two chosen.
 pub fn await_nodes(cx: &ReconcileContext<'_>, allocations: &mut [Arc<Allocation>]) {
     for allocation in allocations {
-        let is_heard = matches!(allocation.client_status, ClientStatus::Running | ClientStatus::Pending);
-        let is_wanted = allocation.desired_status == DesiredStatus::Run;
-        if is_heard && is_wanted && needs_reconnect(allocation) && is_awaited(cx, allocation) {
+        let has_reported = matches!(allocation.client_status, ClientStatus::Running | ClientStatus::Pending);
+        let should_run = allocation.desired_status == DesiredStatus::Run;
+        if has_reported && should_run && needs_reconnect(allocation) && is_still_disconnected(cx, allocation) {
             Arc::make_mut(allocation).client_status = ClientStatus::Unknown;
         }
     }
 }
 
 /// Whether an unknown allocation's node is still away, without the allocation being lost.
-fn is_awaited(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool {
+fn is_still_disconnected(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool {
     let Some(node) = (cx.node)(allocation.node_id) else { return false };
     let rules = cx.disconnect_rules(allocation);
     if rules.replace {
         return node.status == NodeStatus::Disconnected && rules.lost_after.is_some();
     }
     // The `unknown` record may be from an earlier disconnect, because not every reconnect is recorded.
-    let is_away = matches!(node.status, NodeStatus::Disconnected | NodeStatus::Down);
-    is_away && allocation.alloc_modify_index > node.last_missed_heartbeat_index
+    let is_unreachable = matches!(node.status, NodeStatus::Disconnected | NodeStatus::Down);
+    is_unreachable && allocation.alloc_modify_index > node.last_missed_heartbeat_index
 }
 
 /// Decides for every reconnecting allocation. Winners join the untainted set and losers leave it.
@@ -51,9 +51,9 @@ pub fn reconcile(
             continue;
         }
         // If a replacement has completed the batch work, keeping the original would displace another part of that work.
-        let is_needless = cx.batch && untainted.values().any(|other| other.name == original.name && is_done(other));
+        let is_redundant = cx.batch && untainted.values().any(|other| other.name == original.name && is_done(other));
         let transition = &original.desired_transition;
-        let unwanted = is_needless
+        let unwanted = is_redundant
             || is_outdated(cx, &original)
             || original.desired_status != DesiredStatus::Run
             || [transition.migrate, transition.reschedule, transition.force_reschedule].contains(&Some(true));
@@ -70,10 +70,11 @@ pub fn reconcile(
             .collect();
         let job = (cx.job_of)(&original);
         let loses = replacements.iter().any(|replacement| {
-            let has_begun = !cx.is_current(&original)
+            let update_started = !cx.is_current(&original)
                 && cx.is_current(replacement)
                 && replacement.client_status != ClientStatus::Unknown;
-            has_begun && is_next(cx, &original, untainted) || replacement_wins(job.as_deref(), &original, replacement)
+            update_started && is_next_to_update(cx, &original, untainted)
+                || replacement_wins(job.as_deref(), &original, replacement)
         });
         if loses {
             result.desired.stop += 1;
@@ -99,26 +100,26 @@ pub fn reconcile(
 /// Whether an allocation must stop because of its version. Until the current deployment succeeds, an old version is
 /// better than none, and the update replaces it in due course.
 fn is_outdated(cx: &ReconcileContext<'_>, original: &Allocation) -> bool {
-    let has_turn = cx.deployment.is_some_and(|found| {
-        found.job_create_index == original.job_create_index && found.task_groups.contains_key(&original.task_group)
+    let is_in_deployment = cx.deployment.is_some_and(|current| {
+        current.job_create_index == original.job_create_index && current.task_groups.contains_key(&original.task_group)
     });
-    !cx.is_current(original) && !has_turn
+    !cx.is_current(original) && !is_in_deployment
 }
 
 /// Whether the update would replace this old-version allocation immediately. If so, its existing replacement is kept.
-fn is_next(cx: &ReconcileContext<'_>, original: &Allocation, untainted: &AllocationSet) -> bool {
-    let Some(found) = cx.deployment.filter(|_| !deployment::blocks_progress(cx)) else { return false };
+fn is_next_to_update(cx: &ReconcileContext<'_>, original: &Allocation, untainted: &AllocationSet) -> bool {
+    let Some(current) = cx.deployment.filter(|_| !deployment::blocks_progress(cx)) else { return false };
     let group = cx.job.and_then(|job| job.group(&original.task_group));
     let parallel = group.and_then(deployment::strategy).map_or(0, |update| update.max_parallel);
     let others: Vec<_> = untainted.values().filter(|other| other.name != original.name).collect();
     // The update replaces broken allocations first.
-    let before = others.iter().filter(|other| !cx.is_current(other) && !is_serving(other)).count();
-    deployment::update_budget(found, others.into_iter(), usize::try_from(parallel).unwrap_or(0)) > before
+    let broken = others.iter().filter(|other| !cx.is_current(other) && !is_serving(other)).count();
+    deployment::update_budget(current, others.into_iter(), usize::try_from(parallel).unwrap_or(0)) > broken
 }
 
 fn replacement_wins(job: Option<&Job>, original: &Allocation, replacement: &Allocation) -> bool {
-    let newer = (replacement.job_create_index, replacement.job_version);
-    match newer.cmp(&(original.job_create_index, original.job_version)) {
+    let replacement_version = (replacement.job_create_index, replacement.job_version);
+    match replacement_version.cmp(&(original.job_create_index, original.job_version)) {
         // A newer version may not work at all.
         std::cmp::Ordering::Greater => {
             return replacement.client_status == ClientStatus::Running && is_healthy(replacement);
@@ -131,7 +132,7 @@ fn replacement_wins(job: Option<&Job>, original: &Allocation, replacement: &Allo
     match strategy {
         "keep_original" => false,
         "keep_replacement" => true,
-        "longest_running" => match (started(job, original), started(job, replacement)) {
+        "longest_running" => match (start_time(job, original), start_time(job, replacement)) {
             (Some(original), Some(replacement)) => replacement < original,
             (original, replacement) => original.is_none() && replacement.is_some(),
         },
@@ -145,12 +146,12 @@ fn replacement_wins(job: Option<&Job>, original: &Allocation, replacement: &Allo
 /// The score with which an allocation was placed.
 fn best_score(allocation: &Allocation) -> f64 {
     let scores = allocation.metrics.as_ref().map_or(&[][..], |metrics| &metrics.score_meta_data);
-    let own = scores.iter().find(|score| score.node_id == allocation.node_id);
-    own.or_else(|| scores.first()).map_or(0.0, |score| score.norm_score)
+    let own_node_score = scores.iter().find(|score| score.node_id == allocation.node_id);
+    own_node_score.or_else(|| scores.first()).map_or(0.0, |score| score.norm_score)
 }
 
 /// The start time of the leader task, or else of the first main task.
-fn started(job: Option<&Job>, allocation: &Allocation) -> Option<Time> {
+fn start_time(job: Option<&Job>, allocation: &Allocation) -> Option<Time> {
     let group = job?.group(&allocation.task_group)?;
     let start = |name: &str| allocation.task_states.get(name).map(|state| state.started_at).filter(|time| time.0 > 0);
     match group.tasks.iter().find(|task| task.leader) {

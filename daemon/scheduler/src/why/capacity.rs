@@ -13,12 +13,12 @@ use crate::rank::binpack::Amount;
 
 /// For a group with no feasible node, also reports missing capacity, so that the user sees every problem at once.
 pub(super) fn explain_size(fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], explanation: &mut Explanation) {
-    let Some(asked) = nodes.first().map(|node| amount_on(ask, node)) else { return };
-    for ((dimension, asked, unit), best) in dimensions(asked).into_iter().zip(most_free(fleet, nodes)) {
-        if let Some((most, node)) = best.filter(|(most, _)| *most < asked) {
+    let Some(requested) = nodes.first().map(|node| amount_on(ask, node)) else { return };
+    for ((dimension, requested, unit), best) in dimensions(requested).into_iter().zip(most_free(fleet, nodes)) {
+        if let Some((max_free, node)) = best.filter(|(max_free, _)| *max_free < requested) {
             explanation.reasons.push(format!(
-                "none of these has enough free {dimension} either: largest free {dimension} is {most} {unit} on node {}, \
-                 the group needs {asked} {unit}",
+                "none of these has enough free {dimension} either: largest free {dimension} is {max_free} {unit} on node {}, \
+                 the group needs {requested} {unit}",
                 node.name
             ));
         }
@@ -36,7 +36,7 @@ fn most_free<'n>(fleet: &Fleet, nodes: &[&'n Node]) -> [Option<(i64, &'n Node)>;
     for node in nodes {
         let Some(row) = fleet.find(node.id).and_then(|row| fleet.row(row)) else { continue };
         for (slot, (_, free, _)) in best.iter_mut().zip(dimensions(row.capacity.minus(row.used))) {
-            if slot.is_none_or(|(most, _)| free > most) {
+            if slot.is_none_or(|(max_free, _)| free > max_free) {
                 *slot = Some((free, *node));
             }
         }
@@ -52,34 +52,34 @@ pub(super) fn explain_resources(
     nodes: &[&Node],
     explanation: &mut Explanation,
 ) {
-    let mut short: BTreeMap<&'static str, usize> = BTreeMap::new();
+    let mut exhausted: BTreeMap<&'static str, usize> = BTreeMap::new();
     let (mut fitting, mut out_of_cores) = (Vec::new(), 0);
     for node in nodes {
         let Some(row) = fleet.find(node.id).and_then(|row| fleet.row(row)) else { continue };
         match row.exhausted_dimension(amount_on(ask, node)) {
-            Some(dimension) => *short.entry(dimension).or_default() += 1,
+            Some(dimension) => *exhausted.entry(dimension).or_default() += 1,
             None if cores_free(state, node) < ask.cores => out_of_cores += 1,
             None => fitting.push(*node),
         }
     }
-    let asked = nodes.first().map(|node| amount_on(ask, node)).unwrap_or_default();
-    for ((dimension, asked, unit), best) in dimensions(asked).into_iter().zip(most_free(fleet, nodes)) {
-        let (Some(count), Some((most, node))) = (short.get(dimension), best) else { continue };
+    let requested = nodes.first().map(|node| amount_on(ask, node)).unwrap_or_default();
+    for ((dimension, requested, unit), best) in dimensions(requested).into_iter().zip(most_free(fleet, nodes)) {
+        let (Some(count), Some((max_free, node))) = (exhausted.get(dimension), best) else { continue };
         explanation.reasons.push(format!(
-            "{count} of {} suitable nodes lack enough free {dimension}: largest free {dimension} is {most} {unit} \
-             on node {}, the group needs {asked} {unit}",
+            "{count} of {} suitable nodes lack enough free {dimension}: largest free {dimension} is {max_free} {unit} \
+             on node {}, the group needs {requested} {unit}",
             nodes.len(),
             node.name,
         ));
-        let help = oversize_advice(fleet, ask, nodes, dimension, asked).unwrap_or_else(|| match most {
-            1.. if most >= asked / 2 => {
-                format!("ask for at most {most} {unit} of {dimension}, stop something, or add a node")
+        let help = oversize_advice(fleet, ask, nodes, dimension, requested).unwrap_or_else(|| match max_free {
+            1.. if max_free >= requested / 2 => {
+                format!("ask for at most {max_free} {unit} of {dimension}, stop something, or add a node")
             }
-            _ => format!("stop something or add a node with at least {asked} {unit} of free {dimension}"),
+            _ => format!("stop something or add a node with at least {requested} {unit} of free {dimension}"),
         });
         explanation.suggestions.push(help);
     }
-    if let Some(count) = short.get("max allocation exceeded") {
+    if let Some(count) = exhausted.get("max allocation exceeded") {
         explanation
             .reasons
             .push(format!("{count} of {} suitable nodes have reached their allocation limit", nodes.len()));
@@ -105,18 +105,18 @@ fn cores_free(state: &State, node: &Node) -> usize {
 }
 
 /// The advice for a group that is larger than every one of `nodes`, even if they ran nothing else.
-fn oversize_advice(fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], dimension: &str, asked: i64) -> Option<String> {
+fn oversize_advice(fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], dimension: &str, requested: i64) -> Option<String> {
     let rows = nodes.iter().filter_map(|node| fleet.row(fleet.find(node.id)?));
     let capacities = rows.flat_map(|row| dimensions(row.capacity)).filter(|(name, ..)| *name == dimension);
-    let (_, largest, unit) = capacities.max().filter(|(_, largest, _)| *largest < asked)?;
-    let of_largest_task = |key: &str, size: fn(&Task) -> i64| {
+    let (_, largest, unit) = capacities.max().filter(|(_, largest, _)| *largest < requested)?;
+    let largest_task_setting = |key: &str, size: fn(&Task) -> i64| {
         let task = ask.group.tasks.iter().max_by_key(|task| size(task));
         format!("`{key}` of task {}", task.map_or("", |task| task.name.as_str()))
     };
     let setting = match dimension {
-        "memory" => of_largest_task("memory", |task| task.resources.memory_mb),
-        "cpu" if ask.cores > 0 => of_largest_task("cores", |task| task.resources.cores),
-        "cpu" => of_largest_task("cpu", |task| task.resources.cpu),
+        "memory" => largest_task_setting("memory", |task| task.resources.memory_mb),
+        "cpu" if ask.cores > 0 => largest_task_setting("cores", |task| task.resources.cores),
+        "cpu" => largest_task_setting("cpu", |task| task.resources.cpu),
         _ => "`size` of the group's `ephemeral_disk`".to_owned(),
     };
     // A system job needs every node, so another node would not help.

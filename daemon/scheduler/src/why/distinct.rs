@@ -27,7 +27,7 @@ pub(super) fn rule_out(state: &State, ask: &Ask<'_>, nodes: &mut Vec<&Node>) -> 
     }
     let mut ruled_out: BTreeMap<String, usize> = BTreeMap::new();
     nodes.retain(|node| {
-        let rule = match properties.refusal(node) {
+        let rule = match properties.violation(node) {
             _ if hosts.contains(&node.id) => "distinct_hosts allows one allocation per node".to_owned(),
             Some((property, _)) => {
                 format!("distinct_property allows {} per value of {}", property.allowed, property.name)
@@ -44,11 +44,11 @@ pub(super) fn rule_out(state: &State, ask: &Ask<'_>, nodes: &mut Vec<&Node>) -> 
 /// allocations do not, because each is stopped for its successor.
 fn counted<'a>(state: &'a State, ask: &Ask<'_>) -> Vec<&'a Allocation> {
     let job = ask.job;
-    let all = state.allocations_by_job(&job.namespace, &job.id).map(|one| &**one);
-    let mut live: Vec<&Allocation> = all.filter(|one| is_live(one)).collect();
-    let is_own = |one: &Allocation| one.task_group == ask.group.name;
-    if live.iter().filter(|one| is_own(one)).count() as i64 >= ask.group.count {
-        live.retain(|one| !is_own(one) || one.is_of(job));
+    let all = state.allocations_by_job(&job.namespace, &job.id).map(|allocation| &**allocation);
+    let mut live: Vec<&Allocation> = all.filter(|allocation| is_live(allocation)).collect();
+    let in_group = |allocation: &Allocation| allocation.task_group == ask.group.name;
+    if live.iter().filter(|allocation| in_group(allocation)).count() as i64 >= ask.group.count {
+        live.retain(|allocation| !in_group(allocation) || allocation.is_of(job));
     }
     live
 }

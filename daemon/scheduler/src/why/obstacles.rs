@@ -48,21 +48,21 @@ pub(super) fn check_scope(job: &Job, node: &Node) -> Result<(), Obstacle> {
 pub(super) fn all(ask: &Ask<'_>, node: &Node) -> Vec<Obstacle> {
     let Err(first) = feasible::verdict(ask, node) else { return Vec::new() };
     let excluded = |reason| (format!("are excluded: {reason}"), String::new());
-    let mut found: Vec<Obstacle> =
+    let mut obstacles: Vec<Obstacle> =
         ask.rules().filter(|rule| !rule.holds(node)).map(|rule| violated(rule, node)).collect();
-    found.extend(features(ask, node));
-    found.extend(drivers(ask, node));
+    obstacles.extend(features(ask, node));
+    obstacles.extend(drivers(ask, node));
     // Missing CNI plugins, reported above, already explain a missing bridge.
     if !ask.rules().any(|rule| is_cni_constraint(rule) && !rule.holds(node)) {
-        found.extend(feasible::check_network(ask, node).err().map(excluded));
+        obstacles.extend(feasible::check_network(ask, node).err().map(excluded));
     }
-    found.extend(feasible::missing_volumes(ask, node).map(|source| volume(source, node)));
-    if found.is_empty() {
-        found.push(excluded(first));
+    obstacles.extend(feasible::missing_volumes(ask, node).map(|source| volume(source, node)));
+    if obstacles.is_empty() {
+        obstacles.push(excluded(first));
     }
-    found.sort();
-    found.dedup();
-    found
+    obstacles.sort();
+    obstacles.dedup();
+    obstacles
 }
 
 /// Whether this is an implied CNI constraint, which the job's author cannot change.
@@ -82,7 +82,9 @@ fn violated(rule: &Rule, node: &Node) -> Obstacle {
             format!("install the CNI plugins on {name} (`nomadctl doctor` there names the package)")
         }
         None => match rule.left.suggest_name(node) {
-            Some(meant) => format!("change the constraint `{}`: {name} does not have it, but has {meant}", rule.text),
+            Some(suggested) => {
+                format!("change the constraint `{}`: {name} does not have it, but has {suggested}", rule.text)
+            }
             None => format!("change the constraint `{}`: {name} does not have it", rule.text),
         },
     };

@@ -18,7 +18,7 @@ pub(super) enum Finding {
     /// It holds for every node, and is a sentence of its own.
     General(String, String),
     /// It continues "N of M nodes".
-    OfNode(String, String),
+    PerNode(String, String),
 }
 
 /// The volumes of the unplaced allocations.
@@ -33,8 +33,8 @@ impl<'a> Unplaced<'a> {
         let (mut planned, mut placed) = (Planned::default(), BTreeSet::new());
         // Only volumes depend on the other allocations, so most groups skip the scan.
         let all = (!group.volumes.is_empty()).then(|| state.allocations_by_job(&job.namespace, &job.id));
-        let live = all.into_iter().flatten().filter(|one| is_live(one));
-        for allocation in live.filter(|one| one.task_group == group.name) {
+        let live = all.into_iter().flatten().filter(|existing| is_live(existing));
+        for allocation in live.filter(|existing| existing.task_group == group.name) {
             // An allocation of an older version would be stopped for its replacement.
             match allocation.is_of(job) {
                 true => placed.insert(allocation_index(allocation)),
@@ -66,7 +66,7 @@ impl<'a> Unplaced<'a> {
 }
 
 fn finding(state: &State, namespace: &str, node: &Node, obstacle: Obstacle) -> Finding {
-    use Finding::{General, OfNode};
+    use Finding::{General, PerNode};
     let status = |id: &str| format!("see {}", command("volume status", namespace, id));
     match obstacle {
         Obstacle::CsiMissing { id } => General(
@@ -80,34 +80,34 @@ fn finding(state: &State, namespace: &str, node: &Node, obstacle: Obstacle) -> F
         Obstacle::CsiUnusable { id, reason } => General(reason, status(&id)),
         Obstacle::Claimed { id, holder, .. } => General(holder, format!("stop the job that holds it; {}", status(&id))),
         Obstacle::NoController { plugin, .. } => General(no_controller(&plugin), plugin_status(&plugin)),
-        Obstacle::PluginMissing { plugin } => OfNode(
+        Obstacle::PluginMissing { plugin } => PerNode(
             format!("do not run CSI plugin {plugin}"),
             format!("run the node plugin of {plugin} there, usually as a system job"),
         ),
         Obstacle::PluginUnhealthy { plugin, description } => {
-            OfNode(format!("have an unhealthy CSI plugin {plugin}: {description}"), plugin_status(&plugin))
+            PerNode(format!("have an unhealthy CSI plugin {plugin}: {description}"), plugin_status(&plugin))
         }
         Obstacle::PluginFull { plugin } => {
-            OfNode(format!("have as many volumes as CSI plugin {plugin} can attach"), "add a node".to_owned())
+            PerNode(format!("have as many volumes as CSI plugin {plugin} can attach"), "add a node".to_owned())
         }
-        Obstacle::Topology { id } => OfNode(format!("are outside the topology of CSI volume {id}"), status(&id)),
-        Obstacle::HostMissing { name } => OfNode(
+        Obstacle::Topology { id } => PerNode(format!("are outside the topology of CSI volume {id}"), status(&id)),
+        Obstacle::HostMissing { name } => PerNode(
             format!("lack host volume {name:?}"),
             format!("create it with {}", command("volume create", namespace, "FILE")),
         ),
-        Obstacle::HostPluginMissing { plugin } => OfNode(
+        Obstacle::HostPluginMissing { plugin } => PerNode(
             format!("lack host volume plugin {plugin}"),
             format!("put {plugin} into the `host_volume_plugin_dir` of {}", node.name),
         ),
-        Obstacle::HostCapability { name, access_mode } => OfNode(
+        Obstacle::HostCapability { name, access_mode } => PerNode(
             format!("have host volume {name:?} without the capability {access_mode}"),
             "set `access_mode` in the job's `volume` to a capability of the volume".to_owned(),
         ),
-        Obstacle::HostInUse { name } => OfNode(
+        Obstacle::HostInUse { name } => PerNode(
             format!("have a writer on host volume {name:?}, which admits only one"),
             "stop that writer, or use the access mode single-node-multi-writer".to_owned(),
         ),
-        Obstacle::HostStatic { name } => OfNode(
+        Obstacle::HostStatic { name } => PerNode(
             format!("have {name:?} as a static host volume, which cannot be sticky"),
             "remove `sticky`, or use a dynamic host volume".to_owned(),
         ),
@@ -116,13 +116,15 @@ fn finding(state: &State, namespace: &str, node: &Node, obstacle: Obstacle) -> F
                 || format!("{}, which is gone", node.short()),
                 |node| format!("{}, which is {}", node.name, node.status),
             );
-            let give_up = match claim {
+            let abandon_command = match claim {
                 Some(claim) => command("volume claim delete", namespace, &claim),
                 None => command("volume delete -type host", namespace, "ID"),
             };
-            OfNode(
+            PerNode(
                 format!("do not have the data of host volume {name:?}: that is on node {home}"),
-                format!("free capacity on that node or bring it back; to start without the data, run {give_up}"),
+                format!(
+                    "free capacity on that node or bring it back; to start without the data, run {abandon_command}"
+                ),
             )
         }
     }
@@ -137,7 +139,7 @@ fn plugin_status(plugin: &str) -> String {
 }
 
 /// The reasons that a placed allocation has not got its CSI volumes, each with a remedy.
-pub(super) fn waits(state: &State, allocation: &Allocation) -> Vec<(String, Option<String>)> {
+pub(super) fn pending_reasons(state: &State, allocation: &Allocation) -> Vec<(String, Option<String>)> {
     let group = state.job_of(allocation).and_then(|job| job.group(&allocation.task_group));
     let Some((group, node)) = group.zip(state.node(allocation.node_id)) else { return Vec::new() };
     let mut waits = Vec::new();
@@ -146,10 +148,10 @@ pub(super) fn waits(state: &State, allocation: &Allocation) -> Vec<(String, Opti
         let stored = state.csi_volume(&allocation.namespace, &id);
         if let Some(stored) = stored.filter(|stored| stored.claim(allocation.id).is_none())
             && let Ok(modes) = stored.modes(&request.access_mode, &request.attachment_mode, request.read_only)
-            && let Some(held) = stored.conflicts(&modes.access_mode, request.read_only).next()
+            && let Some(conflict) = stored.conflicts(&modes.access_mode, request.read_only).next()
         {
             let help = format!("see {}", command("volume status", &allocation.namespace, &id));
-            waits.push((format!(" waits for a claim: {}", state.describe_claim(stored, held)), Some(help)));
+            waits.push((format!(" waits for a claim: {}", state.describe_claim(stored, conflict)), Some(help)));
         }
         let Some(plugin) = plugin_of(request, stored) else { continue };
         let reason = match node.csi_node_plugins.get(plugin) {

@@ -22,14 +22,14 @@ fn canarying(count: i64, canary: i64) -> World {
     world.add_nodes(4, |_, _| {});
     world.run(web(count, canary, "a"));
     assert_eq!(deployment(&world).task_groups["g"].desired_canaries, 0, "a first version has no canaries");
-    settle(&mut world);
+    run_until_stable(&mut world);
     world.run(web(count, canary, "b"));
     world
 }
 
-fn settle(world: &mut World) {
+fn run_until_stable(world: &mut World) {
     for _ in 0..12 {
-        world.all_healthy("web");
+        world.mark_all_healthy("web");
         world.evaluate("web");
     }
     assert_eq!(world.state.verify(), Vec::<String>::new());
@@ -45,13 +45,18 @@ fn promote(world: &mut World) -> Response {
 }
 
 fn canaries(world: &World) -> Vec<Arc<Allocation>> {
-    world.live("web").into_iter().filter(|one| is_canary(one)).collect()
+    world.live("web").into_iter().filter(|alloc| is_canary(alloc)).collect()
 }
 
 /// Index, version and a star for canaries, such as `0v1*`.
 fn live(world: &World) -> String {
-    let describe = |one: &Arc<Allocation>| {
-        format!("{}v{}{}", nomadd_state::allocation_index(one), one.job_version, if is_canary(one) { "*" } else { "" })
+    let describe = |alloc: &Arc<Allocation>| {
+        format!(
+            "{}v{}{}",
+            nomadd_state::allocation_index(alloc),
+            alloc.job_version,
+            if is_canary(alloc) { "*" } else { "" }
+        )
     };
     let mut all: Vec<String> = world.live("web").iter().map(describe).collect();
     all.sort();
@@ -63,9 +68,9 @@ fn canaries_run_beside_the_old_version_until_they_are_promoted() {
     let mut world = canarying(4, 2);
     assert_eq!(live(&world), "0v0 0v1* 1v0 1v1* 2v0 3v0");
     assert_eq!(deployment(&world).status_description, "Deployment is running but requires manual promotion");
-    world.healthy(canaries(&world)[0].id, true);
+    world.set_health(canaries(&world)[0].id, true);
     assert_eq!(promote(&mut world).refused().unwrap().to_string(), "Task group \"g\" has 1/2 healthy allocations");
-    settle(&mut world);
+    run_until_stable(&mut world);
     assert_eq!(live(&world), "0v0 0v1* 1v0 1v1* 2v0 3v0");
     let why = nomadd_scheduler::why(&world.state, world.state.job("default", "web").unwrap());
     assert!(why[0].suggestions[0].contains("deployment promote"), "{why:?}");
@@ -73,9 +78,9 @@ fn canaries_run_beside_the_old_version_until_they_are_promoted() {
     assert_eq!(promote(&mut world).refused(), None);
     world.evaluate("web");
     assert_eq!(live(&world), "0v1 1v1 2v1 3v0");
-    settle(&mut world);
-    let found = deployment(&world);
-    assert_eq!((found.status, found.task_groups["g"].desired_total), (DeploymentStatus::Successful, 4));
+    run_until_stable(&mut world);
+    let finished = deployment(&world);
+    assert_eq!((finished.status, finished.task_groups["g"].desired_total), (DeploymentStatus::Successful, 4));
     assert_eq!(live(&world), "0v1 1v1 2v1 3v1");
 }
 
@@ -84,7 +89,7 @@ fn a_change_in_place_or_of_the_count_makes_no_canaries() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     world.run(web(2, 1, "a"));
-    settle(&mut world);
+    run_until_stable(&mut world);
     world.run(web(3, 1, "a"));
     assert_eq!(live(&world), "0v1 1v1 2v1");
 }
@@ -94,12 +99,12 @@ fn a_revert_that_replaces_only_failed_allocations_makes_no_canaries() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     world.run(web(2, 1, "a"));
-    settle(&mut world);
+    run_until_stable(&mut world);
     world.run(web(2, 0, "broken"));
-    let broken = world.live("web").into_iter().find(|one| one.job_version == 1).unwrap();
-    world.client(broken.id, ClientStatus::Failed);
+    let broken = world.live("web").into_iter().find(|alloc| alloc.job_version == 1).unwrap();
+    world.set_client_status(broken.id, ClientStatus::Failed);
     world.run(web(2, 1, "a"));
-    settle(&mut world);
+    run_until_stable(&mut world);
     assert_eq!((live(&world).as_str(), deployment(&world).status), ("0v2 1v2", DeploymentStatus::Successful));
 }
 
@@ -107,18 +112,18 @@ fn a_revert_that_replaces_only_failed_allocations_makes_no_canaries() {
 fn more_canaries_than_the_count_are_cut_back_by_the_promotion() {
     let mut world = canarying(1, 3);
     assert_eq!(live(&world), "0v0 0v1* 1v1* 2v1*");
-    settle(&mut world);
+    run_until_stable(&mut world);
     promote(&mut world);
-    settle(&mut world);
+    run_until_stable(&mut world);
     assert_eq!((live(&world).as_str(), deployment(&world).status), ("0v1", DeploymentStatus::Successful));
 }
 
 #[test]
 fn until_the_promotion_the_old_version_replaces_and_adds_allocations() {
     let mut world = canarying(2, 1);
-    let old = world.live("web").into_iter().find(|one| one.job_version == 0).unwrap();
-    world.client(old.id, ClientStatus::Failed);
-    world.pass(60);
+    let old = world.live("web").into_iter().find(|alloc| alloc.job_version == 0).unwrap();
+    world.set_client_status(old.id, ClientStatus::Failed);
+    world.advance_clock(60);
     world.evaluate("web");
     assert_eq!(live(&world), "0v0 0v1* 1v0");
     let replacement = world.state.allocation(world.state.allocation(old.id).unwrap().next_allocation).unwrap();
@@ -126,17 +131,17 @@ fn until_the_promotion_the_old_version_replaces_and_adds_allocations() {
 
     world.run(web(3, 1, "c"));
     assert_eq!(live(&world), "0v0 0v2* 1v0 2v0", "the newer version has stopped the first canary");
-    settle(&mut world);
+    run_until_stable(&mut world);
     promote(&mut world);
-    settle(&mut world);
+    run_until_stable(&mut world);
     assert_eq!((live(&world).as_str(), deployment(&world).status), ("0v2 1v2 2v2", DeploymentStatus::Successful));
 }
 
 #[test]
 fn a_lost_canary_is_replaced_by_a_canary_and_does_not_count_for_the_promotion() {
     let mut world = canarying(2, 1);
-    settle(&mut world);
-    world.node_status(canaries(&world)[0].node_id, NodeStatus::Down);
+    run_until_stable(&mut world);
+    world.set_node_status(canaries(&world)[0].node_id, NodeStatus::Down);
     world.evaluate("web");
     assert_eq!(live(&world), "0v0 0v1* 1v0");
     assert_eq!(deployment(&world).task_groups["g"].placed_canaries.len(), 2);
@@ -147,13 +152,13 @@ fn a_lost_canary_is_replaced_by_a_canary_and_does_not_count_for_the_promotion() 
 fn a_failed_deployment_stops_its_canaries_and_a_paused_one_makes_none() {
     let mut world = canarying(2, 1);
     world.end_deployment(deployment(&world).id, DeploymentStatus::Failed);
-    settle(&mut world);
+    run_until_stable(&mut world);
     assert_eq!(live(&world), "0v0 1v0");
     assert!(promote(&mut world).refused().is_some());
 
     let mut world = canarying(2, 1);
     world.end_deployment(deployment(&world).id, DeploymentStatus::Paused);
-    world.node_status(canaries(&world)[0].node_id, NodeStatus::Down);
+    world.set_node_status(canaries(&world)[0].node_id, NodeStatus::Down);
     world.evaluate("web");
     assert_eq!(live(&world), "0v0 1v0");
     world.end_deployment(deployment(&world).id, DeploymentStatus::Running);
@@ -174,14 +179,14 @@ fn the_canaries_of_a_system_job_replace_a_percentage_of_its_allocations() {
         world.add_nodes(5, |_, _| {});
         world.run(system("a"));
         assert!(canaries(&world).is_empty());
-        settle(&mut world);
+        run_until_stable(&mut world);
         world.run(system("b"));
-        settle(&mut world);
-        let updated = |world: &World| world.live("web").iter().filter(|one| one.job_version == 1).count();
+        run_until_stable(&mut world);
+        let updated = |world: &World| world.live("web").iter().filter(|alloc| alloc.job_version == 1).count();
         assert_eq!((canaries(&world).len(), updated(&world), world.live("web").len()), (expected, expected, 5));
         assert_eq!(deployment(&world).status, DeploymentStatus::Running);
         assert_eq!(promote(&mut world).refused(), None);
-        settle(&mut world);
+        run_until_stable(&mut world);
         assert_eq!((updated(&world), deployment(&world).status), (5, DeploymentStatus::Successful));
     }
 }
@@ -189,8 +194,8 @@ fn the_canaries_of_a_system_job_replace_a_percentage_of_its_allocations() {
 /// One random event of a rollout. `pick` chooses the allocation that it concerns.
 fn step(world: &mut World, kind: u8, pick: usize, count: &mut i64, version: &mut usize) {
     let live = world.live("web");
-    let one = live.get(pick % live.len().max(1));
-    match (kind, one) {
+    let alloc = live.get(pick % live.len().max(1));
+    match (kind, alloc) {
         (0, _) => {
             *version += 1;
             world.register(web(*count, 1 + pick as i64 % 3, &version.to_string()));
@@ -200,19 +205,19 @@ fn step(world: &mut World, kind: u8, pick: usize, count: &mut i64, version: &mut
             world.register(web(*count, 1, &version.to_string()));
         }
         (2, _) => drop(world.register(web(*count, 2, &version.saturating_sub(1).to_string()))),
-        (3, Some(one)) => world.client(one.id, ClientStatus::Failed),
-        (4, Some(one)) => {
-            world.node_status(one.node_id, NodeStatus::Down);
+        (3, Some(alloc)) => world.set_client_status(alloc.id, ClientStatus::Failed),
+        (4, Some(alloc)) => {
+            world.set_node_status(alloc.node_id, NodeStatus::Down);
             world.evaluate("web");
-            world.node_status(one.node_id, NodeStatus::Ready);
+            world.set_node_status(alloc.node_id, NodeStatus::Ready);
         }
-        (5, Some(one)) => {
-            world.transition(one.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() })
+        (5, Some(alloc)) => {
+            world.transition(alloc.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() })
         }
         (6, _) => world.end_deployment(deployment(world).id, DeploymentStatus::Failed),
         (7 | 8, _) => drop(promote(world)),
-        (9, _) => world.pass(60),
-        _ => world.all_healthy("web"),
+        (9, _) => world.advance_clock(60),
+        _ => world.mark_all_healthy("web"),
     }
 }
 
@@ -228,17 +233,17 @@ proptest! {
             if skip > 0 {
                 world.evaluate("web");
             }
-            world.allocations("web").iter().filter(|one| one.desired_status.is_terminal()).for_each(|one| world.killed(one.id));
+            world.allocations("web").iter().filter(|alloc| alloc.desired_status.is_terminal()).for_each(|alloc| world.report_killed(alloc.id));
         }
         world.evaluate("web");
         world.run(web(count, 1, "last"));
-        settle(&mut world);
+        run_until_stable(&mut world);
         promote(&mut world);
-        settle(&mut world);
+        run_until_stable(&mut world);
         let last = world.state.job("default", "web").unwrap().version;
         let mut names = world.names("web");
         names.dedup();
-        let current = world.live("web").iter().filter(|one| one.job_version == last && !is_canary(one)).count();
+        let current = world.live("web").iter().filter(|alloc| alloc.job_version == last && !is_canary(alloc)).count();
         prop_assert_eq!([names.len(), current, world.live("web").len()], [count as usize; 3], "{}", live(&world));
         prop_assert_eq!(deployment(&world).status, DeploymentStatus::Successful);
     }

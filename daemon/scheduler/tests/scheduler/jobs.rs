@@ -73,17 +73,17 @@ fn a_purged_service_that_comes_back_as_a_system_job_runs_once_on_every_node() {
 #[test]
 fn failed_placements_create_a_blocked_evaluation_with_exact_metrics() {
     let mut world = World::new();
-    world.add_nodes(5, |at, node| {
-        if at < 3 {
+    world.add_nodes(5, |index, node| {
+        if index < 3 {
             node.attributes.insert("kernel.name".into(), "plan9".into());
         }
-        node.node_class = if at == 4 { "big".into() } else { "small".into() };
+        node.node_class = if index == 4 { "big".into() } else { "small".into() };
     });
-    let wanted = with(job("web", 2), |job| {
+    let oversized = with(job("web", 2), |job| {
         job.constraints = vec![constraint("${attr.kernel.name}", "=", "linux")];
         job.task_groups[0].tasks[0].resources.memory_mb = 100_000;
     });
-    let outcome = world.run(wanted);
+    let outcome = world.run(oversized);
     let metric = &outcome.evaluation.failed_tg_allocs["g"];
     assert_eq!((metric.nodes_evaluated, metric.nodes_filtered, metric.nodes_exhausted), (5, 3, 2));
     assert_eq!(metric.constraint_filtered["${attr.kernel.name} = linux"], 3);
@@ -131,7 +131,7 @@ fn an_env_change_replaces_and_a_count_change_does_not() {
     let mut world = World::new();
     world.add_nodes(3, |_, _| {});
     world.run(job("web", 2));
-    let before: Vec<_> = world.live("web").iter().map(|one| one.id).collect();
+    let before: Vec<_> = world.live("web").iter().map(|alloc| alloc.id).collect();
     let outcome = world.run(with(job("web", 2), |job| {
         job.task_groups[0].tasks[0].env.insert("A".into(), "b".into());
     }));
@@ -149,9 +149,9 @@ fn an_env_change_replaces_and_a_count_change_does_not() {
 fn each_allocation_goes_where_its_own_volume_is() {
     let mut world = World::new();
     // The second node is filled better, so it is tried first; the fourth allocation has no volume.
-    let nodes = world.add_nodes(3, |at, node| {
-        node.host_volumes.insert(format!("data[{at}]"), Default::default());
-        node.node_resources.cpu.cpu_shares = [4_000, 1_200, 2_000][at];
+    let nodes = world.add_nodes(3, |index, node| {
+        node.host_volumes.insert(format!("data[{index}]"), Default::default());
+        node.node_resources.cpu.cpu_shares = [4_000, 1_200, 2_000][index];
     });
     let outcome = world.run(with(job("db", 4), |job| {
         let volume =
@@ -159,7 +159,7 @@ fn each_allocation_goes_where_its_own_volume_is() {
         job.task_groups[0].volumes.insert("data".into(), volume);
     }));
     let live = world.live("db");
-    assert_eq!(live.iter().map(|one| one.node_id).collect::<Vec<_>>(), nodes);
+    assert_eq!(live.iter().map(|alloc| alloc.node_id).collect::<Vec<_>>(), nodes);
     let failed = &outcome.evaluation.failed_tg_allocs["g"];
     assert_eq!((failed.constraint_filtered["missing compatible host volumes"], failed.coalesced_failures), (3, 0));
 }
@@ -167,7 +167,7 @@ fn each_allocation_goes_where_its_own_volume_is() {
 #[test]
 fn a_smaller_count_keeps_the_first_names_where_each_has_its_own_volume() {
     let mut world = World::new();
-    world.add_nodes(3, |at, node| drop(node.host_volumes.insert(format!("data[{at}]"), Default::default())));
+    world.add_nodes(3, |index, node| drop(node.host_volumes.insert(format!("data[{index}]"), Default::default())));
     let db = |count| {
         with(job("db", count), |job| {
             let (source, kind, per_alloc) = ("data".into(), "host".into(), true);
@@ -176,9 +176,9 @@ fn a_smaller_count_keeps_the_first_names_where_each_has_its_own_volume() {
         })
     };
     world.run(db(3));
-    world.client(world.live("db")[0].id, ClientStatus::Failed);
+    world.set_client_status(world.live("db")[0].id, ClientStatus::Failed);
     world.run(db(2));
-    world.pass(30);
+    world.advance_clock(30);
     world.evaluate("db");
     assert_eq!(world.names("db"), ["db.g[0]", "db.g[1]"]);
 }
@@ -188,9 +188,9 @@ fn a_lost_node_is_replaced_once_under_the_same_name() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     world.run(job("web", 1));
-    world.all_run("web");
+    world.mark_all_running("web");
     let old = world.live("web")[0].clone();
-    world.node_status(old.node_id, NodeStatus::Down);
+    world.set_node_status(old.node_id, NodeStatus::Down);
     let evaluation = world.evaluation("web", Trigger::NodeUpdate);
     world.process(&evaluation);
     let new = world.live("web");
@@ -209,19 +209,19 @@ fn a_failed_allocation_is_placed_again_after_its_delay_and_elsewhere() {
     world.add_nodes(2, |_, _| {});
     world.run(job("web", 1));
     let old = world.live("web")[0].clone();
-    world.client(old.id, ClientStatus::Failed);
+    world.set_client_status(old.id, ClientStatus::Failed);
     let evaluation = world.evaluation("web", Trigger::RetryFailedAlloc);
     let outcome = world.process(&evaluation);
-    let later = &outcome.created[0];
-    assert_eq!(later.triggered_by, Trigger::Reschedule);
-    assert_eq!(&*later.status_description, "created for delayed rescheduling");
-    assert_eq!(later.previous_eval, outcome.evaluation.id);
-    assert!(outcome.evaluation.next_eval.is_none(), "who watches it would wait until the other one is due");
-    assert_eq!(later.wait_until, world.now.plus(Duration::from_secs(30)));
-    assert_eq!(world.state.allocation(old.id).unwrap().followup_eval_id, later.id);
-    assert!(world.evaluate("web").plan.is_none(), "it is not due yet, and noted already");
-    world.pass(30);
-    world.process(later);
+    let follow_up = &outcome.created[0];
+    assert_eq!(follow_up.triggered_by, Trigger::Reschedule);
+    assert_eq!(&*follow_up.status_description, "created for delayed rescheduling");
+    assert_eq!(follow_up.previous_eval, outcome.evaluation.id);
+    assert!(outcome.evaluation.next_eval.is_none(), "a monitor would follow the link and wait for the follow-up");
+    assert_eq!(follow_up.wait_until, world.now.plus(Duration::from_secs(30)));
+    assert_eq!(world.state.allocation(old.id).unwrap().followup_eval_id, follow_up.id);
+    assert!(world.evaluate("web").plan.is_none(), "it is not due yet, and already has a follow-up");
+    world.advance_clock(30);
+    world.process(follow_up);
     let new = world.live("web");
     assert_eq!((new.len(), new[0].previous_allocation), (1, old.id));
     assert_ne!(new[0].node_id, old.node_id, "the node where it failed is penalised");
@@ -238,14 +238,14 @@ fn an_allocation_that_failed_by_a_clock_that_is_ahead_waits_for_its_delay_only()
     world.add_nodes(2, |_, _| {});
     world.run(job("web", 1));
     let old = world.live("web")[0].id;
-    world.pass(5 * 3600);
-    world.client(old, ClientStatus::Failed);
-    world.pass(-5 * 3600);
-    let later = world.evaluate("web").created[0].clone();
-    assert_eq!(later.wait_until, world.now.plus(Duration::from_secs(30)));
-    assert!(world.evaluate("web").created.is_empty(), "one is enough");
-    world.pass(30);
-    world.process(&later);
+    world.advance_clock(5 * 3600);
+    world.set_client_status(old, ClientStatus::Failed);
+    world.advance_clock(-5 * 3600);
+    let follow_up = world.evaluate("web").created[0].clone();
+    assert_eq!(follow_up.wait_until, world.now.plus(Duration::from_secs(30)));
+    assert!(world.evaluate("web").created.is_empty(), "no second follow-up is created");
+    world.advance_clock(30);
+    world.process(&follow_up);
     assert_eq!(world.live("web")[0].previous_allocation, old);
 }
 
@@ -254,9 +254,9 @@ fn a_drained_allocation_moves() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     world.run(job("web", 1));
-    world.all_run("web");
+    world.mark_all_running("web");
     let old = world.live("web")[0].clone();
-    world.ineligible(old.node_id);
+    world.mark_ineligible(old.node_id);
     world.transition(old.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
     let outcome = world.evaluate("web");
     assert_eq!(outcome.annotations.unwrap().desired_tg_updates["g"].migrate, 1);
@@ -271,27 +271,27 @@ fn a_stopping_allocation_on_a_lost_node_is_lost_and_not_replaced_again() {
         (JobType::Service, false, NodeStatus::Down),
         (JobType::Batch, false, NodeStatus::Down),
         (JobType::Service, true, NodeStatus::Down),
-        // Another job outlasts that.
+        // The node is `disconnected` because of another job's `lost_after`.
         (JobType::Service, false, NodeStatus::Disconnected),
     ] {
         let mut world = World::new();
         world.add_nodes(2, |_, _| {});
         world.run(with(job("web", 1), |job| job.kind = kind));
-        world.all_run("web");
+        world.mark_all_running("web");
         let old = world.live("web")[0].clone();
-        world.ineligible(old.node_id);
+        world.mark_ineligible(old.node_id);
         world.transition(old.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
         world.evaluate("web");
         let new = world.live("web")[0].id;
         if purged {
             world.purge("web");
         }
-        world.node_status(old.node_id, status);
+        world.set_node_status(old.node_id, status);
         world.evaluate("web");
         let lost = world.state.allocation(old.id).unwrap();
         assert_eq!((lost.client_status, lost.desired_status), (ClientStatus::Lost, DesiredStatus::Stop));
         assert_eq!(
-            world.live("web").iter().map(|one| one.id).collect::<Vec<_>>(),
+            world.live("web").iter().map(|alloc| alloc.id).collect::<Vec<_>>(),
             if purged { vec![] } else { vec![new] }
         );
         assert!(world.evaluate("web").plan.is_none());
@@ -313,22 +313,22 @@ fn a_lost_allocation_that_its_client_stops_by_itself_is_replaced_once_it_has() {
             });
             group.update = update(1);
         }));
-        world.all_run("db");
+        world.mark_all_running("db");
         let deployment = world.state.latest_deployment("default", "db").unwrap().id;
         world.end_deployment(deployment, DeploymentStatus::Failed);
         let old = world.live("db")[0].clone();
-        world.node_status(old.node_id, NodeStatus::Down);
+        world.set_node_status(old.node_id, NodeStatus::Down);
         let evaluation = world.evaluation("db", Trigger::NodeUpdate);
         let outcome = world.dry_run(&evaluation);
         // The plan is applied slightly later, which is when the allocation is marked lost.
-        world.pass(1);
-        world.write(&outcome);
-        let later = outcome.created[0].clone();
+        world.advance_clock(1);
+        world.apply_outcome(&outcome);
+        let follow_up = outcome.created[0].clone();
         assert!(world.live("db").is_empty() && world.evaluate("db").plan.is_none(), "the client may still stop it");
-        world.now = later.wait_until;
+        world.now = follow_up.wait_until;
         match newer {
             true => drop(world.evaluate("db")),
-            false => drop(world.process(&later)),
+            false => drop(world.process(&follow_up)),
         }
         let live = world.live("db");
         assert_eq!((live.len(), live[0].previous_allocation), (1, old.id));
@@ -352,10 +352,10 @@ fn the_replacement_of_a_lost_allocation_waits_for_all_that_its_client_ends_one_a
         tasks[2].kill_timeout = seconds(5);
         group.tasks = tasks.into();
     }));
-    world.all_run("db");
-    world.node_status(world.live("db")[0].node_id, NodeStatus::Down);
-    let later = world.evaluate("db").created[0].wait_until;
-    assert_eq!(later, world.now.plus(Duration::from_secs(60 + 1 + 10 + 23 + 5 + 1)));
+    world.mark_all_running("db");
+    world.set_node_status(world.live("db")[0].node_id, NodeStatus::Down);
+    let follow_up = world.evaluate("db").created[0].wait_until;
+    assert_eq!(follow_up, world.now.plus(Duration::from_secs(60 + 1 + 10 + 23 + 5 + 1)));
 }
 
 #[test]
@@ -364,9 +364,9 @@ fn an_allocation_killed_by_its_client_is_replaced_with_its_disk() {
         let mut world = World::new();
         world.add_nodes(1, |_, _| {});
         world.run(with(job("db", 1), |job| job.kind = kind));
-        world.all_run("db");
+        world.mark_all_running("db");
         let old = world.live("db")[0].id;
-        world.killed(old);
+        world.report_killed(old);
         world.evaluate("db");
         assert_eq!(world.live("db")[0].previous_allocation, old, "{kind}");
     }
@@ -377,12 +377,12 @@ fn a_migration_without_capacity_gets_its_successor_later() {
     let mut world = World::new();
     world.add_nodes(1, |_, _| {});
     world.run(job("web", 1));
-    world.all_run("web");
+    world.mark_all_running("web");
     let old = world.live("web")[0].clone();
-    world.ineligible(old.node_id);
+    world.mark_ineligible(old.node_id);
     world.transition(old.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
     world.evaluate("web");
-    world.killed(old.id);
+    world.report_killed(old.id);
     assert!(world.live("web").is_empty());
     world.add_nodes(1, |_, _| {});
     world.evaluate("web");
@@ -397,15 +397,15 @@ fn sticky_allocations_are_placed_before_those_that_must_move() {
         job.constraints = vec![constraint("", "distinct_hosts", "true")];
         job.task_groups[0].ephemeral_disk.sticky = true;
     }));
-    world.all_run("db");
+    world.mark_all_running("db");
     let old = world.live("db");
-    let moves = DesiredTransition { migrate: Some(true), ..DesiredTransition::default() };
-    world.ineligible(old[0].node_id);
-    world.transition(old[0].id, moves.clone());
+    let migrate_transition = DesiredTransition { migrate: Some(true), ..DesiredTransition::default() };
+    world.mark_ineligible(old[0].node_id);
+    world.transition(old[0].id, migrate_transition.clone());
     world.evaluate("db");
-    world.killed(old[0].id);
+    world.report_killed(old[0].id);
     // The first allocation must move, and would take the node of the second, which is only replaced.
-    world.transition(old[1].id, moves);
+    world.transition(old[1].id, migrate_transition);
     world.evaluate("db");
     let live = world.live("db");
     assert_eq!((live.len(), live[0].previous_allocation, live[0].node_id), (1, old[1].id, old[1].node_id));
@@ -423,7 +423,7 @@ fn a_complete_batch_is_done_until_a_new_version_comes() {
     };
     world.run(batch("1"));
     for allocation in world.live("sum") {
-        world.client(allocation.id, ClientStatus::Complete);
+        world.set_client_status(allocation.id, ClientStatus::Complete);
     }
     assert!(world.evaluate("sum").plan.is_none());
     world.run(batch("2"));
@@ -447,7 +447,7 @@ fn every_evaluation_of_a_service_job_names_its_newest_deployment() {
     world.add_nodes(1, |_, _| {});
     let web = with(job("web", 1), |job| job.task_groups[0].update = update(1));
     let deployment = world.run(web).plan.unwrap().deployment.unwrap();
-    world.healthy(world.live("web")[0].id, true);
+    world.set_health(world.live("web")[0].id, true);
     world.evaluate("web");
     assert_eq!(world.evaluate("web").evaluation.deployment_id, deployment.id, "nothing changes");
     world.stop("web");

@@ -1,5 +1,5 @@
 //! Scheduler tests: cluster scenarios, properties, and `job why`.
-#![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod canaries;
 mod dependencies;

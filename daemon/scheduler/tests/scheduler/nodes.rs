@@ -37,25 +37,25 @@ fn proxy(value: &str) -> Job {
 }
 
 /// Nodes on which version 0 is healthy.
-fn begin(count: usize) -> (World, Vec<NodeId>) {
+fn healthy_cluster(count: usize) -> (World, Vec<NodeId>) {
     let mut world = World::new();
     let nodes = world.add_nodes(count, |_, _| {});
     register(&mut world, &nodes, true);
     world.run(proxy("0"));
-    world.all_healthy("proxy");
+    world.mark_all_healthy("proxy");
     world.evaluate("proxy");
     (world, nodes)
 }
 
 fn versions(world: &World) -> Vec<u64> {
-    let mut versions: Vec<u64> = world.live("proxy").iter().map(|one| one.job_version).collect();
+    let mut versions: Vec<u64> = world.live("proxy").iter().map(|alloc| alloc.job_version).collect();
     versions.sort_unstable();
     versions
 }
 
 #[test]
 fn an_update_waits_for_nodes_that_lack_what_the_old_version_needs_too() {
-    let (mut world, nodes) = begin(2);
+    let (mut world, nodes) = healthy_cluster(2);
     register(&mut world, &nodes, false);
     let outcome = world.run(proxy("1"));
     assert_eq!((versions(&world), outcome.evaluation.queued_allocations["g"]), (vec![0, 0], 2));
@@ -72,11 +72,11 @@ fn an_update_waits_for_nodes_that_lack_what_the_old_version_needs_too() {
 
 #[test]
 fn nodes_that_are_back_after_a_deployment_has_ended_are_all_updated() {
-    let (mut world, nodes) = begin(3);
+    let (mut world, nodes) = healthy_cluster(3);
     register(&mut world, &nodes[1..], false);
     world.run(proxy("1"));
-    let first = world.live("proxy").into_iter().find(|one| one.job_version == 1).unwrap();
-    world.healthy(first.id, true);
+    let first = world.live("proxy").into_iter().find(|alloc| alloc.job_version == 1).unwrap();
+    world.set_health(first.id, true);
     world.evaluate("proxy");
     let deployment = world.state.latest_deployment("default", "proxy").unwrap();
     assert_eq!((deployment.status, versions(&world)), (DeploymentStatus::Successful, vec![0, 0, 1]));
@@ -84,14 +84,14 @@ fn nodes_that_are_back_after_a_deployment_has_ended_are_all_updated() {
     let waiting = world.evaluate("proxy").created[0].id;
     assert_eq!(versions(&world), [0, 1, 1]);
     // The replaced allocation's exit unblocks the evaluation.
-    let woken = world.state.evaluation(waiting).unwrap().clone();
-    world.process(&woken);
+    let unblocked = world.state.evaluation(waiting).unwrap().clone();
+    world.process(&unblocked);
     assert_eq!(versions(&world), [1, 1, 1]);
 }
 
 #[test]
 fn an_update_leaves_nodes_that_operators_have_excluded_whatever_else_they_lack() {
-    let (mut world, nodes) = begin(2);
+    let (mut world, nodes) = healthy_cluster(2);
     register(&mut world, &nodes, false);
     world.run(with(proxy("1"), |job| job.constraints.push(constraint("${attr.kernel.name}", "=", "plan9"))));
     assert!(world.live("proxy").is_empty(), "by a new constraint");
@@ -104,15 +104,15 @@ fn an_update_leaves_nodes_that_operators_have_excluded_whatever_else_they_lack()
     assert_eq!(versions(&world), [0]);
     change(&mut world, node, |node| drop(node.meta.insert("role".into(), "db".into())));
     world.run(limited("1"));
-    assert!(world.live("proxy").is_empty(), "by what they say of the node");
+    assert!(world.live("proxy").is_empty(), "by a change of the node's metadata");
 }
 
 #[test]
 fn an_agent_that_starts_makes_no_way_for_a_version_that_has_failed() {
-    let (mut world, nodes) = begin(2);
+    let (mut world, nodes) = healthy_cluster(2);
     let deployment = world.run(proxy("1")).plan.unwrap().deployment.unwrap().id;
-    let failed = world.live("proxy").into_iter().find(|one| one.job_version == 1).unwrap();
-    world.healthy(failed.id, false);
+    let failed = world.live("proxy").into_iter().find(|alloc| alloc.job_version == 1).unwrap();
+    world.set_health(failed.id, false);
     world.end_deployment(deployment, DeploymentStatus::Failed);
     let other = nodes.into_iter().find(|node| *node != failed.node_id).unwrap();
     for has_plugin in [false, true] {
@@ -124,11 +124,11 @@ fn an_agent_that_starts_makes_no_way_for_a_version_that_has_failed() {
 
 #[test]
 fn a_system_job_keeps_its_files_on_a_node_that_was_away_and_when_it_is_stopped_there() {
-    let (mut world, nodes) = begin(1);
+    let (mut world, nodes) = healthy_cluster(1);
     let first = world.live("proxy")[0].id;
-    world.node_status(nodes[0], NodeStatus::Down);
+    world.set_node_status(nodes[0], NodeStatus::Down);
     world.evaluate("proxy");
-    world.node_status(nodes[0], NodeStatus::Ready);
+    world.set_node_status(nodes[0], NodeStatus::Ready);
     world.evaluate("proxy");
     let second = world.live("proxy")[0].clone();
     assert_eq!(second.previous_allocation, first);

@@ -20,7 +20,7 @@ struct NodeSpec {
     memory: i64,
     rack: u8,
     linux: bool,
-    most: i64,
+    max_allocations: i64,
 }
 
 #[derive(Debug, Clone)]
@@ -57,7 +57,7 @@ enum Step {
 
 fn node_spec() -> impl Strategy<Value = NodeSpec> {
     (500..4_000i64, 256..4_096i64, 0..3u8, prop::bool::weighted(0.8), prop::sample::select(vec![0, 0, 2]))
-        .prop_map(|(cpu, memory, rack, linux, most)| NodeSpec { cpu, memory, rack, linux, most })
+        .prop_map(|(cpu, memory, rack, linux, max_allocations)| NodeSpec { cpu, memory, rack, linux, max_allocations })
 }
 
 fn job_spec() -> impl Strategy<Value = JobSpec> {
@@ -104,24 +104,24 @@ fn step() -> impl Strategy<Value = Step> {
 
 fn build(id: u8, spec: &JobSpec) -> Job {
     // The job type is derived from the name, because a job cannot change its type.
-    let mut made = job(&format!("j{id}"), spec.count);
-    made.kind = [JobType::Service, JobType::Batch, JobType::System][usize::from(id) % 3];
-    let group = &mut made.task_groups[0];
-    if made.kind == JobType::System {
+    let mut built = job(&format!("j{id}"), spec.count);
+    built.kind = [JobType::Service, JobType::Batch, JobType::System][usize::from(id) % 3];
+    let group = &mut built.task_groups[0];
+    if built.kind == JobType::System {
         group.count = 1;
         group.reschedule_policy = None;
     }
     group.tasks[0].resources.cpu = spec.cpu;
     group.tasks[0].resources.memory_mb = spec.memory;
     group.tasks[0].env.insert("V".into(), spec.version.to_string());
-    if spec.parallel > 0 && made.kind != JobType::Batch {
+    if spec.parallel > 0 && built.kind != JobType::Batch {
         group.update = update(spec.parallel);
     }
     if spec.static_port || spec.dynamic_ports > 0 {
         let port = |label: String, value| Port { label, value, ..Port::default() };
         group.networks = vec![NetworkResource {
             reserved_ports: if spec.static_port { vec![port("fix".into(), 9_000)] } else { Vec::new() },
-            dynamic_ports: (0..spec.dynamic_ports).map(|at| port(format!("p{at}"), 0)).collect(),
+            dynamic_ports: (0..spec.dynamic_ports).map(|index| port(format!("p{index}"), 0)).collect(),
             ..NetworkResource::default()
         }];
     }
@@ -133,19 +133,19 @@ fn build(id: u8, spec: &JobSpec) -> Job {
         });
     }
     if spec.constrained {
-        made.constraints.push(constraint("${attr.kernel.name}", "=", "linux"));
+        built.constraints.push(constraint("${attr.kernel.name}", "=", "linux"));
     }
     match spec.distinct {
-        1 => made.constraints.push(constraint("", "distinct_hosts", "")),
-        2 => made.constraints.push(constraint("${meta.rack}", "distinct_property", "2")),
+        1 => built.constraints.push(constraint("", "distinct_hosts", "")),
+        2 => built.constraints.push(constraint("${meta.rack}", "distinct_property", "2")),
         _ => {}
     }
-    if made.kind != JobType::System {
+    if built.kind != JobType::System {
         if spec.spread {
-            made.spreads = vec![Spread { attribute: "${meta.rack}".into(), weight: 50, ..Spread::default() }];
+            built.spreads = vec![Spread { attribute: "${meta.rack}".into(), weight: 50, ..Spread::default() }];
         }
         if spec.affinity {
-            made.affinities = vec![Affinity {
+            built.affinities = vec![Affinity {
                 l_target: "${meta.rack}".into(),
                 operand: "=".into(),
                 r_target: "r1".into(),
@@ -153,7 +153,7 @@ fn build(id: u8, spec: &JobSpec) -> Job {
             }];
         }
     }
-    made
+    built
 }
 
 fn check_no_overcommit(world: &World) {
@@ -178,119 +178,129 @@ fn check_allowed(world: &World, job: &Job, outcome: &Outcome) {
         assert_eq!(feasible::verdict(&ask, node), Ok(()));
     }
     let live = world.live(&job.id);
-    let current: Vec<_> = live.iter().filter(|one| one.job_version == job.version).collect();
-    let hosts: BTreeSet<_> = current.iter().map(|one| one.node_id).collect();
+    let current: Vec<_> = live.iter().filter(|alloc| alloc.job_version == job.version).collect();
+    let hosts: BTreeSet<_> = current.iter().map(|alloc| alloc.node_id).collect();
     if job.constraints.iter().any(|rule| rule.operand == "distinct_hosts") && !plan.placements.is_empty() {
         assert_eq!(hosts.len(), current.len(), "two on one host");
     }
     if job.kind == JobType::System {
-        let all: BTreeSet<_> = live.iter().map(|one| one.node_id).collect();
+        let all: BTreeSet<_> = live.iter().map(|alloc| alloc.node_id).collect();
         assert_eq!(all.len(), live.len(), "two of a system job on one node");
     } else {
         // A disconnected allocation may return alongside its replacement, and report before its node does.
-        let is_away = |id| world.state.node(id).is_some_and(|node| node.status != NodeStatus::Ready);
-        let known = live.iter().filter(|one| one.client_status != ClientStatus::Unknown && !is_away(one.node_id));
-        let known = known.count();
-        assert!(known as i64 <= job.task_groups[0].count.max(0), "more than wanted: {known}");
+        let is_unreachable = |id| world.state.node(id).is_some_and(|node| node.status != NodeStatus::Ready);
+        let reachable =
+            live.iter().filter(|alloc| alloc.client_status != ClientStatus::Unknown && !is_unreachable(alloc.node_id));
+        let reachable = reachable.count();
+        assert!(reachable as i64 <= job.task_groups[0].count.max(0), "more than wanted: {reachable}");
     }
 }
 
-fn settle(world: &mut World, id: &str, trigger: Trigger) {
+fn evaluate_and_check(world: &mut World, id: &str, trigger: Trigger) {
     let evaluation = world.evaluation(id, trigger);
     let context = Context { now: world.now, seed: world.seed + 1 };
     let fresh = process(&world.state, &evaluation, &context);
     let again = Scheduler::default().process(&world.state, &evaluation, &context);
-    assert_eq!(fresh.plan, again.plan, "the same seed, another plan");
+    assert_eq!(fresh.plan, again.plan, "the same seed gave a different plan");
     let outcome = world.dry_run(&evaluation);
-    assert_eq!(fresh.plan, outcome.plan, "a kept fleet, another plan");
+    assert_eq!(fresh.plan, outcome.plan, "a cached fleet gave a different plan");
     assert_eq!(fresh.evaluation, outcome.evaluation);
-    world.write(&outcome);
+    world.apply_outcome(&outcome);
     check_no_overcommit(world);
     if let Some(job) = world.state.job("default", id).cloned() {
         check_allowed(world, &job, &outcome);
         let queued: i64 = outcome.evaluation.queued_allocations.values().sum();
-        assert_eq!(queued > 0, outcome.created.iter().any(|one| one.triggered_by == Trigger::QueuedAllocs));
+        assert_eq!(queued > 0, outcome.created.iter().any(|created| created.triggered_by == Trigger::QueuedAllocs));
     }
     let second = world.evaluation(id, trigger);
     let second = world.dry_run(&second);
-    assert!(second.plan.is_none(), "a second look changes something: {:#?}\nafter {:#?}", second.plan, outcome.plan);
+    assert!(
+        second.plan.is_none(),
+        "a second evaluation changes something: {:#?}\nafter {:#?}",
+        second.plan,
+        outcome.plan
+    );
 }
 
-fn take(world: &mut World, nodes: &[nomadd_model::NodeId], step: Step) {
+fn apply_step(world: &mut World, nodes: &[nomadd_model::NodeId], step: Step) {
     let name = |id: u8| format!("j{id}");
     match step {
         Step::Run(id, spec) => {
-            let before: BTreeSet<_> = world.live(&name(id)).iter().map(|one| one.id).collect();
+            let before: BTreeSet<_> = world.live(&name(id)).iter().map(|alloc| alloc.id).collect();
             let old = world.state.job("default", &name(id)).cloned();
             let new = world.register(build(id, &spec));
-            settle(world, &name(id), Trigger::JobRegister);
+            evaluate_and_check(world, &name(id), Trigger::JobRegister);
             let unchanged = old.is_some_and(|old| old.version == new.version && !old.stop);
             if unchanged {
-                let after: BTreeSet<_> = world.live(&name(id)).iter().map(|one| one.id).collect();
+                let after: BTreeSet<_> = world.live(&name(id)).iter().map(|alloc| alloc.id).collect();
                 assert!(before.is_subset(&after), "the same job moved its allocations");
             }
         }
         Step::Stop(id) => {
             if world.state.job("default", &name(id)).is_some() {
                 world.stop(&name(id));
-                settle(world, &name(id), Trigger::JobDeregister);
+                evaluate_and_check(world, &name(id), Trigger::JobDeregister);
                 assert!(world.live(&name(id)).is_empty());
             }
         }
-        Step::NodeDown(at) => node_changes(world, nodes, at, |world, id| world.node_status(id, NodeStatus::Down)),
-        Step::NodeUp(at) => node_changes(world, nodes, at, |world, id| world.node_status(id, NodeStatus::Ready)),
-        Step::Ineligible(at) => node_changes(world, nodes, at, |world, id| world.ineligible(id)),
+        Step::NodeDown(index) => {
+            change_node(world, nodes, index, |world, id| world.set_node_status(id, NodeStatus::Down))
+        }
+        Step::NodeUp(index) => {
+            change_node(world, nodes, index, |world, id| world.set_node_status(id, NodeStatus::Ready))
+        }
+        Step::Ineligible(index) => change_node(world, nodes, index, |world, id| world.mark_ineligible(id)),
         Step::Fail(id) => {
-            if let Some(one) = world.live(&name(id)).first() {
-                world.client(one.id, ClientStatus::Failed);
-                settle(world, &name(id), Trigger::RetryFailedAlloc);
+            if let Some(alloc) = world.live(&name(id)).first() {
+                world.set_client_status(alloc.id, ClientStatus::Failed);
+                evaluate_and_check(world, &name(id), Trigger::RetryFailedAlloc);
             }
         }
         Step::Drain(id) => {
-            if let Some(one) = world.live(&name(id)).first() {
+            if let Some(alloc) = world.live(&name(id)).first() {
                 let transition = DesiredTransition { migrate: Some(true), ..DesiredTransition::default() };
-                world.transition(one.id, transition);
-                settle(world, &name(id), Trigger::NodeDrain);
+                world.transition(alloc.id, transition);
+                evaluate_and_check(world, &name(id), Trigger::NodeDrain);
             }
         }
-        Step::Disconnect(at) => {
-            node_changes(world, nodes, at, |world, id| world.node_status(id, NodeStatus::Disconnected));
+        Step::Disconnect(index) => {
+            change_node(world, nodes, index, |world, id| world.set_node_status(id, NodeStatus::Disconnected));
         }
-        Step::Return(at) => node_changes(world, nodes, at, |world, id| {
-            world.node_status(id, NodeStatus::Ready);
-            let here: Vec<_> = world.state.allocations_by_node(id).cloned().collect();
-            for one in here.iter().filter(|one| one.client_status == ClientStatus::Unknown) {
-                world.client(one.id, ClientStatus::Running);
+        Step::Return(index) => change_node(world, nodes, index, |world, id| {
+            world.set_node_status(id, NodeStatus::Ready);
+            let on_node: Vec<_> = world.state.allocations_by_node(id).cloned().collect();
+            for alloc in on_node.iter().filter(|alloc| alloc.client_status == ClientStatus::Unknown) {
+                world.set_client_status(alloc.id, ClientStatus::Running);
             }
         }),
-        Step::AllRun(id) => world.all_run(&name(id)),
+        Step::AllRun(id) => world.mark_all_running(&name(id)),
         Step::Healthy(id) => {
-            world.all_healthy(&name(id));
+            world.mark_all_healthy(&name(id));
             if world.state.job("default", &name(id)).is_some() {
-                settle(world, &name(id), Trigger::DeploymentWatcher);
+                evaluate_and_check(world, &name(id), Trigger::DeploymentWatcher);
             }
         }
         Step::Pass(seconds) => {
-            world.pass(i64::from(seconds));
-            settle_all(world);
+            world.advance_clock(i64::from(seconds));
+            evaluate_all(world);
         }
     }
 }
 
-fn node_changes(
+fn change_node(
     world: &mut World,
     nodes: &[nomadd_model::NodeId],
-    at: u8,
+    index: u8,
     change: impl FnOnce(&mut World, nomadd_model::NodeId),
 ) {
-    change(world, nodes[usize::from(at) % nodes.len()]);
-    settle_all(world);
+    change(world, nodes[usize::from(index) % nodes.len()]);
+    evaluate_all(world);
 }
 
-fn settle_all(world: &mut World) {
+fn evaluate_all(world: &mut World) {
     for id in 0..3u8 {
         if world.state.job("default", &format!("j{id}")).is_some() {
-            settle(world, &format!("j{id}"), Trigger::NodeUpdate);
+            evaluate_and_check(world, &format!("j{id}"), Trigger::NodeUpdate);
         }
     }
 }
@@ -304,18 +314,18 @@ proptest! {
         steps in prop::collection::vec(step(), 1..14),
     ) {
         let mut world = World::new();
-        let nodes = world.add_nodes(specs.len(), |at, node| {
-            let spec = &specs[at];
+        let nodes = world.add_nodes(specs.len(), |index, node| {
+            let spec = &specs[index];
             node.node_resources.cpu.cpu_shares = spec.cpu;
             node.node_resources.memory.memory_mb = spec.memory;
-            node.node_max_allocs = spec.most;
+            node.node_max_allocs = spec.max_allocations;
             node.meta.insert("rack".into(), format!("r{}", spec.rack).into());
             if !spec.linux {
                 node.attributes.insert("kernel.name".into(), "plan9".into());
             }
         });
         for step in steps {
-            take(&mut world, &nodes, step);
+            apply_step(&mut world, &nodes, step);
         }
     }
 
@@ -324,9 +334,9 @@ proptest! {
         let mut world = World::new();
         world.add_nodes(nodes, |_, _| {});
         world.run(job("web", count));
-        let before: BTreeSet<_> = world.live("web").iter().map(|one| one.id).collect();
+        let before: BTreeSet<_> = world.live("web").iter().map(|alloc| alloc.id).collect();
         world.run(job("web", count + more));
-        let after: BTreeSet<_> = world.live("web").iter().map(|one| one.id).collect();
+        let after: BTreeSet<_> = world.live("web").iter().map(|alloc| alloc.id).collect();
         prop_assert!(before.is_subset(&after));
         prop_assert_eq!(after.len() as i64, (count + more).min(nodes as i64 * 8));
     }

@@ -22,7 +22,7 @@ fn only_linux(job: &mut Job) {
     job.constraints.push(constraint("${attr.kernel.name}", "=", "linux"));
 }
 
-fn preempting(world: &mut World, service: bool) {
+fn enable_preemption(world: &mut World, service: bool) {
     let mut config = SchedulerConfiguration::default();
     config.preemption_config.service_scheduler_enabled = service;
     config.preemption_config.system_scheduler_enabled = true;
@@ -48,42 +48,42 @@ fn disconnecting() -> (World, Arc<Allocation>) {
     let mut agent = system("agent");
     agent.task_groups[0].disconnect = disconnect(false);
     world.run(agent);
-    world.all_run("agent");
-    let one = world.live("agent")[0].clone();
-    (world, one)
+    world.mark_all_running("agent");
+    let alloc = world.live("agent")[0].clone();
+    (world, alloc)
 }
 
 #[test]
 fn an_unknown_allocation_of_a_system_job_is_lost_after_its_timeout() {
-    let (mut world, one) = disconnecting();
-    world.node_status(one.node_id, NodeStatus::Disconnected);
+    let (mut world, alloc) = disconnecting();
+    world.set_node_status(alloc.node_id, NodeStatus::Disconnected);
     let evaluation = world.evaluation("agent", Trigger::NodeUpdate);
     let outcome = world.dry_run(&evaluation);
     // The plan is applied slightly later, which is when the allocation is marked unknown.
-    world.pass(2);
-    world.write(&outcome);
-    assert_eq!(world.state.allocation(one.id).unwrap().client_status, ClientStatus::Unknown);
+    world.advance_clock(2);
+    world.apply_outcome(&outcome);
+    assert_eq!(world.state.allocation(alloc.id).unwrap().client_status, ClientStatus::Unknown);
     world.now = outcome.created[0].wait_until;
     world.process(&outcome.created[0]);
-    assert_eq!(world.state.allocation(one.id).unwrap().client_status, ClientStatus::Lost);
+    assert_eq!(world.state.allocation(alloc.id).unwrap().client_status, ClientStatus::Lost);
 }
 
 #[test]
 fn a_system_allocation_that_reports_before_its_node_is_not_marked_again() {
-    let (mut world, one) = disconnecting();
-    world.node_status(one.node_id, NodeStatus::Disconnected);
+    let (mut world, alloc) = disconnecting();
+    world.set_node_status(alloc.node_id, NodeStatus::Disconnected);
     world.evaluate("agent");
-    world.client(one.id, ClientStatus::Running);
+    world.set_client_status(alloc.id, ClientStatus::Running);
     assert!(world.evaluate("agent").plan.is_none());
 }
 
 #[test]
 fn a_system_allocation_follows_the_disconnect_rules_of_its_own_version() {
-    let (mut world, one) = disconnecting();
+    let (mut world, alloc) = disconnecting();
     world.register(system("agent"));
-    world.node_status(one.node_id, NodeStatus::Disconnected);
+    world.set_node_status(alloc.node_id, NodeStatus::Disconnected);
     world.evaluate("agent");
-    assert_eq!(world.state.allocation(one.id).unwrap().client_status, ClientStatus::Unknown);
+    assert_eq!(world.state.allocation(alloc.id).unwrap().client_status, ClientStatus::Unknown);
 }
 
 #[test]
@@ -93,13 +93,13 @@ fn a_suspended_allocation_is_lost_if_its_host_never_returns() {
     let mut agent = system("agent");
     agent.task_groups[0].disconnect = disconnect(false);
     world.run(agent);
-    let one = world.live("agent")[0].clone();
-    world.suspend(one.id);
-    world.node_status(one.node_id, NodeStatus::Disconnected);
+    let alloc = world.live("agent")[0].clone();
+    world.suspend(alloc.id);
+    world.set_node_status(alloc.node_id, NodeStatus::Disconnected);
     world.evaluate("agent");
-    world.pass(600);
+    world.advance_clock(600);
     world.evaluate("agent");
-    assert_eq!(world.state.allocation(one.id).unwrap().client_status, ClientStatus::Lost);
+    assert_eq!(world.state.allocation(alloc.id).unwrap().client_status, ClientStatus::Lost);
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_system_job_leaves_a_node_that_leaves_its_pool() {
     let (node, secret) = (Arc::new(moved), SecretId([7; 16]));
     world.apply(Command::NodeRegister(NodeRegister { node, secret, evaluations: Vec::new() }));
     world.evaluate("agent");
-    assert_eq!(world.live("agent").iter().map(|one| one.node_id).collect::<Vec<_>>(), [nodes[1]]);
+    assert_eq!(world.live("agent").iter().map(|alloc| alloc.node_id).collect::<Vec<_>>(), [nodes[1]]);
 }
 
 #[test]
@@ -133,7 +133,11 @@ fn a_restarted_system_job_reuses_its_own_capacity_without_preempting() {
     world.stop("agent");
     world.evaluate("agent");
     world.run(agent);
-    assert_eq!((world.live("agent").len(), world.live("web").len()), (1, 3), "more than it had");
+    assert_eq!(
+        (world.live("agent").len(), world.live("web").len()),
+        (1, 3),
+        "it preempts when it needs more than it held"
+    );
 }
 
 #[test]
@@ -187,16 +191,16 @@ fn a_system_job_blocked_on_a_full_node_does_not_restart_in_a_loop_elsewhere() {
     let mut world = World::new();
     world.add_nodes(2, |at, node| node.node_resources.memory.memory_mb = if at == 0 { 100 } else { 1_000 });
     let waiting = world.run(system("agent")).created[0].id;
-    for begun in [1, 0] {
+    for expected_live in [1, 0] {
         let last = world.live("agent")[0].id;
-        world.client(last, ClientStatus::Failed);
+        world.set_client_status(last, ClientStatus::Failed);
         // The freed capacity unblocks the evaluation.
-        let woken = world.state.evaluation(waiting).unwrap().clone();
-        world.process(&woken);
-        assert_eq!(world.live("agent").len(), begun);
+        let unblocked = world.state.evaluation(waiting).unwrap().clone();
+        world.process(&unblocked);
+        assert_eq!(world.live("agent").len(), expected_live);
     }
     world.evaluate("agent");
-    assert_eq!(world.live("agent").len(), 1, "somebody asks");
+    assert_eq!(world.live("agent").len(), 1, "a new evaluation places it again");
 }
 
 #[test]
@@ -207,7 +211,7 @@ fn a_sysbatch_runs_once_per_node_and_version() {
     sweep.kind = JobType::SystemBatch;
     world.run(sweep.clone());
     for allocation in world.live("sweep") {
-        world.client(allocation.id, ClientStatus::Complete);
+        world.set_client_status(allocation.id, ClientStatus::Complete);
     }
     assert!(world.evaluate("sweep").plan.is_none());
     sweep.task_groups[0].tasks[0].env.insert("A".into(), "b".into());
@@ -223,14 +227,14 @@ fn a_sysbatch_that_ended_by_itself_while_its_node_was_away_is_done_there() {
         let mut sweep = system("sweep");
         sweep.kind = JobType::SystemBatch;
         world.run(sweep);
-        world.all_run("sweep");
+        world.mark_all_running("sweep");
         let first = world.live("sweep")[0].id;
-        world.node_status(nodes[0], NodeStatus::Down);
+        world.set_node_status(nodes[0], NodeStatus::Down);
         world.evaluate("sweep");
-        world.node_status(nodes[0], NodeStatus::Ready);
+        world.set_node_status(nodes[0], NodeStatus::Ready);
         match killed {
-            true => world.killed(first),
-            false => world.client(first, ClientStatus::Complete),
+            true => world.report_killed(first),
+            false => world.set_client_status(first, ClientStatus::Complete),
         }
         world.evaluate("sweep");
         assert_eq!(world.live("sweep").len(), usize::from(killed), "killed: {killed}");
@@ -245,19 +249,19 @@ fn a_system_update_rolls_and_its_deployment_ends() {
     let outcome = world.run(agent.clone());
     assert_eq!(outcome.plan.unwrap().deployment.unwrap().task_groups["g"].desired_total, 3);
     for allocation in world.live("agent") {
-        world.healthy(allocation.id, true);
+        world.set_health(allocation.id, true);
     }
     let done = world.evaluate("agent").plan.unwrap();
     assert_eq!(done.deployment_updates[0].status, DeploymentStatus::Successful);
     agent.task_groups[0].tasks[0].env.insert("A".into(), "b".into());
     let outcome = world.run(agent);
     assert_eq!(outcome.annotations.unwrap().desired_tg_updates["g"].destructive_update, 1);
-    let new: Vec<_> = world.live("agent").into_iter().filter(|one| one.job_version == 1).collect();
+    let new: Vec<_> = world.live("agent").into_iter().filter(|alloc| alloc.job_version == 1).collect();
     assert_eq!(new.len(), 1);
     assert!(world.evaluate("agent").plan.is_none());
-    world.healthy(new[0].id, true);
+    world.set_health(new[0].id, true);
     world.evaluate("agent");
-    assert_eq!(world.live("agent").iter().filter(|one| one.job_version == 1).count(), 2);
+    assert_eq!(world.live("agent").iter().filter(|alloc| alloc.job_version == 1).count(), 2);
 }
 
 fn rolling(id: &str) -> Job {
@@ -272,9 +276,9 @@ fn a_full_node_does_not_keep_a_deployment_from_its_end() {
     let nodes = world.add_nodes(3, |at, node| node.node_resources.memory.memory_mb = if at == 0 { 100 } else { 1_000 });
     let desired = |outcome: Outcome| outcome.plan.unwrap().deployment.unwrap().task_groups["g"].desired_total;
     assert_eq!(desired(world.run(rolling("agent"))), 2);
-    world.node_status(nodes[1], NodeStatus::Down);
-    assert_eq!(desired(world.evaluate("agent")), 1, "nor does one that goes");
-    world.healthy(world.live("agent")[0].id, true);
+    world.set_node_status(nodes[1], NodeStatus::Down);
+    assert_eq!(desired(world.evaluate("agent")), 1, "a node that goes down is not counted either");
+    world.set_health(world.live("agent")[0].id, true);
     let done = world.evaluate("agent");
     assert_eq!(done.plan.unwrap().deployment_updates[0].status, DeploymentStatus::Successful);
     assert_eq!(done.evaluation.queued_allocations["g"], 1);
@@ -285,10 +289,10 @@ fn a_full_node_does_not_keep_a_deployment_from_its_end() {
     let mut other = job("other", 1);
     other.task_groups[0].tasks[0].resources.memory_mb = 500;
     world.run(other);
-    world.node_status(nodes[1], NodeStatus::Ready);
+    world.set_node_status(nodes[1], NodeStatus::Ready);
     world.evaluate("agent");
     world.run(larger);
-    assert_eq!(world.live("agent").iter().filter(|one| one.job_version == 1).count(), 1);
+    assert_eq!(world.live("agent").iter().filter(|alloc| alloc.job_version == 1).count(), 1);
 }
 
 #[test]
@@ -297,9 +301,9 @@ fn nodes_get_a_system_job_also_after_its_deployment_has_failed() {
     let nodes = world.add_nodes(2, |_, _| {});
     let deployment = world.run(rolling("agent")).plan.unwrap().deployment.unwrap().id;
     world.end_deployment(deployment, DeploymentStatus::Failed);
-    world.node_status(nodes[0], NodeStatus::Down);
+    world.set_node_status(nodes[0], NodeStatus::Down);
     world.evaluate("agent");
-    world.node_status(nodes[0], NodeStatus::Ready);
+    world.set_node_status(nodes[0], NodeStatus::Ready);
     world.add_nodes(1, |_, _| {});
     world.evaluate("agent");
     assert_eq!(world.live("agent").len(), 3);
@@ -310,12 +314,12 @@ fn a_system_allocation_of_a_lost_node_is_lost_and_not_replaced() {
     let mut world = World::new();
     let nodes = world.add_nodes(2, |_, _| {});
     world.run(system("agent"));
-    world.all_run("agent");
-    world.node_status(nodes[0], NodeStatus::Down);
+    world.mark_all_running("agent");
+    world.set_node_status(nodes[0], NodeStatus::Down);
     let evaluation = world.evaluation("agent", Trigger::NodeUpdate);
     world.process(&evaluation);
     assert_eq!(world.live("agent").len(), 1);
-    world.node_status(nodes[0], NodeStatus::Ready);
+    world.set_node_status(nodes[0], NodeStatus::Ready);
     world.evaluate("agent");
     assert_eq!(world.live("agent").len(), 2);
 }
@@ -325,10 +329,10 @@ fn a_system_job_that_was_being_stopped_when_a_node_went_has_ended_there() {
     let mut world = World::new();
     let nodes = world.add_nodes(1, |_, _| {});
     world.run(system("agent"));
-    world.all_run("agent");
+    world.mark_all_running("agent");
     world.stop("agent");
     world.evaluate("agent");
-    world.node_status(nodes[0], NodeStatus::Down);
+    world.set_node_status(nodes[0], NodeStatus::Down);
     world.evaluate("agent");
     assert_eq!(world.allocations("agent")[0].client_status, ClientStatus::Lost);
     assert!(world.evaluate("agent").plan.is_none());
@@ -339,7 +343,7 @@ fn a_more_important_job_preempts_where_the_configuration_lets_it() {
     for (enabled, placed) in [(false, 0), (true, 1)] {
         let mut world = World::new();
         world.add_nodes(2, |_, _| {});
-        preempting(&mut world, enabled);
+        enable_preemption(&mut world, enabled);
         let mut low = job("low", 16);
         low.priority = 20;
         world.run(low);
@@ -361,17 +365,17 @@ fn a_more_important_job_preempts_where_the_configuration_lets_it() {
             world.add_nodes(1, |_, _| {});
             world.evaluate("low");
             let next = world.state.allocation(victims[0].id).unwrap().next_allocation;
-            assert!(next.is_some(), "it takes over the files, also of one that has not ended yet");
+            assert!(next.is_some(), "the successor inherits the disk, even before the victim has stopped");
         }
     }
 }
 
 #[test]
 fn a_preempted_batch_job_does_its_work_later_unless_it_had_done_it() {
-    for (killed, began) in [(true, true), (true, false), (false, true)] {
+    for (killed, started) in [(true, true), (true, false), (false, true)] {
         let mut world = World::new();
         world.add_nodes(1, |_, _| {});
-        preempting(&mut world, true);
+        enable_preemption(&mut world, true);
         let mut backup = job("backup", 1);
         (backup.kind, backup.priority) = (JobType::Batch, 20);
         backup.task_groups[0].tasks[0].resources.cpu = 3_000;
@@ -380,17 +384,17 @@ fn a_preempted_batch_job_does_its_work_later_unless_it_had_done_it() {
         let mut high = job("high", 1);
         (high.priority, high.task_groups[0].tasks[0].resources.cpu) = (80, 2_000);
         world.run(high);
-        match (killed, began) {
-            (true, true) => world.killed(first),
-            (true, false) => world.never_started(first),
-            (false, _) => world.client(first, ClientStatus::Complete),
+        match (killed, started) {
+            (true, true) => world.report_killed(first),
+            (true, false) => world.report_never_started(first),
+            (false, _) => world.set_client_status(first, ClientStatus::Complete),
         }
         let outcome = world.evaluate("backup");
         assert_eq!(outcome.evaluation.queued_allocations["g"], i64::from(killed), "killed: {killed}");
         world.stop("high");
         world.evaluate("high");
         let last = world.allocations("high")[0].id;
-        world.killed(last);
+        world.report_killed(last);
         world.evaluate("backup");
         assert_eq!(world.live("backup").len(), usize::from(killed));
     }
@@ -400,7 +404,7 @@ fn a_preempted_batch_job_does_its_work_later_unless_it_had_done_it() {
 fn jobs_of_nearly_the_same_priority_are_left_alone() {
     let mut world = World::new();
     world.add_nodes(1, |_, _| {});
-    preempting(&mut world, true);
+    enable_preemption(&mut world, true);
     let mut low = job("low", 8);
     low.priority = 41;
     world.run(low);
@@ -412,7 +416,7 @@ fn jobs_of_nearly_the_same_priority_are_left_alone() {
 fn a_static_port_is_preempted_from_a_lower_priority_job() {
     let mut world = World::new();
     world.add_nodes(1, |_, _| {});
-    preempting(&mut world, true);
+    enable_preemption(&mut world, true);
     let with = |id: &str, priority, value| {
         let mut job = job(id, 1);
         job.priority = priority;
@@ -470,10 +474,10 @@ fn a_job_may_leave_the_host_network_of_a_port_to_the_node() {
         let network = NetworkResource { reserved_ports: vec![port], ..NetworkResource::default() };
         web.task_groups[0].networks = vec![network];
         world.run(web);
-        let given = |one: &Arc<Allocation>| one.allocated_resources.shared.ports[0].host_ip.to_string();
-        let mut given: Vec<String> = world.live("web").iter().map(given).collect();
-        given.sort_unstable();
-        assert_eq!(given, ["192.0.2.0", "192.0.2.1"], "{key}");
+        let host_ips = |alloc: &Arc<Allocation>| alloc.allocated_resources.shared.ports[0].host_ip.to_string();
+        let mut host_ips: Vec<String> = world.live("web").iter().map(host_ips).collect();
+        host_ips.sort_unstable();
+        assert_eq!(host_ips, ["192.0.2.0", "192.0.2.1"], "{key}");
     }
 }
 
@@ -484,7 +488,7 @@ fn a_job_that_is_stopped_and_run_again_does_not_wait_for_its_own_port() {
     let mut db = job("db", 3);
     db.task_groups[0].networks = static_port("db", 5432);
     world.run(db.clone());
-    let nodes = |world: &World| world.live("db").iter().map(|one| one.node_id).collect::<Vec<_>>();
+    let nodes = |world: &World| world.live("db").iter().map(|alloc| alloc.node_id).collect::<Vec<_>>();
     let before = nodes(&world);
     world.stop("db");
     world.evaluate("db");
@@ -493,7 +497,7 @@ fn a_job_that_is_stopped_and_run_again_does_not_wait_for_its_own_port() {
     world.run(other);
     assert!(world.live("other").is_empty(), "the first one may still run");
     world.run(db);
-    assert_eq!((before.len(), nodes(&world)), (3, before), "each where its namesake ends");
+    assert_eq!((before.len(), nodes(&world)), (3, before), "each is on the node of its stopping predecessor");
 }
 
 #[test]
@@ -523,7 +527,7 @@ fn dynamic_ports_of_a_node_never_collide() {
     web.task_groups[0].networks = vec![NetworkResource { dynamic_ports: vec![port], ..NetworkResource::default() }];
     let outcome = world.run(web);
     let mut ports: Vec<i64> =
-        world.live("web").iter().map(|one| one.allocated_resources.shared.ports[0].value).collect();
+        world.live("web").iter().map(|alloc| alloc.allocated_resources.shared.ports[0].value).collect();
     ports.sort_unstable();
     ports.dedup();
     assert_eq!(ports.len(), 20);
@@ -551,7 +555,7 @@ fn job_level_distinct_constraints_apply_across_groups() {
             node.meta.insert("rack".into(), format!("r{}", at % 2).into());
         });
         world.run(distinct_groups(job("web", 1), 4, left, operator));
-        let hosts: std::collections::BTreeSet<_> = world.live("web").iter().map(|one| one.node_id).collect();
+        let hosts: std::collections::BTreeSet<_> = world.live("web").iter().map(|alloc| alloc.node_id).collect();
         assert_eq!((world.live("web").len(), hosts.len()), (expected, expected), "{operator}");
     }
 }

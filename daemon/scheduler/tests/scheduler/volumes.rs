@@ -16,7 +16,7 @@ fn upgraded() -> World {
 }
 
 /// Makes a node one of this release, with `mkdir` and a healthy monolith CSI plugin `p`.
-fn equip(node: &mut Node) {
+fn add_plugins(node: &mut Node) {
     node.attributes.insert(FEATURES_ATTRIBUTE.into(), Feature::advertised().into());
     node.attributes.insert("plugins.host_volume.mkdir.version".into(), "0.0.1".into());
     let info = CSIInfo {
@@ -31,7 +31,7 @@ fn equip(node: &mut Node) {
 }
 
 fn plugin(node: &mut Node) -> &mut CSIInfo {
-    equip(node);
+    add_plugins(node);
     node.csi_node_plugins.get_mut("p").unwrap()
 }
 
@@ -73,7 +73,7 @@ fn request(kind: &str, source: &str) -> VolumeRequest {
     VolumeRequest { kind: kind.into(), source: source.into(), ..VolumeRequest::default() }
 }
 
-fn using(id: &str, count: i64, request: VolumeRequest) -> Job {
+fn job_with_volume(id: &str, count: i64, request: VolumeRequest) -> Job {
     with(job(id, count), |job| drop(job.task_groups[0].volumes.insert("data".into(), request)))
 }
 
@@ -86,7 +86,7 @@ fn filtered(outcome: &nomadd_scheduler::Outcome) -> Vec<String> {
 }
 
 fn nodes_of(world: &World, job: &str) -> Vec<NodeId> {
-    world.live(job).iter().map(|one| one.node_id).collect()
+    world.live(job).iter().map(|alloc| alloc.node_id).collect()
 }
 
 #[track_caller]
@@ -105,7 +105,7 @@ fn only_versions_from_before_the_upgrade_run_on_nodes_without_features() {
     assert_eq!(world.live("before").len(), 1);
     assert_eq!(filtered(&world.run(with_service(job("after", 1)))), ["missing node feature services"]);
     assert_explains(&world, "after", &["without support for services", "> upgrade nomadd on old"]);
-    let new = world.add_node(equip);
+    let new = world.add_node(add_plugins);
     world.evaluate("after");
     assert_eq!(nodes_of(&world, "after"), [new]);
 }
@@ -114,11 +114,11 @@ fn only_versions_from_before_the_upgrade_run_on_nodes_without_features() {
 fn a_system_job_keeps_its_old_version_on_a_node_that_is_not_upgraded() {
     let mut world = upgraded();
     world.add_node(|node| node.name = "old".into());
-    world.add_node(equip);
+    world.add_node(add_plugins);
     let agent = with(job("agent", 1), |job| job.kind = JobType::System);
     world.run(agent.clone());
     world.run(with_service(agent));
-    let mut versions: Vec<_> = world.live("agent").iter().map(|one| one.job_version).collect();
+    let mut versions: Vec<_> = world.live("agent").iter().map(|alloc| alloc.job_version).collect();
     versions.sort_unstable();
     assert_eq!(versions, [0, 1]);
     assert_explains(&world, "agent", &["> upgrade nomadd on old"]);
@@ -127,7 +127,7 @@ fn a_system_job_keeps_its_old_version_on_a_node_that_is_not_upgraded() {
 #[test]
 fn a_changed_service_updates_in_place_and_a_changed_template_replaces() {
     let mut world = upgraded();
-    world.add_node(equip);
+    world.add_node(add_plugins);
     world.run(job("web", 1));
     let first = world.live("web")[0].id;
     world.run(with_service(job("web", 1)));
@@ -139,9 +139,9 @@ fn a_changed_service_updates_in_place_and_a_changed_template_replaces() {
 #[test]
 fn each_allocation_waits_for_the_csi_volume_of_its_index() {
     let mut world = upgraded();
-    world.add_node(equip);
+    world.add_node(add_plugins);
     add_csi_volume(&mut world, "es-1", Vec::new());
-    let outcome = world.run(using("es", 2, request("csi", "es-${NOMAD_ALLOC_INDEX}")));
+    let outcome = world.run(job_with_volume("es", 2, request("csi", "es-${NOMAD_ALLOC_INDEX}")));
     assert_eq!(
         (world.names("es"), filtered(&outcome)),
         (vec!["es.g[1]".into()], vec!["missing CSI volume es-0".into()])
@@ -158,17 +158,17 @@ fn a_node_needs_a_healthy_plugin_within_the_topology() {
     let mut world = upgraded();
     let zone = || CSITopology { segments: [("zone".to_owned(), "a".to_owned())].into() };
     let missing = world.add_node(|node| {
-        equip(node);
+        add_plugins(node);
         node.csi_node_plugins.clear();
     });
     let unhealthy = world.add_node(|node| {
         let info = plugin(node);
         (info.healthy, info.health_description) = (false, "probe failed".into());
     });
-    world.add_node(equip);
+    world.add_node(add_plugins);
     add_csi_volume(&mut world, "v", vec![zone()]);
     assert_eq!(
-        filtered(&world.run(using("db", 1, request("csi", "v")))),
+        filtered(&world.run(job_with_volume("db", 1, request("csi", "v")))),
         [
             format!("CSI plugin p is missing from client {missing}"),
             format!("CSI plugin p is unhealthy on client {unhealthy}"),
@@ -186,7 +186,8 @@ fn a_volume_that_will_be_created_needs_only_its_plugin_and_counts_towards_the_li
     let mut world = upgraded();
     let node = world.add_node(|node| plugin(node).node_info.as_mut().unwrap().max_volumes = 2);
     let create = Some(VolumeCreate { plugin_id: "p".into(), ..VolumeCreate::default() });
-    let outcome = world.run(using("es", 3, VolumeRequest { create, per_alloc: true, ..request("csi", "es") }));
+    let outcome =
+        world.run(job_with_volume("es", 3, VolumeRequest { create, per_alloc: true, ..request("csi", "es") }));
     assert_eq!(world.live("es").len(), 2);
     assert_eq!(filtered(&outcome), [format!("CSI plugin p has the maximum number of volumes on client {node}")]);
 }
@@ -194,18 +195,18 @@ fn a_volume_that_will_be_created_needs_only_its_plugin_and_counts_towards_the_li
 #[test]
 fn a_claim_blocks_another_job_and_makes_a_replacement_wait_on_its_client() {
     let mut world = upgraded();
-    let first = world.add_node(equip);
+    let first = world.add_node(add_plugins);
     add_csi_volume(&mut world, "v", Vec::new());
-    world.run(using("db", 1, request("csi", "v")));
+    world.run(job_with_volume("db", 1, request("csi", "v")));
     let alloc_id = world.live("db")[0].id;
     let take = CsiClaimTake { namespace: "default".into(), volume_id: "v".into(), alloc_id, ..Default::default() };
     accept(&mut world, Command::CsiClaimTake(take));
-    let outcome = world.run(using("rival", 1, request("csi", "v")));
+    let outcome = world.run(job_with_volume("rival", 1, request("csi", "v")));
     assert_eq!(filtered(&outcome), ["CSI volume v has exhausted its available writer claims"]);
     assert_explains(&world, "rival", &[&format!("claimed by allocation {} of job \"db\"", alloc_id.short())]);
 
-    let second = world.add_node(equip);
-    world.node_status(first, NodeStatus::Down);
+    let second = world.add_node(add_plugins);
+    world.set_node_status(first, NodeStatus::Down);
     world.evaluate("db");
     assert_eq!(nodes_of(&world, "db"), [second]);
     assert_explains(&world, "db", &["waits for a claim", &format!("`nomadctl volume detach -force v {first}`")]);
@@ -215,26 +216,26 @@ fn a_claim_blocks_another_job_and_makes_a_replacement_wait_on_its_client() {
 fn a_dynamic_host_volume_must_have_the_capability_and_takes_one_exclusive_writer() {
     const MODE: &str = "single-node-single-writer";
     let mut world = upgraded();
-    let nodes = world.add_nodes(2, |_, node| equip(node));
+    let nodes = world.add_nodes(2, |_, node| add_plugins(node));
     add_host_volume(&mut world, nodes[1], "data", MODE);
-    world.run(using("db", 2, request("host", "data")));
+    world.run(job_with_volume("db", 2, request("host", "data")));
     assert_explains(&world, "db", &["without the capability single-node-writer file-system"]);
-    let db = using("db", 2, VolumeRequest { access_mode: MODE.into(), ..request("host", "data") });
+    let db = job_with_volume("db", 2, VolumeRequest { access_mode: MODE.into(), ..request("host", "data") });
     world.run(db.clone());
     assert_eq!(nodes_of(&world, "db"), [nodes[1]]);
     assert_explains(&world, "db", &["which admits only one"]);
     world.run(with(db, |job| drop(job.task_groups[0].tasks[0].env.insert("V".into(), "2".into()))));
-    assert_eq!(world.live("db").iter().map(|one| one.job_version).collect::<Vec<_>>(), [2]);
+    assert_eq!(world.live("db").iter().map(|alloc| alloc.job_version).collect::<Vec<_>>(), [2]);
 }
 
 #[test]
 fn a_sticky_group_waits_for_the_node_of_its_volume_until_the_claim_is_deleted() {
     let mut world = upgraded();
-    for node in world.add_nodes(2, |_, node| equip(node)) {
+    for node in world.add_nodes(2, |_, node| add_plugins(node)) {
         add_host_volume(&mut world, node, "data", "single-node-writer");
     }
-    world.run(using("db", 1, VolumeRequest { sticky: true, ..request("host", "data") }));
-    world.node_status(nodes_of(&world, "db")[0], NodeStatus::Down);
+    world.run(job_with_volume("db", 1, VolumeRequest { sticky: true, ..request("host", "data") }));
+    world.set_node_status(nodes_of(&world, "db")[0], NodeStatus::Down);
     world.evaluate("db");
     assert_eq!(world.live("db").len(), 0);
     let id = world.state.sticky_claims().next().unwrap().id.clone();
@@ -247,9 +248,9 @@ fn a_sticky_group_waits_for_the_node_of_its_volume_until_the_claim_is_deleted() 
 #[test]
 fn a_host_volume_is_created_anywhere_once_and_found_again_after_a_purge() {
     let mut world = upgraded();
-    let nodes = world.add_nodes(5, |_, node| equip(node));
+    let nodes = world.add_nodes(5, |_, node| add_plugins(node));
     let create = Some(VolumeCreate::default());
-    let es = using("es", 2, VolumeRequest { create, ..request("host", "es-${NOMAD_ALLOC_INDEX}") });
+    let es = job_with_volume("es", 2, VolumeRequest { create, ..request("host", "es-${NOMAD_ALLOC_INDEX}") });
     world.run(es.clone());
     assert_eq!(world.live("es").len(), 2);
     world.purge("es");
@@ -265,7 +266,7 @@ fn a_host_volume_is_created_anywhere_once_and_found_again_after_a_purge() {
 #[test]
 fn why_names_the_key_that_a_template_waits_for_and_the_output_of_a_failing_check() {
     let mut world = upgraded();
-    world.add_node(equip);
+    world.add_node(add_plugins);
     world.run(job("web", 2));
     let live = world.live("web");
     let event =

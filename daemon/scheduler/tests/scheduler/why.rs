@@ -26,16 +26,16 @@ fn a_job_that_runs_needs_no_explanation() {
     let mut world = World::new();
     world.add_nodes(1, |_, _| {});
     world.run(job("web", 1));
-    world.all_run("web");
+    world.mark_all_running("web");
     assert_eq!(explain(&world, "web"), "");
 }
 
 #[test]
 fn missing_drivers_constraints_and_memory_are_counted_and_the_nearest_node_is_named() {
     let mut world = World::new();
-    world.add_nodes(4, |at, node| {
-        node.name = format!("n{at}").into();
-        match at {
+    world.add_nodes(4, |index, node| {
+        node.name = format!("n{index}").into();
+        match index {
             0 => node.drivers.clear(),
             1 => drop(node.attributes.insert("kernel.name".into(), "plan9".into())),
             2 => node.node_resources.memory.memory_mb = 512,
@@ -119,28 +119,28 @@ fn an_unhealthy_driver_reports_why_and_a_node_that_is_down_is_counted() {
         node.drivers.insert("raw_exec".into(), info);
         node.name = "n".into();
     });
-    world.node_status(nodes[1], NodeStatus::Down);
+    world.set_node_status(nodes[1], NodeStatus::Down);
     world.run(job("web", 1));
     assert_eq!(
         explain(&world, "web"),
         "g: 1 of 1 are not placed, 0 are running\n\
          - 1 of 2 nodes are down\n\
          - 1 of 2 nodes lack driver raw_exec\n\
-         > driver raw_exec on n says: no cgroups"
+         > driver raw_exec on n reports: no cgroups"
     );
 }
 
 #[test]
 fn a_system_job_is_explained_by_the_nodes_that_lack_it() {
     let mut world = World::new();
-    world.add_nodes(2, |at, node| {
-        node.name = format!("n{at}").into();
-        node.node_resources.memory.memory_mb = if at == 0 { 100 } else { 1_000 };
+    world.add_nodes(2, |index, node| {
+        node.name = format!("n{index}").into();
+        node.node_resources.memory.memory_mb = if index == 0 { 100 } else { 1_000 };
     });
     let mut agent = job("agent", 1);
     agent.kind = JobType::System;
     world.run(agent);
-    world.all_run("agent");
+    world.mark_all_running("agent");
     assert_eq!(
         explain(&world, "agent"),
         "g: 1 of 2 are not placed, 1 are running\n\
@@ -171,13 +171,13 @@ fn a_failed_allocation_and_a_stopped_job_are_explained() {
     batch.task_groups[0].reschedule_policy = None;
     world.run(batch);
     let id = world.live("sum")[0].id;
-    world.client(id, ClientStatus::Failed);
+    world.set_client_status(id, ClientStatus::Failed);
     let text = explain(&world, "sum");
     assert!(text.contains(&format!("- allocation {} failed", id.short())), "{text}");
     assert!(text.contains("stays failed: its reschedule policy allows no further attempt"), "{text}");
     assert!(text.starts_with("g: 1 of 1 have failed, 0 are running\n"), "{text}");
-    assert!(!text.contains("have capacity now") && !text.contains("job eval"), "it does not lack a place: {text}");
-    assert!(!text.contains("alloc logs"), "nothing of it has started: {text}");
+    assert!(!text.contains("have capacity now") && !text.contains("job eval"), "placement is not the problem: {text}");
+    assert!(!text.contains("alloc logs"), "no task has started: {text}");
     world.stop("sum");
     assert_eq!(
         explain(&world, "sum"),
@@ -193,7 +193,7 @@ fn a_new_version_is_explained_while_the_old_one_runs() {
     let mut web = job("web", 3);
     web.task_groups[0].update = update(1);
     world.run(web.clone());
-    world.all_run("web");
+    world.mark_all_running("web");
     web.task_groups[0].tasks[0].resources.memory_mb = 900_000;
     world.run(web.clone());
     assert_eq!(
@@ -205,7 +205,7 @@ fn a_new_version_is_explained_while_the_old_one_runs() {
     web.task_groups[0].tasks[0].resources.memory_mb = 300;
     world.run(web);
     for allocation in world.live("web") {
-        world.healthy(allocation.id, true);
+        world.set_health(allocation.id, true);
     }
     assert_eq!(
         explain(&world, "web"),
@@ -219,7 +219,7 @@ fn a_blocked_evaluation_is_reported_although_all_allocations_run() {
     let mut world = World::new();
     world.add_nodes(1, |_, _| {});
     world.run(job("web", 1));
-    world.all_run("web");
+    world.mark_all_running("web");
     let mut blocked = world.evaluation("web", Trigger::MaxPlans);
     blocked.status = EvaluationStatus::Blocked;
     world.apply(Command::EvaluationUpsert(EvaluationUpsert { evaluations: vec![blocked] }));
@@ -264,8 +264,8 @@ fn a_disconnected_node_comes_with_advice_to_purge_it() {
     let mut world = World::new();
     let node = world.add_node(|node| node.name = "n".into());
     world.run(disconnecting(1, false));
-    world.all_run("web");
-    world.node_status(node, NodeStatus::Disconnected);
+    world.mark_all_running("web");
+    world.set_node_status(node, NodeStatus::Disconnected);
     world.evaluate("web");
     let short = world.live("web")[0].id.short();
     assert_eq!(
@@ -295,18 +295,20 @@ fn a_never_healthy_allocation_of_a_failed_deployment_is_reported_as_final() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     world.run(with(job("web", 2), |job| job.task_groups[0].update = update(2)));
-    let [worked, never] = [0, 1].map(|at| world.live("web")[at].id);
-    world.healthy(worked, true);
-    world.healthy(never, false);
+    let [once_healthy, never_healthy] = [0, 1].map(|index| world.live("web")[index].id);
+    world.set_health(once_healthy, true);
+    world.set_health(never_healthy, false);
     let deployment = world.state.latest_deployment("default", "web").unwrap().id;
     world.end_deployment(deployment, DeploymentStatus::Failed);
-    world.client(worked, ClientStatus::Failed);
-    world.client(never, ClientStatus::Failed);
+    world.set_client_status(once_healthy, ClientStatus::Failed);
+    world.set_client_status(never_healthy, ClientStatus::Failed);
     let text = explain(&world, "web");
-    let stays =
-        format!("- allocation {} stays failed: its deployment has failed; submit a changed version", never.short());
-    let returns = format!("- allocation {} will be rescheduled at ", worked.short());
-    assert!(text.contains(&stays) && text.contains(&returns), "{text}");
+    let final_text = format!(
+        "- allocation {} stays failed: its deployment has failed; submit a changed version",
+        never_healthy.short()
+    );
+    let rescheduled_text = format!("- allocation {} will be rescheduled at ", once_healthy.short());
+    assert!(text.contains(&final_text) && text.contains(&rescheduled_text), "{text}");
 }
 
 #[test]
@@ -316,7 +318,7 @@ fn re_evaluation_is_not_advised_if_a_failed_deployment_blocks_placement() {
         world.add_nodes(1, |_, node| node.node_resources.memory.memory_mb = 300);
         world.run(with(job("web", 2), |job| job.task_groups[0].update = update(2)));
         let first = world.live("web")[0].id;
-        world.healthy(first, healthy);
+        world.set_health(first, healthy);
         let deployment = world.state.latest_deployment("default", "web").unwrap().id;
         world.end_deployment(deployment, DeploymentStatus::Failed);
         world.add_nodes(1, |_, _| {});
@@ -363,7 +365,7 @@ fn distinct_hosts_and_properties_are_named_for_the_nodes_that_they_rule_out() {
         job.task_groups[0].networks = static_port("http", 80);
         job.task_groups.extend(other.task_groups);
     }));
-    world.all_run("web");
+    world.mark_all_running("web");
     assert_eq!(
         explain(&world, "web"),
         "g: 1 of 1 are not placed, 0 are running\n\
@@ -373,7 +375,7 @@ fn distinct_hosts_and_properties_are_named_for_the_nodes_that_they_rule_out() {
     );
     let datacenter = constraint("${node.datacenter}", "distinct_property", "1");
     world.run(with(job("api", 2), |job| job.constraints = vec![datacenter]));
-    world.all_run("api");
+    world.mark_all_running("api");
     assert_eq!(
         explain(&world, "api"),
         "g: 1 of 2 are not placed, 1 are running\n\
@@ -388,7 +390,7 @@ fn distinct_hosts_is_not_in_the_way_of_an_update() {
     world.add_nodes(1, |_, node| node.reserved_resources.networks.reserved_host_ports = "80".into());
     let web = with(job("web", 1), |job| job.constraints = vec![constraint("", "distinct_hosts", "true")]);
     world.run(web.clone());
-    world.all_run("web");
+    world.mark_all_running("web");
     world.run(with(web, |job| job.task_groups[0].networks = static_port("http", 80)));
     assert_eq!(
         explain(&world, "web"),

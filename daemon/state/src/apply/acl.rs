@@ -81,11 +81,11 @@ impl Applier<'_> {
 
     pub(crate) fn acl_bootstrap(&mut self, command: AclBootstrap) -> Response {
         let AclBootstrap { token, reset_index } = command;
-        let done = self.state.acl.bootstrap_index;
-        if reset_index != done {
+        let bootstrap_index = self.state.acl.bootstrap_index;
+        if reset_index != bootstrap_index {
             let reason = match reset_index {
-                0 => format!("ACL bootstrap already done (reset index: {done})"),
-                _ => format!("Invalid bootstrap reset index (specified {reset_index}, reset index: {done})"),
+                0 => format!("ACL bootstrap already done (reset index: {bootstrap_index})"),
+                _ => format!("Invalid bootstrap reset index (specified {reset_index}, reset index: {bootstrap_index})"),
             };
             return Response::Refused(Refused::State(reason.into()));
         }

@@ -20,22 +20,27 @@ pub(crate) fn is_live(allocation: &Allocation) -> bool {
 }
 
 impl Applier<'_> {
-    /// Modifies an allocation, and returns whether it exists. `holds` is its new footprint, if the caller knows it.
+    /// Modifies an allocation, and returns whether it exists. `new_footprint` is its footprint, if the caller knows it.
     pub(crate) fn change_allocation(
         &mut self,
         id: AllocationId,
-        holds: Option<&Footprint>,
+        new_footprint: Option<&Footprint>,
         change: impl FnOnce(&mut Allocation),
     ) -> bool {
         let Some(old) = self.state.allocations.get(&id).cloned() else { return false };
         let mut new = (*old).clone();
         change(&mut new);
-        self.put_allocation(Some(old), new, holds);
+        self.put_allocation(Some(old), new, new_footprint);
         true
     }
 
     /// Writes an allocation and everything derived from it. `old` is the stored allocation with that ID.
-    pub(crate) fn put_allocation(&mut self, old: Option<Arc<Allocation>>, new: Allocation, holds: Option<&Footprint>) {
+    pub(crate) fn put_allocation(
+        &mut self,
+        old: Option<Arc<Allocation>>,
+        new: Allocation,
+        new_footprint: Option<&Footprint>,
+    ) {
         let (id, node) = (new.id, new.node_id);
         let key = JobKey::new(&new.namespace, &new.job_id);
         if old.as_ref().is_none_or(|old| old.alloc_modify_index != new.alloc_modify_index) {
@@ -44,7 +49,7 @@ impl Applier<'_> {
         if new.client_status.is_terminal() {
             self.drop_services(id);
         }
-        self.put_usage(old.as_deref(), &new, holds);
+        self.put_usage(old.as_deref(), &new, new_footprint);
         self.put_indexes(&key, old.as_deref(), &new);
         let new = Arc::new(new);
         self.record_written(&new);
@@ -54,33 +59,33 @@ impl Applier<'_> {
     }
 
     /// Updates the node's usage. A terminal allocation never regains its resources, which may have been reassigned.
-    fn put_usage(&mut self, old: Option<&Allocation>, new: &Allocation, holds: Option<&Footprint>) {
-        let held = old.is_some_and(|old| self.state.holds_resources(old));
-        let done = |allocation: &Allocation| allocation.client_status.is_terminal();
+    fn put_usage(&mut self, old: Option<&Allocation>, new: &Allocation, new_footprint: Option<&Footprint>) {
+        let held_before = old.is_some_and(|old| self.state.holds_resources(old));
+        let is_terminal = |allocation: &Allocation| allocation.client_status.is_terminal();
         match old {
-            Some(old) if !done(old) && done(new) => {
+            Some(old) if !is_terminal(old) && is_terminal(new) => {
                 self.state.released.remove(&new.id);
             }
-            Some(old) if done(old) && !done(new) => {
+            Some(old) if is_terminal(old) && !is_terminal(new) => {
                 self.state.released.insert(new.id);
             }
             _ => {}
         }
-        let hold = self.state.holds_resources(new);
-        let same = old.is_some_and(|old| Arc::ptr_eq(&old.allocated_resources, &new.allocated_resources));
-        if held == hold && (!hold || same) {
+        let holds_now = self.state.holds_resources(new);
+        let same_resources = old.is_some_and(|old| Arc::ptr_eq(&old.allocated_resources, &new.allocated_resources));
+        if held_before == holds_now && (!holds_now || same_resources) {
             return;
         }
-        if held && let Some(old) = old {
+        if held_before && let Some(old) = old {
             self.subtract_usage(old.node_id, &Footprint::of(&old.allocated_resources));
         }
-        if hold {
-            let counted;
-            let footprint = match holds {
+        if holds_now {
+            let computed;
+            let footprint = match new_footprint {
                 Some(footprint) => footprint,
                 None => {
-                    counted = Footprint::of(&new.allocated_resources);
-                    &counted
+                    computed = Footprint::of(&new.allocated_resources);
+                    &computed
                 }
             };
             let index = self.index;
@@ -115,10 +120,10 @@ impl Applier<'_> {
         let record = self.record_mut(key);
         let number = record.number;
         let version = (new.job_create_index, new.job_version);
-        let before = old.map(|old| (old.job_create_index, old.job_version));
-        if before != Some(version) {
+        let old_version = old.map(|old| (old.job_create_index, old.job_version));
+        if old_version != Some(version) {
             versions::pin(record, version.0, version.1);
-            if let Some((create_index, version)) = before {
+            if let Some((create_index, version)) = old_version {
                 versions::unpin(record, create_index, version);
             }
         }
@@ -131,10 +136,10 @@ impl Applier<'_> {
             (true, false) => record.live_allocations = record.live_allocations.saturating_sub(1),
             _ => {}
         }
-        let counted = summaries::count(record, old, new, index);
+        let summary_changed = summaries::count(record, old, new, index);
         let touched = self.touch(key);
         touched.allocations = true;
-        touched.summary |= counted;
+        touched.summary |= summary_changed;
 
         if old.is_none() {
             self.state.allocations_by_job.insert((number, new.id));
@@ -209,8 +214,8 @@ impl Applier<'_> {
     }
 }
 
-/// Fields that `later` sets override the existing ones.
-fn merge(transition: &mut DesiredTransition, later: &DesiredTransition) {
+/// Fields that `update` sets override the existing ones.
+fn merge(transition: &mut DesiredTransition, update: &DesiredTransition) {
     let DesiredTransition {
         force_reschedule,
         force_stop,
@@ -218,8 +223,8 @@ fn merge(transition: &mut DesiredTransition, later: &DesiredTransition) {
         migrate_disable_placement,
         no_shutdown_delay,
         reschedule,
-    } = later;
-    let parts = [
+    } = update;
+    let fields = [
         (&mut transition.force_reschedule, force_reschedule),
         (&mut transition.force_stop, force_stop),
         (&mut transition.migrate, migrate),
@@ -227,7 +232,7 @@ fn merge(transition: &mut DesiredTransition, later: &DesiredTransition) {
         (&mut transition.no_shutdown_delay, no_shutdown_delay),
         (&mut transition.reschedule, reschedule),
     ];
-    for (part, later) in parts {
-        *part = later.or(*part);
+    for (field, update) in fields {
+        *field = update.or(*field);
     }
 }

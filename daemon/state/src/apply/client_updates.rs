@@ -29,7 +29,7 @@ impl Applier<'_> {
                 }
                 // Snapshots store batch numbers with their nodes, so a removed node must not have one.
                 if self.state.nodes.contains_key(&old.node_id) {
-                    self.state.reports.insert(old.node_id, update.number);
+                    self.state.update_sequences.insert(old.node_id, update.number);
                 }
                 batches.insert((old.node_id, update.number));
             }
@@ -79,11 +79,11 @@ impl Applier<'_> {
         if network_status.is_some() {
             new.network_status = network_status;
         }
-        if let Some(output) = deployment_status.filter(|output| output.healthy.is_some()) {
+        if let Some(reported) = deployment_status.filter(|reported| reported.healthy.is_some()) {
             // Only servers decide whether an allocation is a canary.
             let status = new.deployment_status.get_or_insert_default();
-            status.healthy = output.healthy;
-            status.timestamp = if output.timestamp.unix_nanos() == 0 { self.now } else { output.timestamp };
+            status.healthy = reported.healthy;
+            status.timestamp = if reported.timestamp.unix_nanos() == 0 { self.now } else { reported.timestamp };
             status.modify_index = self.index;
         }
         new.modify_index = self.index;
@@ -146,8 +146,8 @@ impl Applier<'_> {
                 group.require_progress_by = now.plus(group.progress_deadline);
             }
             if healthy > 0 {
-                let by = health_time.plus(group.progress_deadline);
-                group.require_progress_by = group.require_progress_by.max(by);
+                let deadline = health_time.plus(group.progress_deadline);
+                group.require_progress_by = group.require_progress_by.max(deadline);
             }
         });
     }
@@ -170,7 +170,7 @@ impl Applier<'_> {
         if was_active != is_active
             && let Some(record) = self.existing_record_mut(&key)
         {
-            super::evaluations::move_count(&mut record.active_deployments, was_active, is_active);
+            super::evaluations::adjust_count(&mut record.active_deployments, was_active, is_active);
         }
         self.touch(&key).deployments = true;
         self.change(crate::watch::WatchKey::Deployment(id));

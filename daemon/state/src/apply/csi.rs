@@ -22,8 +22,8 @@ impl Applier<'_> {
         self.check_sealed(&new.namespace, secrets.as_ref())?;
         let stored = self.state.csi_volume(&new.namespace, &new.id).map(|old| (**old).clone());
         let found = stored.as_ref().map_or(0, |stored| stored.volume.modify_index);
-        if let Some(wanted) = check_index.filter(|wanted| *wanted != found) {
-            return Err(Refused::Changed { kind: "CSI volume".into(), wanted, found });
+        if let Some(expected) = check_index.filter(|expected| *expected != found) {
+            return Err(Refused::Changed { kind: "CSI volume".into(), wanted: expected, found });
         }
         self.state.check_csi_volume(&new)?;
         let (old, claims) = match stored {
@@ -78,7 +78,7 @@ impl Applier<'_> {
         if let Some(claim) = stored.claims.iter().find(|claim| !command.force || !self.state.claim_has_ended(claim)) {
             return Err(self.volume_in_use(&stored, claim));
         }
-        self.take_csi_volume(&stored.key());
+        self.remove_csi_volume(&stored.key());
         self.csi_volume_changed(&stored, EventKind::CsiVolumeDeregistered);
         Ok(self.ok())
     }
@@ -100,19 +100,21 @@ impl Applier<'_> {
         }
         let modes = stored.modes(access_mode, attachment_mode, *read_only).map_err(refuse)?;
         match stored.claim(*alloc_id) {
-            Some(own) if own.state == ClaimPhase::Taken && (*read_only || !own.read_only) => return Ok(self.ok()),
+            Some(existing) if existing.state == ClaimPhase::Taken && (*read_only || !existing.read_only) => {
+                return Ok(self.ok());
+            }
             // A detach may be under way, and it would undo the new attach.
-            Some(own) if own.state == ClaimPhase::NodeDetached => {
+            Some(existing) if existing.state == ClaimPhase::NodeDetached => {
                 return Err(wait(format!("CSI volume {volume_id} is still being detached from this node")));
             }
             _ => stored.claims.retain(|claim| claim.alloc_id != *alloc_id),
         }
-        if let Some(held) = stored.conflicts(&modes.access_mode, *read_only).next() {
-            return Err(wait(format!("volume max claims reached: {}", state.describe_claim(&stored, held))));
+        if let Some(other) = stored.conflicts(&modes.access_mode, *read_only).next() {
+            return Err(wait(format!("volume max claims reached: {}", state.describe_claim(&stored, other))));
         }
-        let is_leaving = |held: &&StoredClaim| held.node_id == allocation.node_id && held.state != ClaimPhase::Taken;
-        if let Some(held) = stored.claims.iter().find(is_leaving) {
-            return Err(wait(state.describe_claim(&stored, held)));
+        let is_leaving = |other: &&StoredClaim| other.node_id == allocation.node_id && other.state != ClaimPhase::Taken;
+        if let Some(other) = stored.claims.iter().find(is_leaving) {
+            return Err(wait(state.describe_claim(&stored, other)));
         }
         let plugin = &stored.volume.plugin_id;
         let info = state.node(allocation.node_id).and_then(|node| node.csi_node_plugins.get(plugin));
@@ -142,12 +144,12 @@ impl Applier<'_> {
     pub(crate) fn csi_claim_release(&mut self, command: CsiClaimRelease) -> Result<Response, Refused> {
         let CsiClaimRelease { namespace, volume_id, alloc_id, claim_index, step, error } = command;
         let Ok(mut stored) = self.csi_volume(&namespace, &volume_id) else { return Ok(self.ok()) };
-        let is_meant = |claim: &StoredClaim| {
+        let is_target = |claim: &StoredClaim| {
             claim.alloc_id == alloc_id && claim_index.is_none_or(|index| index == claim.create_index)
         };
-        let Some(at) = stored.claims.iter().position(is_meant) else { return Ok(self.ok()) };
-        let old = &stored.claims[at];
-        let due = self.state.next_release(&stored, old, self.now);
+        let Some(position) = stored.claims.iter().position(is_target) else { return Ok(self.ok()) };
+        let old = &stored.claims[position];
+        let next_action = self.state.next_release(&stored, old, self.now);
         let advanced = |state| {
             let release_time = if old.state == ClaimPhase::Taken { self.now } else { old.release_time };
             Some(StoredClaim { state, release_time, error: Text::default(), ..old.clone() })
@@ -155,15 +157,15 @@ impl Applier<'_> {
         let new = match step {
             ReleaseStep::Failed => Some(StoredClaim { error, ..old.clone() }),
             ReleaseStep::Begin if old.state != ClaimPhase::Taken => Some(old.clone()),
-            ReleaseStep::Begin if due == ReleaseAction::Commit(step) => advanced(ClaimPhase::Unpublishing),
+            ReleaseStep::Begin if next_action == ReleaseAction::Commit(step) => advanced(ClaimPhase::Unpublishing),
             ReleaseStep::NodeUnpublished if old.controller_publish => advanced(ClaimPhase::NodeDetached),
             ReleaseStep::NodeUnpublished => None,
             ReleaseStep::ControllerDetached
-                if old.state == ClaimPhase::NodeDetached || due == ReleaseAction::DetachController =>
+                if old.state == ClaimPhase::NodeDetached || next_action == ReleaseAction::DetachController =>
             {
                 None
             }
-            ReleaseStep::Free if due == ReleaseAction::Commit(step) => None,
+            ReleaseStep::Free if next_action == ReleaseAction::Commit(step) => None,
             ReleaseStep::Force if self.state.claim_has_ended(old) => None,
             ReleaseStep::Begin | ReleaseStep::ControllerDetached | ReleaseStep::Free | ReleaseStep::Force => {
                 let claim = self.state.describe_claim(&stored, old);
@@ -172,8 +174,8 @@ impl Applier<'_> {
         };
         match new {
             Some(new) if new == *old => return Ok(self.ok()),
-            Some(new) => stored.claims[at] = new,
-            None => drop(stored.claims.remove(at)),
+            Some(new) => stored.claims[position] = new,
+            None => drop(stored.claims.remove(position)),
         }
         Ok(self.put_csi_volume(stored, EventKind::CsiVolumeClaim))
     }
@@ -187,7 +189,7 @@ impl Applier<'_> {
         Refused::State(format!("volume in use: {}: {claim}", stored.volume.id).into())
     }
 
-    fn take_csi_volume(&mut self, key: &JobKey) {
+    fn remove_csi_volume(&mut self, key: &JobKey) {
         let Some(old) = self.state.csi_volumes.remove(key) else { return };
         for claim in &old.claims {
             self.state.csi_volumes_by_node.remove(&(claim.node_id, key.clone()));
@@ -197,7 +199,7 @@ impl Applier<'_> {
     fn put_csi_volume(&mut self, mut stored: StoredCsiVolume, kind: EventKind) -> Response {
         stored.volume.modify_index = self.index;
         stored.volume.modify_time = self.now.unix_nanos();
-        self.take_csi_volume(&stored.key());
+        self.remove_csi_volume(&stored.key());
         self.csi_volume_changed(&stored, kind);
         self.state.insert_csi_volume(stored);
         self.ok()

@@ -6,7 +6,7 @@ use nomadd_model::{
     AllocDeploymentStatus, AllocationId, Deployment, DeploymentId, DeploymentStatus, DeploymentStatusUpdate, Text,
 };
 
-use super::evaluations::move_count;
+use super::evaluations::adjust_count;
 use super::{Applier, jobs};
 use crate::command::{DeploymentAllocHealth, DeploymentDelete, DeploymentPromote, DeploymentStatusSet};
 use crate::event::{EventKind, Subject};
@@ -37,13 +37,13 @@ impl Applier<'_> {
         }
         if let Some(old) = &old {
             for (name, group) in &mut new.task_groups {
-                let Some(known) = old.task_groups.get(name) else { continue };
-                group.placed_allocs = known.placed_allocs;
-                group.healthy_allocs = known.healthy_allocs;
-                group.unhealthy_allocs = known.unhealthy_allocs;
-                group.placed_canaries.clone_from(&known.placed_canaries);
-                group.require_progress_by = known.require_progress_by;
-                group.promoted |= known.promoted;
+                let Some(stored) = old.task_groups.get(name) else { continue };
+                group.placed_allocs = stored.placed_allocs;
+                group.healthy_allocs = stored.healthy_allocs;
+                group.unhealthy_allocs = stored.unhealthy_allocs;
+                group.placed_canaries.clone_from(&stored.placed_canaries);
+                group.require_progress_by = stored.require_progress_by;
+                group.promoted |= stored.promoted;
             }
             // A plan that was made before the deployment was paused or ended must not undo that.
             new.status = old.status;
@@ -53,7 +53,7 @@ impl Applier<'_> {
         let number = record.number;
         record.deployments += u32::from(old.is_none());
         let was_active = old.as_ref().is_some_and(|old| old.status.is_active());
-        move_count(&mut record.active_deployments, was_active, new.status.is_active());
+        adjust_count(&mut record.active_deployments, was_active, new.status.is_active());
         if old.is_none() {
             self.state.deployments_by_job.insert((number, new.create_index, id));
         }
@@ -88,7 +88,7 @@ impl Applier<'_> {
         true
     }
 
-    fn active(&self, id: DeploymentId) -> Result<Arc<Deployment>, Response> {
+    fn active_deployment(&self, id: DeploymentId) -> Result<Arc<Deployment>, Response> {
         let Some(deployment) = self.state.deployments.get(&id) else {
             return Err(jobs::not_found("deployment", &id.to_string().into()));
         };
@@ -101,7 +101,7 @@ impl Applier<'_> {
 
     pub(crate) fn deployment_status(&mut self, command: DeploymentStatusSet) -> Response {
         let DeploymentStatusSet { update, evaluation, revert } = command;
-        if let Err(response) = self.active(update.deployment_id) {
+        if let Err(response) = self.active_deployment(update.deployment_id) {
             return response;
         }
         self.update_deployment(&update);
@@ -114,7 +114,7 @@ impl Applier<'_> {
 
     pub(crate) fn deployment_promote(&mut self, command: DeploymentPromote) -> Response {
         let DeploymentPromote { id, groups, evaluation } = command;
-        let deployment = match self.active(id) {
+        let deployment = match self.active_deployment(id) {
             Ok(deployment) => deployment,
             Err(response) => return response,
         };
@@ -180,7 +180,7 @@ impl Applier<'_> {
 
     pub(crate) fn deployment_alloc_health(&mut self, command: DeploymentAllocHealth) -> Response {
         let DeploymentAllocHealth { id, healthy, unhealthy, update, evaluation, revert } = command;
-        if let Err(response) = self.active(id) {
+        if let Err(response) = self.active_deployment(id) {
             return response;
         }
         let all = healthy.iter().map(|id| (*id, true)).chain(unhealthy.iter().map(|id| (*id, false)));

@@ -16,13 +16,13 @@ impl Applier<'_> {
     pub(crate) fn evaluations(&mut self, evaluations: impl IntoIterator<Item = Evaluation>) {
         for evaluation in evaluations {
             let key = JobKey::new(&evaluation.namespace, &evaluation.job_id);
-            let done = evaluation.status == EvaluationStatus::Complete && evaluation.failed_tg_allocs.is_empty();
+            let all_placed = evaluation.status == EvaluationStatus::Complete && evaluation.failed_tg_allocs.is_empty();
             let id = evaluation.id;
             if evaluation.status == EvaluationStatus::Blocked && !evaluation.waiting_groups.is_empty() {
                 self.supersede_waiting(&evaluation);
             }
             self.put_evaluation(evaluation);
-            if done {
+            if all_placed {
                 self.cancel_blocked(&key, id);
             }
         }
@@ -57,8 +57,8 @@ impl Applier<'_> {
         let blocked = |evaluation: &Evaluation| evaluation.status == EvaluationStatus::Blocked;
         record.evaluations += u32::from(old.is_none());
         record.has_history = true;
-        move_count(&mut record.live_evaluations, old.as_deref().is_some_and(live), live(&new));
-        move_count(&mut record.blocked_evaluations, old.as_deref().is_some_and(blocked), blocked(&new));
+        adjust_count(&mut record.live_evaluations, old.as_deref().is_some_and(live), live(&new));
+        adjust_count(&mut record.blocked_evaluations, old.as_deref().is_some_and(blocked), blocked(&new));
         if old.is_none() {
             self.state.evaluations_by_job.insert((number, id));
         }
@@ -71,20 +71,20 @@ impl Applier<'_> {
     }
 
     /// Cancels a job's blocked evaluations after another evaluation has placed everything.
-    fn cancel_blocked(&mut self, key: &JobKey, by: EvaluationId) {
+    fn cancel_blocked(&mut self, key: &JobKey, successful_id: EvaluationId) {
         if self.state.jobs.get(key).is_none_or(|record| record.blocked_evaluations == 0) {
             return;
         }
         let blocked: Vec<Arc<Evaluation>> = self
             .state
             .evaluations_by_job(&key.namespace, &key.id)
-            .filter(|evaluation| evaluation.status == EvaluationStatus::Blocked && evaluation.id != by)
+            .filter(|evaluation| evaluation.status == EvaluationStatus::Blocked && evaluation.id != successful_id)
             .cloned()
             .collect();
         for evaluation in blocked {
             let mut evaluation = Arc::unwrap_or_clone(evaluation);
             evaluation.status = EvaluationStatus::Canceled;
-            evaluation.status_description = format!("evaluation \"{by}\" successful").into();
+            evaluation.status_description = format!("evaluation \"{successful_id}\" successful").into();
             self.put_evaluation(evaluation);
         }
     }
@@ -96,8 +96,8 @@ impl Applier<'_> {
             let key = JobKey::new(&old.namespace, &old.job_id);
             let record = self.record_mut(&key);
             record.evaluations = record.evaluations.saturating_sub(1);
-            move_count(&mut record.live_evaluations, !old.status.is_terminal(), false);
-            move_count(&mut record.blocked_evaluations, old.status == EvaluationStatus::Blocked, false);
+            adjust_count(&mut record.live_evaluations, !old.status.is_terminal(), false);
+            adjust_count(&mut record.blocked_evaluations, old.status == EvaluationStatus::Blocked, false);
             let number = record.number;
             self.state.evaluations_by_job.remove(&(number, *id));
             self.touch(&key).evaluations = true;
@@ -112,7 +112,7 @@ impl Applier<'_> {
 }
 
 /// Adjusts a count when one item's predicate changes from `before` to `after`.
-pub(crate) fn move_count(count: &mut u32, before: bool, after: bool) {
+pub(crate) fn adjust_count(count: &mut u32, before: bool, after: bool) {
     match (before, after) {
         (false, true) => *count = count.saturating_add(1),
         (true, false) => *count = count.saturating_sub(1),

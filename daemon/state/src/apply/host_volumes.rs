@@ -21,8 +21,8 @@ impl Applier<'_> {
         self.check_sealed(&volume.namespace, None)?;
         let old = self.state.host_volume(&volume.namespace, &volume.id).cloned();
         let found = old.as_ref().map_or(0, |old| old.volume.modify_index);
-        if let Some(wanted) = check_index.filter(|wanted| *wanted != found) {
-            return Err(Refused::Changed { kind: "host volume".into(), wanted, found });
+        if let Some(expected) = check_index.filter(|expected| *expected != found) {
+            return Err(Refused::Changed { kind: "host volume".into(), wanted: expected, found });
         }
         let now = self.now.unix_nanos();
         let volume = HostVolume {
@@ -109,10 +109,10 @@ impl Applier<'_> {
         }
         self.state.host_volumes.remove(&stored.key());
         self.state.host_volumes_by_name.remove(&stored.location());
-        let is_on_it = |claim: &&Arc<TaskGroupHostVolumeClaim>| {
+        let is_for_volume = |claim: &&Arc<TaskGroupHostVolumeClaim>| {
             claim.volume_id == stored.volume.id && claim.namespace == stored.volume.namespace
         };
-        self.remove_sticky_claims(self.state.sticky_claims().filter(is_on_it).cloned().collect());
+        self.remove_sticky_claims(self.state.sticky_claims().filter(is_for_volume).cloned().collect());
         self.host_volume_changed(&stored, EventKind::HostVolumeDeleted);
         Ok(self.ok())
     }
@@ -181,13 +181,13 @@ impl Applier<'_> {
         stopping: &BTreeSet<AllocationId>,
     ) -> bool {
         let mut planned: Vec<(AllocationId, String, &VolumeRequest)> = Vec::new();
-        for wanted in placements {
-            let (id, index) = (wanted.placement.id, wanted.placement.index);
-            let requests = wanted
-                .earlier
+        for pending in placements {
+            let (id, index) = (pending.placement.id, pending.placement.index);
+            let requests = pending
+                .baseline_job
                 .as_deref()
                 .unwrap_or(job)
-                .group(&wanted.group)
+                .group(&pending.group)
                 .into_iter()
                 .flat_map(|group| group.volumes.values());
             for request in requests.filter(|request| !request.is_csi()) {
@@ -203,10 +203,12 @@ impl Applier<'_> {
                 let is_replaced = |other: &Allocation| {
                     (other.desired_status.is_terminal() || stopping.contains(&other.id))
                         && (&other.job_id, &other.task_group, allocation_index(other))
-                            == (&job.id, &wanted.group, index)
+                            == (&job.id, &pending.group, index)
                 };
                 let excludes = |other: &VolumeRequest| host_requests_conflict(request, other);
-                let in_plan = planned.iter().any(|(by, taken, other)| *by != id && *taken == name && excludes(other));
+                let in_plan = planned
+                    .iter()
+                    .any(|(used_by, used_name, other)| *used_by != id && *used_name == name && excludes(other));
                 let mut uses = self.state.host_volume_uses(node, &job.namespace, &name);
                 if in_plan || uses.any(|(user, other)| excludes(other) && !is_replaced(user)) {
                     return false;

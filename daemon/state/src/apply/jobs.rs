@@ -1,4 +1,6 @@
 //! Applies job registration, deregistration and garbage collection.
+//!
+//! A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
 
 use std::sync::Arc;
 
@@ -13,13 +15,13 @@ use crate::response::{Refused, Response};
 use crate::watch::{Table, WatchKey};
 
 /// Checks the job modify index that a caller expects.
-pub(crate) fn enforce(job: Option<&Arc<Job>>, wanted: Option<u64>) -> Result<(), Refused> {
-    match (wanted, job) {
+pub(crate) fn enforce(job: Option<&Arc<Job>>, expected: Option<u64>) -> Result<(), Refused> {
+    match (expected, job) {
         (None, _) | (Some(0), None) => Ok(()),
         (Some(0), Some(_)) => Err(Refused::JobExists),
-        (Some(wanted), None) => Err(Refused::JobAbsent { wanted }),
-        (Some(wanted), Some(job)) if job.job_modify_index == wanted => Ok(()),
-        (Some(wanted), Some(job)) => Err(Refused::JobModified { wanted, found: job.job_modify_index }),
+        (Some(expected), None) => Err(Refused::JobAbsent { wanted: expected }),
+        (Some(expected), Some(job)) if job.job_modify_index == expected => Ok(()),
+        (Some(expected), Some(job)) => Err(Refused::JobModified { wanted: expected, found: job.job_modify_index }),
     }
 }
 
@@ -88,7 +90,7 @@ impl Applier<'_> {
         record.failed_groups.clear();
         match &mut record.summary {
             Some(summary) if existing.is_some() => summaries::extend(Arc::make_mut(summary), &job, index),
-            summary => *summary = Some(Arc::new(summaries::fresh(&job, index))),
+            summary => *summary = Some(Arc::new(summaries::empty_summary(&job, index))),
         }
         if let Some((summary, children)) = record.summary.as_mut().zip(inherited) {
             Arc::make_mut(summary).children = Some(children);
@@ -225,9 +227,9 @@ impl Applier<'_> {
         for deletion in command.jobs {
             let Some(record) = self.state.jobs.get(&deletion.key) else { continue };
             let Some(job) = record.job.clone() else { continue };
-            let as_seen = deletion.modify_index == 0 || deletion.modify_index == job.modify_index;
+            let is_unchanged = deletion.modify_index == 0 || deletion.modify_index == job.modify_index;
             let in_use = record.live_allocations > 0 || record.live_evaluations > 0;
-            if !as_seen || in_use || !super::job_is_finished(&job) || self.state.is_depended_on(&job) {
+            if !is_unchanged || in_use || !super::job_is_finished(&job) || self.state.is_depended_on(&job) {
                 continue;
             }
             self.remove_job(&deletion.key);

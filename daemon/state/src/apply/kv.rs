@@ -15,7 +15,7 @@ impl Applier<'_> {
         let KvSet { key, flags, value, check_index } = command;
         self.check_root_key(&value)?;
         let old = self.state.kv(&key);
-        check(&key, check_index, old.map_or(0, |old| old.modify_index))?;
+        check_and_set(&key, check_index, old.map_or(0, |old| old.modify_index))?;
         let create_index = old.map_or(self.index, |old| old.create_index);
         let entry = StoredKv { key: key.clone(), flags, value, create_index, modify_index: self.index };
         self.state.kv.insert(key.clone(), Arc::new(entry));
@@ -31,7 +31,7 @@ impl Applier<'_> {
             }
             (true, _) => self.state.kv_by_prefix(&key).map(|entry| entry.key.clone()).collect(),
             (false, Some(old)) => {
-                check(&key, check_index, old.modify_index)?;
+                check_and_set(&key, check_index, old.modify_index)?;
                 vec![key]
             }
             (false, None) => Vec::new(),
@@ -44,10 +44,10 @@ impl Applier<'_> {
     }
 }
 
-fn check(key: &Text, wanted: Option<u64>, found: u64) -> Result<(), Refused> {
-    match wanted.filter(|wanted| *wanted != found) {
-        Some(wanted) => Err(Refused::Conflict(
-            format!("check-and-set conflict: key {key:?} is at index {found}, not {wanted}").into(),
+fn check_and_set(key: &Text, expected: Option<u64>, actual: u64) -> Result<(), Refused> {
+    match expected.filter(|expected| *expected != actual) {
+        Some(expected) => Err(Refused::Conflict(
+            format!("check-and-set conflict: key {key:?} is at index {actual}, not {expected}").into(),
         )),
         None => Ok(()),
     }

@@ -25,8 +25,8 @@ impl Applier<'_> {
         if id.is_none() {
             return Response::Refused(Refused::State("a node without an id cannot be registered".into()));
         }
-        let known = self.state.nodes.get(&id).cloned();
-        if known.as_ref().is_some_and(|known| !known.secret.is_none() && known.secret != secret) {
+        let existing = self.state.nodes.get(&id).cloned();
+        if existing.as_ref().is_some_and(|existing| !existing.secret.is_none() && existing.secret != secret) {
             return Response::Refused(Refused::NodeSecret);
         }
         node.computed_class = computed_class(&node).into();
@@ -34,9 +34,9 @@ impl Applier<'_> {
         if node.node_pool.is_empty() {
             node.node_pool = Text::from("default");
         }
-        match &known {
-            Some(known) => {
-                let old = &known.node;
+        match &existing {
+            Some(existing) => {
+                let old = &existing.node;
                 node.create_index = old.create_index;
                 node.events.clone_from(&old.events);
                 node.drain = old.drain;
@@ -68,8 +68,8 @@ impl Applier<'_> {
             }
         }
         self.ensure_pool(&node.node_pool);
-        let usage = match &known {
-            Some(known) => known.usage.clone(),
+        let usage = match &existing {
+            Some(existing) => existing.usage.clone(),
             None => self.usage_of(id),
         };
         let record = NodeRecord {
@@ -80,7 +80,7 @@ impl Applier<'_> {
             generation: self.index,
         };
         self.state.nodes.insert(id, Arc::new(record));
-        self.update_catalog_node(id, known.as_ref().map(|known| &*known.node));
+        self.update_catalog_node(id, existing.as_ref().map(|existing| &*existing.node));
         self.changed_in(Table::Nodes, WatchKey::Node(id));
         self.event(EventKind::NodeRegistration, Subject::Node(id));
         self.evaluations(evaluations);
@@ -119,7 +119,7 @@ impl Applier<'_> {
         let mut count = 0;
         for id in command.ids {
             let Some(record) = self.state.nodes.remove(&id) else { continue };
-            self.state.reports.remove(&id);
+            self.state.update_sequences.remove(&id);
             self.update_catalog_node(id, Some(&record.node));
             count += 1;
             self.changed_in(Table::Nodes, WatchKey::Node(id));
@@ -144,7 +144,7 @@ impl Applier<'_> {
             }
         });
         self.update_catalog_node(id, before.as_deref());
-        self.after_node(id, changed, evaluations)
+        self.finish_node_update(id, changed, evaluations)
     }
 
     pub(crate) fn node_eligibility(&mut self, command: NodeEligibilitySet) -> Response {
@@ -157,12 +157,15 @@ impl Applier<'_> {
         let changed = self.change_node(id, EventKind::NodeEligibility, event, |node| {
             node.scheduling_eligibility = eligibility;
         });
-        self.after_node(id, changed, evaluations)
+        self.finish_node_update(id, changed, evaluations)
     }
 
     pub(crate) fn node_drain(&mut self, command: NodeDrainSet) -> Response {
-        let NodeDrainSet { id, strategy, mark_eligible, of, last_drain, event, evaluations } = command;
-        if of.is_some() && self.state.node(id).is_some_and(|node| node.drain_strategy != of) {
+        let NodeDrainSet { id, strategy, mark_eligible, of: expected_strategy, last_drain, event, evaluations } =
+            command;
+        if expected_strategy.is_some()
+            && self.state.node(id).is_some_and(|node| node.drain_strategy != expected_strategy)
+        {
             return Response::Refused(Refused::State("the node's drain strategy has changed".into()));
         }
         let changed = self.change_node(id, EventKind::NodeDrain, event, |node| {
@@ -177,7 +180,7 @@ impl Applier<'_> {
                 node.last_drain = last_drain;
             }
         });
-        self.after_node(id, changed, evaluations)
+        self.finish_node_update(id, changed, evaluations)
     }
 
     pub(crate) fn node_events(&mut self, command: NodeEvents) -> Response {
@@ -188,7 +191,12 @@ impl Applier<'_> {
         Response::Count { index: self.index, count }
     }
 
-    fn after_node(&mut self, id: NodeId, changed: bool, evaluations: Vec<nomadd_model::Evaluation>) -> Response {
+    fn finish_node_update(
+        &mut self,
+        id: NodeId,
+        changed: bool,
+        evaluations: Vec<nomadd_model::Evaluation>,
+    ) -> Response {
         if !changed {
             return jobs::not_found("node", &id.to_string().into());
         }

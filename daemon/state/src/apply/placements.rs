@@ -24,14 +24,14 @@ pub(crate) struct PendingPlacement<'p> {
     pub(crate) batch: &'p PlacementBatch,
     pub(crate) placement: &'p Placement,
     pub(crate) group: Text,
-    pub(crate) holds: Arc<Footprint>,
+    pub(crate) footprint: Arc<Footprint>,
     /// The version to place, if it is not the job's current one.
-    pub(crate) earlier: Option<Arc<Job>>,
+    pub(crate) baseline_job: Option<Arc<Job>>,
 }
 
 /// How many allocations join a deployment, and which of them are canaries.
 #[derive(Default)]
-struct Joined {
+struct DeploymentAdditions {
     count: i64,
     canaries: Vec<AllocationId>,
 }
@@ -43,12 +43,12 @@ impl Applier<'_> {
             return;
         }
         self.reserve(placed.len());
-        let node_names = self.hold(placed);
+        let node_names = self.add_node_usage(placed);
         let number = self.count_new(key, job, placed);
         let mut name = String::new();
         let mut new = Vec::with_capacity(placed.len());
-        for (wanted, node_name) in placed.iter().zip(node_names) {
-            let allocation = self.allocation(plan, job, wanted, &mut name, node_name);
+        for (pending, node_name) in placed.iter().zip(node_names) {
+            let allocation = self.allocation(plan, job, pending, &mut name, node_name);
             let (id, allocation) = (allocation.id, Arc::new(allocation));
             self.record_sticky_claims(&allocation);
             self.record_written(&allocation);
@@ -56,23 +56,23 @@ impl Applier<'_> {
             new.push((id, allocation));
         }
         self.state.allocations.extend(dense_insert_order(&new).cloned());
-        for wanted in dense_insert_order(placed) {
-            self.state.allocations_by_job.insert((number, wanted.placement.id));
+        for pending in dense_insert_order(placed) {
+            self.state.allocations_by_job.insert((number, pending.placement.id));
         }
-        for wanted in dense_insert_order(placed) {
-            self.state.allocations_by_evaluation.insert((plan.eval_id, wanted.placement.id));
+        for pending in dense_insert_order(placed) {
+            self.state.allocations_by_evaluation.insert((plan.eval_id, pending.placement.id));
         }
-        for wanted in dense_insert_order(placed).filter(|wanted| wanted.placement.deployment_id.is_some()) {
-            let placement = wanted.placement;
+        for pending in dense_insert_order(placed).filter(|pending| pending.placement.deployment_id.is_some()) {
+            let placement = pending.placement;
             self.state.allocations_by_deployment.insert((placement.deployment_id, placement.id));
         }
-        for wanted in placed {
-            self.change(WatchKey::Allocation(wanted.placement.id));
+        for pending in placed {
+            self.change(WatchKey::Allocation(pending.placement.id));
         }
         self.join_deployments(placed);
-        for wanted in placed.iter().filter(|wanted| wanted.placement.previous.is_some()) {
-            let (index, nanos, id) = (self.index, self.now.unix_nanos(), wanted.placement.id);
-            self.change_allocation(wanted.placement.previous, None, |previous| {
+        for pending in placed.iter().filter(|pending| pending.placement.previous.is_some()) {
+            let (index, nanos, id) = (self.index, self.now.unix_nanos(), pending.placement.id);
+            self.change_allocation(pending.placement.previous, None, |previous| {
                 previous.next_allocation = id;
                 previous.modify_index = index;
                 previous.modify_time = nanos;
@@ -81,10 +81,10 @@ impl Applier<'_> {
     }
 
     /// Adds the placements to their nodes' usage. Returns the node name for each placement.
-    fn hold(&mut self, placed: &[&PendingPlacement<'_>]) -> Vec<Text> {
+    fn add_node_usage(&mut self, placed: &[&PendingPlacement<'_>]) -> Vec<Text> {
         let mut names = vec![Text::default(); placed.len()];
         let mut by_node: Vec<(NodeId, usize)> =
-            placed.iter().enumerate().map(|(at, wanted)| (wanted.placement.node_id, at)).collect();
+            placed.iter().enumerate().map(|(position, pending)| (pending.placement.node_id, position)).collect();
         by_node.sort_unstable();
         let index = self.index;
         for on_node in by_node.chunk_by(|a, b| a.0 == b.0) {
@@ -92,12 +92,12 @@ impl Applier<'_> {
             if let Some(record) = self.state.nodes.get_mut(node) {
                 let record = Arc::make_mut(record);
                 record.generation = index;
-                for (_, at) in on_node {
-                    record.usage.add(&placed[*at].holds);
-                    names[*at] = record.node.name.clone();
+                for (_, position) in on_node {
+                    record.usage.add(&placed[*position].footprint);
+                    names[*position] = record.node.name.clone();
                 }
             }
-            let ids = on_node.iter().map(|(_, at)| placed[*at].placement.id);
+            let ids = on_node.iter().map(|(_, position)| placed[*position].placement.id);
             self.state.put_on_node(*node, ids.clone());
             ids.for_each(|id| self.assign(*node, id));
             self.change(WatchKey::NodeAllocations(*node));
@@ -114,27 +114,32 @@ impl Applier<'_> {
         record.has_history = true;
         record.allocations = record.allocations.saturating_add(count);
         record.live_allocations = record.live_allocations.saturating_add(count);
-        for alike in placed.chunk_by(|a, b| a.batch.job_version == b.batch.job_version) {
-            let version = alike.first().and_then(|first| first.batch.job_version).unwrap_or(job.version);
-            versions::pin_many(record, job.create_index, version, u32::try_from(alike.len()).unwrap_or(u32::MAX));
+        for same_version in placed.chunk_by(|a, b| a.batch.job_version == b.batch.job_version) {
+            let version = same_version.first().and_then(|first| first.batch.job_version).unwrap_or(job.version);
+            versions::pin_many(
+                record,
+                job.create_index,
+                version,
+                u32::try_from(same_version.len()).unwrap_or(u32::MAX),
+            );
         }
-        let mut counted = false;
+        let mut summary_changed = false;
         if let Some(summary) = record.summary.as_mut().filter(|summary| summary.create_index == job.create_index) {
             let summary = Arc::make_mut(summary);
-            for of_group in placed.chunk_by(|a, b| a.group == b.group) {
-                let Some(counts) = of_group.first().and_then(|first| summary.summary.get_mut(&first.group)) else {
+            for same_group in placed.chunk_by(|a, b| a.group == b.group) {
+                let Some(counts) = same_group.first().and_then(|first| summary.summary.get_mut(&first.group)) else {
                     continue;
                 };
-                let more = i64::try_from(of_group.len()).unwrap_or(i64::MAX);
-                counts.starting = counts.starting.saturating_add(more);
-                counts.queued = (counts.queued - more).max(0);
-                counted = true;
+                let added = i64::try_from(same_group.len()).unwrap_or(i64::MAX);
+                counts.starting = counts.starting.saturating_add(added);
+                counts.queued = (counts.queued - added).max(0);
+                summary_changed = true;
             }
             summary.modify_index = index;
         }
         let touched = self.touch(key);
         touched.allocations = true;
-        touched.summary |= counted;
+        touched.summary |= summary_changed;
         number
     }
 
@@ -143,12 +148,12 @@ impl Applier<'_> {
         &self,
         plan: &Plan,
         job: &Job,
-        wanted: &PendingPlacement<'_>,
+        pending: &PendingPlacement<'_>,
         name: &mut String,
         node_name: Text,
     ) -> Allocation {
         use std::fmt::Write as _;
-        let PendingPlacement { batch, placement, group, .. } = wanted;
+        let PendingPlacement { batch, placement, group, .. } = pending;
         let nanos = self.now.unix_nanos();
         // A promotion may have overtaken the plan.
         let is_promoted = || {
@@ -202,16 +207,16 @@ impl Applier<'_> {
 
     /// Counts the placements in their deployments. The first ones start the progress deadline.
     fn join_deployments(&mut self, placed: &[&PendingPlacement<'_>]) {
-        let mut joined: BTreeMap<(DeploymentId, &Text), Joined> = BTreeMap::new();
-        for wanted in placed.iter().filter(|wanted| wanted.placement.deployment_id.is_some()) {
-            let of_group = joined.entry((wanted.placement.deployment_id, &wanted.group)).or_default();
-            of_group.count += 1;
-            if wanted.placement.canary {
-                of_group.canaries.push(wanted.placement.id);
+        let mut joined: BTreeMap<(DeploymentId, &Text), DeploymentAdditions> = BTreeMap::new();
+        for pending in placed.iter().filter(|pending| pending.placement.deployment_id.is_some()) {
+            let additions = joined.entry((pending.placement.deployment_id, &pending.group)).or_default();
+            additions.count += 1;
+            if pending.placement.canary {
+                additions.canaries.push(pending.placement.id);
             }
         }
         let now = self.now;
-        for ((id, group), Joined { count, canaries }) in joined {
+        for ((id, group), DeploymentAdditions { count, canaries }) in joined {
             self.event(EventKind::PlanResult, Subject::Deployment(id));
             self.change_deployment(id, |deployment| {
                 let Some(state) = deployment.task_groups.get_mut(group) else { return };

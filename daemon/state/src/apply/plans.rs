@@ -3,6 +3,8 @@
 //! This is the final safety check, because a scheduler may have seen an older state or its leader may have been
 //! deposed. Invalid parts are dropped per node (per plan if it is all-at-once), identically on every server, and the
 //! scheduler retries.
+//!
+//! A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +34,7 @@ enum PlanValidity {
 /// The part of a plan that concerns one node.
 #[derive(Default)]
 struct NodePlan<'p> {
-    wanted: Vec<usize>,
+    placement_indexes: Vec<usize>,
     in_place: Vec<(&'p InPlaceUpdate, Option<Footprint>)>,
     /// Allocations whose resources the plan frees.
     released: BTreeSet<AllocationId>,
@@ -79,36 +81,46 @@ impl Applier<'_> {
                 return result;
             }
         };
-        let wanted = self.wanted(plan, job.as_deref(), &mut result.rejected);
+        let pending = self.pending_placements(plan, job.as_deref(), &mut result.rejected);
         let (mut stops, mut preemptions) = self.valid_stops(&key, plan);
         if job.is_none() {
             // No placement remains that could use the preempted resources.
             preemptions.clear();
         }
-        let mut parts = self.parts(&key, plan, job.as_deref(), &wanted, &stops, &preemptions);
+        let mut node_plans = self.split_by_node(&key, plan, job.as_deref(), &pending, &stops, &preemptions);
         let mut rejected = BTreeSet::new();
-        for (node, part) in &mut parts {
-            if !self.node_plan_fits(job.as_deref(), *node, part, &wanted) {
-                part.released.extend(self.stopping_with_same_name(&key, *node, part, &wanted));
+        for (node, node_plan) in &mut node_plans {
+            if !self.node_plan_fits(job.as_deref(), *node, node_plan, &pending) {
+                node_plan.released.extend(self.stopping_with_same_name(&key, *node, node_plan, &pending));
                 rejected.insert(*node);
             }
         }
         // Usually nothing is rejected, and this loop does not run.
         while !rejected.is_empty() {
-            rejected = parts
+            rejected = node_plans
                 .iter()
-                .filter(|(node, part)| !self.node_plan_fits(job.as_deref(), **node, part, &wanted))
+                .filter(|(node, node_plan)| !self.node_plan_fits(job.as_deref(), **node, node_plan, &pending))
                 .map(|(node, _)| *node)
                 .collect();
-            if !self.keep_replaced(&wanted, &rejected, &mut stops, &mut parts) {
+            if !self.keep_replaced(&pending, &rejected, &mut stops, &mut node_plans) {
                 break;
             }
         }
-        let nothing = plan.all_at_once && !(rejected.is_empty() && result.rejected.is_empty());
-        if nothing {
-            result.rejected.extend(wanted.iter().map(|wanted| wanted.placement.id));
+        let reject_all = plan.all_at_once && !(rejected.is_empty() && result.rejected.is_empty());
+        if reject_all {
+            result.rejected.extend(pending.iter().map(|pending| pending.placement.id));
         } else {
-            self.commit(plan, &key, job.as_deref(), &wanted, &stops, &preemptions, &parts, &rejected, &mut result);
+            self.commit(
+                plan,
+                &key,
+                job.as_deref(),
+                &pending,
+                &stops,
+                &preemptions,
+                &node_plans,
+                &rejected,
+                &mut result,
+            );
         }
         result.rejected_nodes = rejected.into_iter().collect();
         if !result.rejected.is_empty() || !result.rejected_nodes.is_empty() {
@@ -118,18 +130,18 @@ impl Applier<'_> {
     }
 
     /// Returns the well-formed placements, and rejects the others.
-    fn wanted<'p>(
+    fn pending_placements<'p>(
         &self,
         plan: &'p Plan,
         job: Option<&Job>,
         rejected: &mut Vec<AllocationId>,
     ) -> Vec<PendingPlacement<'p>> {
-        let mut wanted: Vec<PendingPlacement<'p>> = Vec::new();
+        let mut pending: Vec<PendingPlacement<'p>> = Vec::new();
         for batch in &plan.placements {
-            let earlier = job.zip(batch.job_version).and_then(|(job, version)| {
+            let baseline_job = job.zip(batch.job_version).and_then(|(job, version)| {
                 self.state.record(&job.namespace, &job.id)?.version_of(job.create_index, version).cloned()
             });
-            let placed = if batch.job_version.is_some() { earlier.as_deref() } else { job };
+            let placed = if batch.job_version.is_some() { baseline_job.as_deref() } else { job };
             let group = placed.and_then(|job| job.group(&batch.task_group));
             let common = group.map(|group| Arc::new(Footprint::of_group(&batch.resources, group)));
             for placement in &batch.placements {
@@ -137,33 +149,33 @@ impl Applier<'_> {
                     rejected.push(placement.id);
                     continue;
                 };
-                let holds = match &placement.resources {
-                    Some(own) => Arc::new(Footprint::of_group(own, group)),
+                let footprint = match &placement.resources {
+                    Some(resources) => Arc::new(Footprint::of_group(resources, group)),
                     None => common.clone(),
                 };
-                wanted.push(PendingPlacement {
+                pending.push(PendingPlacement {
                     batch,
                     placement,
                     group: group.name.clone(),
-                    holds,
-                    earlier: earlier.clone(),
+                    footprint,
+                    baseline_job: baseline_job.clone(),
                 });
             }
         }
         // Tables are cheaper to read and write in key order. The sort is stable, so plan order decides between
         // duplicate IDs.
-        wanted.sort_by_key(|wanted| wanted.placement.id);
-        let mut before = AllocationId::NONE;
-        wanted.retain(|wanted| {
-            let id = wanted.placement.id;
-            let again = before == id || self.state.allocations.contains_key(&id);
-            before = id;
-            if again {
+        pending.sort_by_key(|pending| pending.placement.id);
+        let mut previous_id = AllocationId::NONE;
+        pending.retain(|pending| {
+            let id = pending.placement.id;
+            let is_duplicate = previous_id == id || self.state.allocations.contains_key(&id);
+            previous_id = id;
+            if is_duplicate {
                 rejected.push(id);
             }
-            !again
+            !is_duplicate
         });
-        wanted
+        pending
     }
 
     /// The plan's stops of this job's allocations and its preemptions of any live ones, without duplicates.
@@ -172,11 +184,12 @@ impl Applier<'_> {
         key: &JobKey,
         plan: &'p Plan,
     ) -> (BTreeMap<AllocationId, &'p AllocationStop>, BTreeMap<AllocationId, &'p AllocationPreemption>) {
-        let ours = |allocation: &Arc<Allocation>| allocation.job_id == key.id && allocation.namespace == key.namespace;
+        let is_of_job =
+            |allocation: &Arc<Allocation>| allocation.job_id == key.id && allocation.namespace == key.namespace;
         let stops = plan
             .stops
             .iter()
-            .filter(|stop| self.state.allocations.get(&stop.id).is_some_and(ours))
+            .filter(|stop| self.state.allocations.get(&stop.id).is_some_and(is_of_job))
             .map(|stop| (stop.id, stop))
             .collect();
         let preemptions = plan
@@ -188,41 +201,41 @@ impl Applier<'_> {
         (stops, preemptions)
     }
 
-    fn parts<'p>(
+    fn split_by_node<'p>(
         &self,
         key: &JobKey,
         plan: &'p Plan,
         job: Option<&Job>,
-        wanted: &[PendingPlacement<'_>],
+        pending: &[PendingPlacement<'_>],
         stops: &BTreeMap<AllocationId, &AllocationStop>,
         preemptions: &BTreeMap<AllocationId, &AllocationPreemption>,
     ) -> BTreeMap<NodeId, NodePlan<'p>> {
-        let mut parts: BTreeMap<NodeId, NodePlan<'p>> = BTreeMap::new();
-        for (at, wanted) in wanted.iter().enumerate() {
-            parts.entry(wanted.placement.node_id).or_default().wanted.push(at);
+        let mut node_plans: BTreeMap<NodeId, NodePlan<'p>> = BTreeMap::new();
+        for (position, pending) in pending.iter().enumerate() {
+            node_plans.entry(pending.placement.node_id).or_default().placement_indexes.push(position);
         }
         let stopping = stops.values().filter(|stop| stop.desired_status.is_terminal()).map(|stop| stop.id);
         for id in stopping.chain(preemptions.keys().copied()) {
             let Some(allocation) = self.state.allocations.get(&id) else { continue };
             // An allocation that is already stopping frees its resources only when its client finishes it.
             if is_active(allocation) {
-                parts.entry(allocation.node_id).or_default().released.insert(id);
+                node_plans.entry(allocation.node_id).or_default().released.insert(id);
             }
         }
-        let Some(job) = job else { return parts };
+        let Some(job) = job else { return node_plans };
         let mut seen = BTreeSet::new();
         for update in &plan.in_place {
             let Some(allocation) = self.state.allocations.get(&update.id) else { continue };
-            let ours = allocation.job_id == key.id && allocation.namespace == key.namespace;
+            let is_of_job = allocation.job_id == key.id && allocation.namespace == key.namespace;
             let group = job.group(&allocation.task_group);
-            let going = stops.contains_key(&update.id) || preemptions.contains_key(&update.id);
-            let (Some(group), true) = (group, ours && !going && is_active(allocation)) else { continue };
+            let is_stopping = stops.contains_key(&update.id) || preemptions.contains_key(&update.id);
+            let (Some(group), true) = (group, is_of_job && !is_stopping && is_active(allocation)) else { continue };
             if seen.insert(update.id) {
-                let holds = update.resources.as_ref().map(|resources| Footprint::of_group(resources, group));
-                parts.entry(allocation.node_id).or_default().in_place.push((update, holds));
+                let footprint = update.resources.as_ref().map(|resources| Footprint::of_group(resources, group));
+                node_plans.entry(allocation.node_id).or_default().in_place.push((update, footprint));
             }
         }
-        parts
+        node_plans
     }
 
     /// The stopping allocations that have the same names as the placements. Clients start the new ones once these have
@@ -231,21 +244,21 @@ impl Applier<'_> {
         &self,
         key: &JobKey,
         node: NodeId,
-        part: &NodePlan<'_>,
-        wanted: &[PendingPlacement<'_>],
+        node_plan: &NodePlan<'_>,
+        pending: &[PendingPlacement<'_>],
     ) -> Vec<AllocationId> {
-        let names: BTreeSet<String> = part
-            .wanted
+        let names: BTreeSet<String> = node_plan
+            .placement_indexes
             .iter()
-            .filter_map(|at| wanted.get(*at))
-            .map(|one| format!("{}.{}[{}]", key.id, one.group, one.placement.index))
+            .filter_map(|position| pending.get(*position))
+            .map(|entry| format!("{}.{}[{}]", key.id, entry.group, entry.placement.index))
             .collect();
         self.state
             .allocations_by_node(node)
-            .filter(|found| found.job_id == key.id && found.namespace == key.namespace)
-            .filter(|found| found.desired_status.is_terminal() && self.state.holds_resources(found))
-            .filter(|found| names.contains(&*found.name))
-            .map(|found| found.id)
+            .filter(|allocation| allocation.job_id == key.id && allocation.namespace == key.namespace)
+            .filter(|allocation| allocation.desired_status.is_terminal() && self.state.holds_resources(allocation))
+            .filter(|allocation| names.contains(&*allocation.name))
+            .map(|allocation| allocation.id)
             .collect()
     }
 
@@ -253,22 +266,22 @@ impl Applier<'_> {
     /// Returns whether other placements had counted on their resources.
     fn keep_replaced(
         &self,
-        wanted: &[PendingPlacement<'_>],
+        pending: &[PendingPlacement<'_>],
         rejected: &BTreeSet<NodeId>,
         stops: &mut BTreeMap<AllocationId, &AllocationStop>,
-        parts: &mut BTreeMap<NodeId, NodePlan<'_>>,
+        node_plans: &mut BTreeMap<NodeId, NodePlan<'_>>,
     ) -> bool {
         let mut counted_on = false;
-        for one in wanted.iter().filter(|one| rejected.contains(&one.placement.node_id)) {
-            let previous = one.placement.previous;
+        for entry in pending.iter().filter(|entry| rejected.contains(&entry.placement.node_id)) {
+            let previous = entry.placement.previous;
             // A lost allocation is lost whether or not it has a successor.
             if stops.get(&previous).is_none_or(|stop| stop.client_status.is_some()) {
                 continue;
             }
             stops.remove(&previous);
             let node = self.state.allocations.get(&previous).map(|found| found.node_id);
-            if let Some(part) = node.and_then(|node| parts.get_mut(&node)) {
-                counted_on |= part.released.remove(&previous);
+            if let Some(node_plan) = node.and_then(|node| node_plans.get_mut(&node)) {
+                counted_on |= node_plan.released.remove(&previous);
             }
         }
         counted_on
@@ -279,50 +292,56 @@ impl Applier<'_> {
         &self,
         job: Option<&Job>,
         node: NodeId,
-        part: &NodePlan<'_>,
-        wanted: &[PendingPlacement<'_>],
+        node_plan: &NodePlan<'_>,
+        pending: &[PendingPlacement<'_>],
     ) -> bool {
-        let resized = part.in_place.iter().any(|(_, holds)| holds.is_some());
-        if part.wanted.is_empty() && !resized {
+        let resized = node_plan.in_place.iter().any(|(_, footprint)| footprint.is_some());
+        if node_plan.placement_indexes.is_empty() && !resized {
             return true;
         }
         let Some(record) = self.state.nodes.get(&node) else { return false };
         // Servers of the first command set do not know host volumes, and must reach the same result.
         if let Some(job) = job.filter(|_| self.state.command_set >= CommandSet::SECOND) {
-            let placements = part.wanted.iter().filter_map(|at| wanted.get(*at));
-            if !self.host_volumes_admit(job, node, placements, &part.released) {
+            let placements = node_plan.placement_indexes.iter().filter_map(|position| pending.get(*position));
+            if !self.host_volumes_admit(job, node, placements, &node_plan.released) {
                 return false;
             }
         }
-        if !part.wanted.is_empty() && !takes_allocations(&record.node) {
+        if !node_plan.placement_indexes.is_empty() && !takes_allocations(&record.node) {
             return false;
         }
-        if let ([only], true, true) = (part.wanted.as_slice(), part.released.is_empty(), part.in_place.is_empty()) {
-            return wanted.get(*only).is_some_and(|one| record.usage.fits(&record.capacity, &one.holds).is_ok());
+        if let ([only], true, true) =
+            (node_plan.placement_indexes.as_slice(), node_plan.released.is_empty(), node_plan.in_place.is_empty())
+        {
+            return pending
+                .get(*only)
+                .is_some_and(|entry| record.usage.fits(&record.capacity, &entry.footprint).is_ok());
         }
         let mut usage = record.usage.clone();
-        for id in &part.released {
+        for id in &node_plan.released {
             if let Some(allocation) = self.state.allocations.get(id)
                 && self.state.holds_resources(allocation)
             {
                 usage.subtract(&Footprint::of(&allocation.allocated_resources));
             }
         }
-        for (update, holds) in &part.in_place {
-            let (Some(holds), Some(allocation)) = (holds, self.state.allocations.get(&update.id)) else { continue };
+        for (update, footprint) in &node_plan.in_place {
+            let (Some(footprint), Some(allocation)) = (footprint, self.state.allocations.get(&update.id)) else {
+                continue;
+            };
             let held = Footprint::of(&allocation.allocated_resources);
-            if !self.state.holds_resources(allocation) || Footprint::same(&held, holds) {
+            if !self.state.holds_resources(allocation) || Footprint::same(&held, footprint) {
                 continue;
             }
             usage.subtract(&held);
-            if usage.fits(&record.capacity, holds).is_err() {
+            if usage.fits(&record.capacity, footprint).is_err() {
                 return false;
             }
-            usage.add(holds);
+            usage.add(footprint);
         }
-        part.wanted.iter().filter_map(|at| wanted.get(*at)).all(|one| {
-            let fits = usage.fits(&record.capacity, &one.holds).is_ok();
-            usage.add(&one.holds);
+        node_plan.placement_indexes.iter().filter_map(|position| pending.get(*position)).all(|entry| {
+            let fits = usage.fits(&record.capacity, &entry.footprint).is_ok();
+            usage.add(&entry.footprint);
             fits
         })
     }
@@ -333,10 +352,10 @@ impl Applier<'_> {
         plan: &Plan,
         key: &JobKey,
         job: Option<&Job>,
-        wanted: &[PendingPlacement<'_>],
+        pending: &[PendingPlacement<'_>],
         stops: &BTreeMap<AllocationId, &AllocationStop>,
         preemptions: &BTreeMap<AllocationId, &AllocationPreemption>,
-        parts: &BTreeMap<NodeId, NodePlan<'_>>,
+        node_plans: &BTreeMap<NodeId, NodePlan<'_>>,
         rejected: &BTreeSet<NodeId>,
         result: &mut PlanResult,
     ) {
@@ -357,27 +376,27 @@ impl Applier<'_> {
                 changed = true;
             }
         }
-        for (node, part) in parts {
+        for (node, node_plan) in node_plans {
             if rejected.contains(node) {
                 continue;
             }
             // Clients start a successor only after its predecessors have stopped, so their resources can be assigned to
             // it now.
-            let resized = part.in_place.iter().any(|(_, holds)| holds.is_some());
-            if !part.wanted.is_empty() || resized {
-                part.released.iter().for_each(|id| self.release(*id));
+            let resized = node_plan.in_place.iter().any(|(_, footprint)| footprint.is_some());
+            if !node_plan.placement_indexes.is_empty() || resized {
+                node_plan.released.iter().for_each(|id| self.release(*id));
             }
             if let Some(job) = job {
-                for (update, holds) in &part.in_place {
-                    self.update_in_place(update, holds.as_ref(), job, plan.eval_id);
+                for (update, footprint) in &node_plan.in_place {
+                    self.update_in_place(update, footprint.as_ref(), job, plan.eval_id);
                     changed = true;
                 }
             }
         }
         if let Some(job) = job {
             let (dropped, placed): (Vec<_>, Vec<_>) =
-                wanted.iter().partition(|one| rejected.contains(&one.placement.node_id));
-            result.rejected.extend(dropped.iter().map(|one| one.placement.id));
+                pending.iter().partition(|entry| rejected.contains(&entry.placement.node_id));
+            result.rejected.extend(dropped.iter().map(|entry| entry.placement.id));
             result.placed = placed.len() as u64;
             changed |= !placed.is_empty();
             self.place_all(plan, key, job, &placed);

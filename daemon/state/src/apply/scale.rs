@@ -25,15 +25,15 @@ impl Applier<'_> {
         if let Err(refused) = jobs::enforce(Some(&job), enforce_index) {
             return Response::Refused(refused);
         }
-        let Some(at) = job.task_groups.iter().position(|known| known.name == group) else {
+        let Some(position) = job.task_groups.iter().position(|candidate| candidate.name == group) else {
             return jobs::not_found("task group", &group);
         };
-        let before = job.task_groups[at].count;
+        let previous_count = job.task_groups[position].count;
         let count = count.filter(|count| *count >= 0);
-        let changed = count.is_some_and(|count| count != before);
+        let changed = count.is_some_and(|count| count != previous_count);
         if let Some(count) = count.filter(|_| changed) {
             let mut scaled = (*job).clone();
-            scaled.task_groups[at].count = count;
+            scaled.task_groups[position].count = count;
             if submit_time != 0 {
                 scaled.submit_time = submit_time;
             }
@@ -44,7 +44,7 @@ impl Applier<'_> {
             count: if changed { count } else { event.count },
             create_index: self.index,
             eval_id: evaluation.as_ref().map(|evaluation| evaluation.id).or(event.eval_id),
-            previous_count: before,
+            previous_count: previous_count,
             time: if event.time == 0 { self.now.unix_nanos() } else { event.time },
             ..event
         };

@@ -17,7 +17,7 @@ impl Applier<'_> {
     /// Replaces the instances of an allocation. Unchanged ones keep their indexes and notify no watcher.
     pub(crate) fn replace_services(&mut self, allocation: &Allocation, instances: Vec<ServiceInstance>) {
         let datacenter = self.state.node(allocation.node_id).map(|node| node.datacenter.clone());
-        let mut wanted = BTreeMap::new();
+        let mut desired = BTreeMap::new();
         for mut instance in instances {
             // The owner fields come from the servers' state, whatever the client sent.
             instance.alloc_id = allocation.id;
@@ -26,22 +26,22 @@ impl Applier<'_> {
             instance.job_id = allocation.job_id.clone();
             instance.datacenter = datacenter.clone().unwrap_or(instance.datacenter);
             (instance.create_index, instance.modify_index) = (self.index, self.index);
-            wanted.insert((ServiceKey::of(&instance), instance.id.clone()), instance);
+            desired.insert((ServiceKey::of(&instance), instance.id.clone()), instance);
         }
         let old = self.state.services.of_allocation(allocation.id).to_vec();
         for row in old {
-            let position = ((**row.key()).clone(), row.id.clone());
-            let Some(instance) = wanted.get_mut(&position) else {
+            let instance_key = ((**row.key()).clone(), row.id.clone());
+            let Some(instance) = desired.get_mut(&instance_key) else {
                 self.deregister_service(&row);
                 continue;
             };
             let before = ServiceInstance { modify_index: self.index, ..row.instance() };
             instance.create_index = before.create_index;
             if *instance == before {
-                wanted.remove(&position);
+                desired.remove(&instance_key);
             }
         }
-        for instance in wanted.into_values() {
+        for instance in desired.into_values() {
             let key = self.state.services.insert(instance.clone());
             self.service_changed(&key);
             self.service_event(EventKind::ServiceRegistration, instance);

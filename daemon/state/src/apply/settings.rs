@@ -23,8 +23,12 @@ impl Applier<'_> {
     pub(crate) fn scheduler_configuration_set(&mut self, command: SchedulerConfigurationSet) -> Response {
         let SchedulerConfigurationSet { mut config, check_index } = command;
         let found = self.state.scheduler_configuration.modify_index;
-        if let Some(wanted) = check_index.filter(|wanted| *wanted != found) {
-            return Response::Refused(Refused::Changed { kind: "scheduler configuration".into(), wanted, found });
+        if let Some(expected) = check_index.filter(|expected| *expected != found) {
+            return Response::Refused(Refused::Changed {
+                kind: "scheduler configuration".into(),
+                wanted: expected,
+                found,
+            });
         }
         config.create_index = match self.state.scheduler_configuration.create_index {
             0 => self.index,
@@ -40,8 +44,12 @@ impl Applier<'_> {
         let AutopilotConfigurationSet { mut config, check_index } = command;
         let old = self.state.autopilot_configuration.as_deref();
         let found = old.map_or(0, |old| old.modify_index);
-        if let Some(wanted) = check_index.filter(|wanted| *wanted != found) {
-            return Response::Refused(Refused::Changed { kind: "autopilot configuration".into(), wanted, found });
+        if let Some(expected) = check_index.filter(|expected| *expected != found) {
+            return Response::Refused(Refused::Changed {
+                kind: "autopilot configuration".into(),
+                wanted: expected,
+                found,
+            });
         }
         config.create_index = old.map_or(self.index, |old| old.create_index);
         config.modify_index = self.index;

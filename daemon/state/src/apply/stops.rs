@@ -67,7 +67,7 @@ impl Applier<'_> {
     pub(crate) fn update_in_place(
         &mut self,
         update: &InPlaceUpdate,
-        holds: Option<&Footprint>,
+        footprint: Option<&Footprint>,
         job: &Job,
         eval_id: nomadd_model::EvaluationId,
     ) {
@@ -91,7 +91,7 @@ impl Applier<'_> {
         new.alloc_modify_index = self.index;
         new.modify_time = self.now.unix_nanos();
         self.count_health(Some(&old), &new);
-        self.put_allocation(Some(old), new, holds);
+        self.put_allocation(Some(old), new, footprint);
         self.event(EventKind::PlanResult, Subject::Allocation(update.id));
     }
 }

@@ -11,10 +11,10 @@ use crate::response::Response;
 use crate::table::jobs::JobRecord;
 
 /// The summary of a job that has no allocations yet.
-pub(crate) fn fresh(job: &Job, index: u64) -> JobSummary {
-    let launches = job.periodic.is_some() || job.parameterized_job.is_some();
+pub(crate) fn empty_summary(job: &Job, index: u64) -> JobSummary {
+    let is_parent = job.periodic.is_some() || job.parameterized_job.is_some();
     JobSummary {
-        children: launches.then(JobChildrenSummary::default),
+        children: is_parent.then(JobChildrenSummary::default),
         create_index: job.create_index,
         job_id: job.id.clone(),
         modify_index: index,
@@ -107,7 +107,7 @@ impl Applier<'_> {
     fn reconcile(&mut self, key: &JobKey) {
         let Some(record) = self.state.jobs.get(key) else { return };
         let Some(job) = &record.job else { return };
-        let mut summary = fresh(job, self.index);
+        let mut summary = empty_summary(job, self.index);
         let mut counted: BTreeMap<Text, TaskGroupSummary> = BTreeMap::new();
         for allocation in self.state.allocations_by_job(&key.namespace, &key.id) {
             if allocation.job_create_index == job.create_index {

@@ -113,9 +113,9 @@ impl Applier<'_> {
             return Err(Refused::Conflict(format!("variable {path:?} is locked by another holder").into()));
         }
         let found = old.map_or(0, |old| old.meta.modify_index);
-        match check_index.filter(|wanted| *wanted != found) {
-            Some(wanted) => Err(Refused::Conflict(
-                format!("check-and-set conflict: variable {path:?} is at index {found}, not {wanted}").into(),
+        match check_index.filter(|expected| *expected != found) {
+            Some(expected) => Err(Refused::Conflict(
+                format!("check-and-set conflict: variable {path:?} is at index {found}, not {expected}").into(),
             )),
             None => Ok(old.cloned()),
         }

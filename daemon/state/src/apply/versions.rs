@@ -34,12 +34,12 @@ fn trim(record: &mut JobRecord) {
     };
     loop {
         let untagged: Vec<usize> =
-            (0..record.versions.len()).filter(|at| record.versions[*at].version_tag.is_none()).collect();
+            (0..record.versions.len()).filter(|position| record.versions[*position].version_tag.is_none()).collect();
         if untagged.len() <= limit {
             return;
         }
         let newest_stable = record.versions.iter().position(|job| job.stable);
-        let mut oldest_first = untagged.into_iter().rev().filter(|at| *at > 0);
+        let mut oldest_first = untagged.into_iter().rev().filter(|position| *position > 0);
         let Some(oldest) = oldest_first.next() else { return };
         let victim = if newest_stable == Some(oldest) { oldest_first.next().unwrap_or(oldest) } else { oldest };
         forget(record, victim);
@@ -47,8 +47,8 @@ fn trim(record: &mut JobRecord) {
 }
 
 /// Stops tracking a version; allocations that refer to it keep it readable.
-fn forget(record: &mut JobRecord, at: usize) {
-    let job = record.versions.remove(at);
+fn forget(record: &mut JobRecord, position: usize) {
+    let job = record.versions.remove(position);
     record.submissions.remove(&job.version);
     if let Some(pin) = record.pins.get_mut(&(job.create_index, job.version)) {
         pin.job = Some(job);
@@ -107,7 +107,7 @@ impl Applier<'_> {
         let Some(record) = self.state.jobs.get(&key) else {
             return Response::Refused(Refused::NotFound { kind: "job".into(), id });
         };
-        let holder = |name: &str| {
+        let tagged_version = |name: &str| {
             record
                 .versions
                 .iter()
@@ -116,7 +116,7 @@ impl Applier<'_> {
         };
         let found = match tag {
             Some(mut tag) => {
-                if holder(&tag.name).is_some_and(|holder| holder != version) {
+                if tagged_version(&tag.name).is_some_and(|tagged_version| tagged_version != version) {
                     return Response::Refused(Refused::TagTaken { job: id, name: tag.name.into() });
                 }
                 if tag.tagged_time == 0 {
@@ -125,7 +125,7 @@ impl Applier<'_> {
                 self.change_version(&key, |job| job.version == version, |job| job.version_tag = Some(tag))
             }
             None => {
-                let Some(version) = holder(&name) else {
+                let Some(version) = tagged_version(&name) else {
                     return Response::Refused(Refused::NotFound { kind: "version tag".into(), id: name });
                 };
                 let found = self.change_version(&key, |job| job.version == version, |job| job.version_tag = None);
@@ -139,18 +139,23 @@ impl Applier<'_> {
     }
 
     /// Modifies a tracked version, and returns whether it exists.
-    fn change_version(&mut self, key: &JobKey, which: impl Fn(&Job) -> bool, change: impl FnOnce(&mut Job)) -> bool {
+    fn change_version(
+        &mut self,
+        key: &JobKey,
+        predicate: impl Fn(&Job) -> bool,
+        change: impl FnOnce(&mut Job),
+    ) -> bool {
         let index = self.index;
         let Some(record) = self.existing_record_mut(key) else { return false };
-        let Some(at) = record.versions.iter().position(|job| which(job)) else { return false };
-        if at == 0 {
+        let Some(position) = record.versions.iter().position(|job| predicate(job)) else { return false };
+        if position == 0 {
             // The current version is stored both in the list and as the record's job.
             self.change_current(key, |job| {
                 change(job);
                 job.modify_index = index;
             });
         } else {
-            let job = Arc::make_mut(&mut record.versions[at]);
+            let job = Arc::make_mut(&mut record.versions[position]);
             change(job);
             job.modify_index = index;
         }

@@ -40,7 +40,7 @@ impl Command {
         let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
         let command = match Self::deserialize(&mut reader) {
             Ok(command) => command,
-            Err(error) => return Err(unknown(&error).unwrap_or(DecodeError::Corrupt(error))),
+            Err(error) => return Err(unknown_command(&error).unwrap_or(DecodeError::Corrupt(error))),
         };
         // Reading a marker fails only at the end of the input. Any other result means trailing bytes.
         match <()>::deserialize(&mut reader) {
@@ -51,7 +51,7 @@ impl Command {
 }
 
 /// serde reports an unknown variant only in its error message.
-fn unknown(error: &rmp_serde::decode::Error) -> Option<DecodeError> {
+fn unknown_command(error: &rmp_serde::decode::Error) -> Option<DecodeError> {
     let rmp_serde::decode::Error::Syntax(text) = error else { return None };
     let (name, _) = text.strip_prefix("unknown variant `")?.split_once('`')?;
     Some(DecodeError::UnknownCommand { name: name.to_owned() })
@@ -66,9 +66,9 @@ mod tests {
         let stored = Command::Rehearsal(Default::default()).encode().unwrap();
         assert!(Command::decode(&stored).is_ok());
         // A nil, a truncated list, a number and a truncated string.
-        for more in [0xc0, 0x91, 7, 0xa5] {
-            let longer = [stored.as_slice(), &[more]].concat();
-            assert!(matches!(Command::decode(&longer), Err(DecodeError::Trailing)), "{more:x}");
+        for trailing_byte in [0xc0, 0x91, 7, 0xa5] {
+            let longer = [stored.as_slice(), &[trailing_byte]].concat();
+            assert!(matches!(Command::decode(&longer), Err(DecodeError::Trailing)), "{trailing_byte:x}");
         }
         assert!(matches!(Command::decode(&stored[..stored.len() - 1]), Err(DecodeError::Corrupt(_))));
     }

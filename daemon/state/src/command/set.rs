@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(batch.since(), CommandSet::NEXT);
         assert_eq!(Command::Batch(vec![Command::Noop]).since(), CommandSet::FIRST);
         let raise = Command::CommandSetRaise(CommandSetRaise { set: 7 });
-        assert_eq!(raise.since(), CommandSet::of(7), "who cannot apply set 7 stops before the cluster uses it");
+        assert_eq!(raise.since(), CommandSet::of(7), "a server without set 7 must stop at the raise itself");
     }
 
     #[test]

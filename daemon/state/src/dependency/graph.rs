@@ -17,9 +17,10 @@ fn targets(job: &Job) -> BTreeSet<&Text> {
         return BTreeSet::new();
     }
     let groups: BTreeSet<&Text> = job.task_groups.iter().map(|group| &group.name).collect();
-    let of_groups = job.task_groups.iter().flat_map(|group| &group.depends_on).map(|dependency| &dependency.name);
-    let of_job = job.depends_on.iter().map(|dependency| &dependency.name);
-    of_groups.filter(|name| !groups.contains(name)).chain(of_job).collect()
+    let group_dependencies =
+        job.task_groups.iter().flat_map(|group| &group.depends_on).map(|dependency| &dependency.name);
+    let job_dependencies = job.depends_on.iter().map(|dependency| &dependency.name);
+    group_dependencies.filter(|name| !groups.contains(name)).chain(job_dependencies).collect()
 }
 
 /// The entries of a job in the index of dependents: each job that it depends on, paired with the job itself. A finished job has none,
@@ -52,11 +53,11 @@ impl State {
 
     /// The blocked evaluations of a job that wait for its dependencies.
     pub fn waiting_evaluations(&self, namespace: &str, id: &str) -> impl Iterator<Item = &Arc<Evaluation>> {
-        let waits =
+        let is_waiting =
             |found: &&Arc<Evaluation>| found.status == EvaluationStatus::Blocked && !found.waiting_groups.is_empty();
         let record = self.record(namespace, id).filter(|record| record.blocked_evaluations > 0);
         let may_wait = record.is_some().then(|| self.evaluations_by_job(namespace, id));
-        may_wait.into_iter().flatten().filter(waits)
+        may_wait.into_iter().flatten().filter(is_waiting)
     }
 
     /// Rejects a job that would create a dependency cycle between jobs. Stopped jobs are ignored; they are checked when
@@ -71,8 +72,8 @@ impl State {
         while let Some(from) = queue.pop_front() {
             for target in targets(from) {
                 if *target == job.id {
-                    let back = std::iter::successors(Some(&from.id), |name| reached.get(name).copied());
-                    let mut path: Vec<String> = back.map(|name| format!("{name:?}")).collect();
+                    let ancestors = std::iter::successors(Some(&from.id), |name| reached.get(name).copied());
+                    let mut path: Vec<String> = ancestors.map(|name| format!("{name:?}")).collect();
                     path.reverse();
                     let (path, id) = (path.join(" -> "), &job.id);
                     let text = format!(

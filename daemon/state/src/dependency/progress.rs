@@ -31,7 +31,7 @@ impl Verdict {
 /// cannot be missed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
-    wanted: usize,
+    desired: usize,
     placed: usize,
     running: usize,
     healthy: usize,
@@ -70,17 +70,17 @@ impl Progress {
                 groups.remove(&group.name).unwrap_or_default();
             let count = usize::try_from(group.count).unwrap_or(0);
             let queued = summary.and_then(|summary| summary.summary.get(&group.name)).map_or(0, |counts| counts.queued);
-            let wanted = match job.kind.is_system() && count > 0 {
+            let desired = match job.kind.is_system() && count > 0 {
                 true => (placed.len() + usize::try_from(queued).unwrap_or(0)).max(1),
                 false => count,
             };
             let progress = Self {
-                wanted,
-                placed: placed.len().min(wanted),
-                running: running.len().min(wanted),
-                healthy: healthy.len().min(wanted),
-                complete: complete.len().min(wanted),
-                failed: failed.difference(&running).count().min(wanted),
+                desired,
+                placed: placed.len().min(desired),
+                running: running.len().min(desired),
+                healthy: healthy.len().min(desired),
+                complete: complete.len().min(desired),
+                failed: failed.difference(&running).count().min(desired),
             };
             (group.name.clone(), progress)
         });
@@ -89,32 +89,32 @@ impl Progress {
 
     /// Whether no instance is left to place.
     pub(super) const fn is_placed(&self) -> bool {
-        self.placed >= self.wanted
+        self.placed >= self.desired
     }
 
     pub(super) fn verdict(&self, condition: DependencyCondition) -> Verdict {
-        let wanted = self.wanted;
+        let desired = self.desired;
         let reached = match condition {
             DependencyCondition::Running => self.running,
             DependencyCondition::Healthy => self.healthy,
             DependencyCondition::Complete => self.complete,
         };
-        if wanted == 0 && condition != DependencyCondition::Complete {
+        if desired == 0 && condition != DependencyCondition::Complete {
             return Verdict::waiting("its count is 0");
         }
-        if reached < wanted && self.failed > 0 {
-            let description = format!("{} of {wanted} allocations failed and will not be rescheduled", self.failed);
+        if reached < desired && self.failed > 0 {
+            let description = format!("{} of {desired} allocations failed and will not be rescheduled", self.failed);
             return Verdict { state: DependencyState::Failed, description };
         }
-        let state = if reached < wanted { DependencyState::Waiting } else { DependencyState::Met };
-        Verdict { state, description: format!("{reached} of {wanted} allocations are {condition}") }
+        let state = if reached < desired { DependencyState::Waiting } else { DependencyState::Met };
+        Verdict { state, description: format!("{reached} of {desired} allocations are {condition}") }
     }
 }
 
 impl std::iter::Sum for Progress {
     fn sum<I: Iterator<Item = Self>>(groups: I) -> Self {
         groups.fold(Self::default(), |sum, group| Self {
-            wanted: sum.wanted.saturating_add(group.wanted),
+            desired: sum.desired.saturating_add(group.desired),
             placed: sum.placed + group.placed,
             running: sum.running + group.running,
             healthy: sum.healthy + group.healthy,
@@ -156,9 +156,10 @@ impl Instances {
 
 /// Clients determine health only for deployments and migrations. Any other allocation is healthy once it runs.
 fn is_healthy(job: &Job, allocation: &Allocation) -> bool {
-    let migrates = || job.group(&allocation.task_group).is_some_and(|group| group.migrate.is_some());
-    let is_judged = || allocation.deployment_id.is_some() || (job.kind == JobType::Service && migrates());
-    allocation.deployment_status.as_ref().and_then(|status| status.healthy).unwrap_or_else(|| !is_judged())
+    let has_migrate_block = || job.group(&allocation.task_group).is_some_and(|group| group.migrate.is_some());
+    let has_health_check =
+        || allocation.deployment_id.is_some() || (job.kind == JobType::Service && has_migrate_block());
+    allocation.deployment_status.as_ref().and_then(|status| status.healthy).unwrap_or_else(|| !has_health_check())
 }
 
 fn has_failed_permanently(state: &State, allocation: &Allocation) -> bool {

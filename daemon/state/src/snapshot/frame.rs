@@ -181,10 +181,10 @@ impl<'a> Frames<'a> {
 
 fn write_frame(out: &mut impl Write, kind: u8, content: &[u8]) -> io::Result<()> {
     let length = (content.len() as u32).to_le_bytes();
-    let head = [FORMAT, kind, length[0], length[1], length[2], length[3]];
-    let sum = crc32c::crc32c_append(crc32c::crc32c(&head), content);
-    out.write_all(&head)?;
-    out.write_all(&sum.to_le_bytes())?;
+    let header = [FORMAT, kind, length[0], length[1], length[2], length[3]];
+    let checksum = crc32c::crc32c_append(crc32c::crc32c(&header), content);
+    out.write_all(&header)?;
+    out.write_all(&checksum.to_le_bytes())?;
     out.write_all(content)
 }
 
@@ -203,10 +203,10 @@ impl<'a> Reader<'a> {
         self.count
     }
 
-    /// Reads the next value and appends it to `into`.
-    pub(crate) fn next(&mut self, into: &mut Vec<u8>) -> Result<Kind, SnapshotError> {
+    /// Reads the next value and appends it to `buffer`.
+    pub(crate) fn next(&mut self, buffer: &mut Vec<u8>) -> Result<Kind, SnapshotError> {
         loop {
-            let found = self.frame(into)?;
+            let found = self.frame(buffer)?;
             if found != CONTINUATION {
                 let unknown = SnapshotError::UnknownFrame { frame: self.count, found };
                 return Kind::ALL.into_iter().find(|kind| *kind as u8 == found).ok_or(unknown);
@@ -215,35 +215,35 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads one frame and returns its type.
-    fn frame(&mut self, into: &mut Vec<u8>) -> Result<u8, SnapshotError> {
+    fn frame(&mut self, buffer: &mut Vec<u8>) -> Result<u8, SnapshotError> {
         self.count += 1;
         let frame = self.count;
-        let cut = |error: io::Error| match error.kind() {
+        let read_error = |error: io::Error| match error.kind() {
             io::ErrorKind::UnexpectedEof => SnapshotError::Truncated { frame },
             _ => SnapshotError::Io(error),
         };
-        let mut head = [0; HEADER_BYTES];
-        self.source.read_exact(&mut head[..1]).map_err(cut)?;
-        if head[0] != FORMAT {
-            return Err(SnapshotError::UnknownVersion { found: head[0], known: FORMAT });
+        let mut header = [0; HEADER_BYTES];
+        self.source.read_exact(&mut header[..1]).map_err(read_error)?;
+        if header[0] != FORMAT {
+            return Err(SnapshotError::UnknownVersion { found: header[0], known: FORMAT });
         }
-        self.source.read_exact(&mut head[1..]).map_err(cut)?;
-        let length = u32::from_le_bytes([head[2], head[3], head[4], head[5]]);
+        self.source.read_exact(&mut header[1..]).map_err(read_error)?;
+        let length = u32::from_le_bytes([header[2], header[3], header[4], header[5]]);
         if length as usize > MAX_FRAME {
             let (length, limit) = (u64::from(length), MAX_FRAME as u64);
             return Err(SnapshotError::Oversized { frame, length, limit });
         }
-        let start = into.len();
+        let start = buffer.len();
         // The buffer grows with the actual data, not with the declared length.
-        let read = (&mut *self.source).take(u64::from(length)).read_to_end(into)?;
+        let read = (&mut *self.source).take(u64::from(length)).read_to_end(buffer)?;
         if read < length as usize {
             return Err(SnapshotError::Truncated { frame });
         }
-        let sum = u32::from_le_bytes([head[6], head[7], head[8], head[9]]);
-        if crc32c::crc32c_append(crc32c::crc32c(&head[..6]), &into[start..]) != sum {
+        let checksum = u32::from_le_bytes([header[6], header[7], header[8], header[9]]);
+        if crc32c::crc32c_append(crc32c::crc32c(&header[..6]), &buffer[start..]) != checksum {
             return Err(SnapshotError::Checksum { frame });
         }
-        Ok(head[1])
+        Ok(header[1])
     }
 
     /// Makes sure that nothing follows.

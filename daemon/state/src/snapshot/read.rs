@@ -40,29 +40,29 @@ fn read_from(source: &mut dyn Read) -> Result<State, SnapshotError> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = (cores - 1).clamp(1, MAX_THREADS);
     std::thread::scope(|scope| {
-        let mut under_way = VecDeque::new();
+        let mut in_flight = VecDeque::new();
         loop {
             let batch = Batch::read(&mut reader)?;
             if batch.is_last() {
-                under_way.into_iter().try_for_each(|thread| builder.take(joined(thread)?))?;
+                in_flight.into_iter().try_for_each(|thread| builder.take(join_thread(thread)?))?;
                 // Decode on this thread, so that a small state needs no other.
                 return builder.take(batch.values()?);
             }
             let batch = Arc::new(batch);
-            let of_thread = Arc::clone(&batch);
+            let thread_batch = Arc::clone(&batch);
             let thread = std::thread::Builder::new().name("snapshot".to_owned());
-            match thread.spawn_scoped(scope, move || of_thread.values()) {
-                Ok(thread) => under_way.push_back(thread),
+            match thread.spawn_scoped(scope, move || thread_batch.values()) {
+                Ok(thread) => in_flight.push_back(thread),
                 // If no thread can be spawned, decode on this thread, in order.
                 Err(_) => {
-                    under_way.drain(..).try_for_each(|thread| builder.take(joined(thread)?))?;
+                    in_flight.drain(..).try_for_each(|thread| builder.take(join_thread(thread)?))?;
                     builder.take(batch.values()?)?;
                 }
             }
-            if under_way.len() > threads
-                && let Some(oldest) = under_way.pop_front()
+            if in_flight.len() > threads
+                && let Some(oldest) = in_flight.pop_front()
             {
-                builder.take(joined(oldest)?)?;
+                builder.take(join_thread(oldest)?)?;
             }
         }
     })?;
@@ -70,7 +70,7 @@ fn read_from(source: &mut dyn Read) -> Result<State, SnapshotError> {
     builder.finish().map_err(|reason| SnapshotError::Inconsistent { frame: reader.count(), reason })
 }
 
-fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
+fn join_thread<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
@@ -79,7 +79,7 @@ struct Builder {
     /// The job whose allocations follow.
     job: Option<(JobKey, JobRecord)>,
     /// The allocations of that job.
-    of_job: Vec<Arc<Allocation>>,
+    job_allocations: Vec<Arc<Allocation>>,
     /// All allocations so far. They are inserted together in key order, because inserting them one by one would miss
     /// the CPU cache every time.
     all: Vec<(AllocationId, Arc<Allocation>)>,
@@ -121,7 +121,7 @@ impl Builder {
         Ok(Self {
             state,
             job: None,
-            of_job: Vec::new(),
+            job_allocations: Vec::new(),
             all: Vec::new(),
             on_nodes: Vec::new(),
             resources: Vec::new(),
@@ -156,13 +156,13 @@ impl Builder {
                 let record = NodeRecord { node, capacity, usage: NodeUsage::default(), secret, generation };
                 self.state.nodes.insert(id, Arc::new(record));
                 if reported > 0 {
-                    self.state.reports.insert(id, reported);
+                    self.state.update_sequences.insert(id, reported);
                 }
             }
             Value::Job(job) => self.start_job(job),
             Value::Resources(resources) => {
-                let holds = Arc::new(Footprint::of(&resources));
-                self.resources.push((Arc::new(resources), holds));
+                let footprint = Arc::new(Footprint::of(&resources));
+                self.resources.push((Arc::new(resources), footprint));
             }
             Value::Metrics(metrics) => self.metrics.push(Arc::new(metrics)),
             Value::Allocation(allocation, resources, metrics, released) => {
@@ -266,14 +266,15 @@ impl Builder {
         if allocation.namespace != key.namespace || allocation.job_id != key.id {
             return Err("allocation record after another job's record");
         }
-        let at = |number: u64| usize::try_from(number).ok().and_then(|number| number.checked_sub(1));
-        let (resources, holds) = at(resources)
-            .and_then(|at| self.resources.get(at))
+        let to_index = |number: u64| usize::try_from(number).ok().and_then(|number| number.checked_sub(1));
+        let (resources, footprint) = to_index(resources)
+            .and_then(|to_index| self.resources.get(to_index))
             .ok_or("the resources of an allocation are missing")?
             .clone();
         allocation.allocated_resources = resources;
-        if let Some(at) = at(metrics) {
-            allocation.metrics = Some(self.metrics.get(at).ok_or("the metrics of an allocation are missing")?.clone());
+        if let Some(to_index) = to_index(metrics) {
+            allocation.metrics =
+                Some(self.metrics.get(to_index).ok_or("the metrics of an allocation are missing")?.clone());
         }
         allocation.namespace = key.namespace.clone();
         allocation.job_id = key.id.clone();
@@ -300,15 +301,15 @@ impl Builder {
         {
             allocation.node_name = record.node.name.clone();
         }
-        self.on_nodes.push((node, id, self.state.holds_resources(allocation).then_some(holds)));
-        self.of_job.push(Arc::clone(&stored));
+        self.on_nodes.push((node, id, self.state.holds_resources(allocation).then_some(footprint)));
+        self.job_allocations.push(Arc::clone(&stored));
         self.all.push((id, stored));
         Ok(())
     }
 
     /// Builds the indexes in which a job's allocations are adjacent.
     fn index_job(&mut self, number: u64) {
-        let (state, all) = (&mut self.state, &mut self.of_job);
+        let (state, all) = (&mut self.state, &mut self.job_allocations);
         all.sort_unstable_by_key(|allocation| allocation.id);
         state.allocations_by_job.extend(dense_insert_order(all).map(|allocation| (number, allocation.id)));
         all.sort_unstable_by_key(|allocation| (allocation.eval_id, allocation.id));
@@ -338,7 +339,10 @@ impl Builder {
             self.state.put_on_node(*node, dense_insert_order(on_node).map(|(_, id, _)| *id));
             let Some(record) = self.state.nodes.get_mut(node) else { continue };
             let usage = &mut Arc::make_mut(record).usage;
-            on_node.iter().filter_map(|(_, _, holds)| holds.as_ref()).for_each(|holds| usage.add(holds));
+            on_node
+                .iter()
+                .filter_map(|(_, _, footprint)| footprint.as_ref())
+                .for_each(|footprint| usage.add(footprint));
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use crate::table::kv::StoredKv;
 use crate::table::variables::StoredVariable;
 
 /// The approximate number of bytes that a thread decodes at a time.
-const BATCH: usize = 2 << 20;
+const BATCH_BYTES: usize = 2 << 20;
 
 /// The decoded content of a frame other than the header.
 pub(crate) enum Value {
@@ -60,7 +60,7 @@ impl Batch {
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, SnapshotError> {
         let mut batch = Self { bytes: Vec::new(), frames: Vec::new() };
         // Count a fixed cost per frame, because even an empty frame uses memory.
-        while batch.bytes.len() + batch.frames.len() * size_of::<(u64, Value)>() < BATCH && !batch.is_last() {
+        while batch.bytes.len() + batch.frames.len() * size_of::<(u64, Value)>() < BATCH_BYTES && !batch.is_last() {
             let kind = reader.next(&mut batch.bytes)?;
             batch.frames.push((reader.count(), kind, batch.bytes.len()));
         }
@@ -73,17 +73,17 @@ impl Batch {
 
     /// The values with the numbers of their frames.
     pub(crate) fn values(&self) -> Result<Vec<(u64, Value)>, SnapshotError> {
-        let (mut start, mut texts) = (0, Interner::default());
+        let (mut start, mut interner) = (0, Interner::default());
         let values = self.frames.iter().map(|(frame, kind, end)| {
             let bytes = self.bytes.get(start..*end).unwrap_or_default();
             start = *end;
-            Ok((*frame, value(*frame, *kind, bytes, &mut texts)?))
+            Ok((*frame, value(*frame, *kind, bytes, &mut interner)?))
         });
         values.collect()
     }
 }
 
-fn value(frame: u64, kind: Kind, bytes: &[u8], texts: &mut Interner) -> Result<Value, SnapshotError> {
+fn value(frame: u64, kind: Kind, bytes: &[u8], interner: &mut Interner) -> Result<Value, SnapshotError> {
     Ok(match kind {
         Kind::Header => return Err(SnapshotError::Inconsistent { frame, reason: "there is a second header" }),
         Kind::Namespace => Value::Namespace(decode(frame, bytes)?),
@@ -95,7 +95,7 @@ fn value(frame: u64, kind: Kind, bytes: &[u8], texts: &mut Interner) -> Result<V
         Kind::Metrics => Value::Metrics(decode(frame, bytes)?),
         Kind::Allocation => {
             let StoredAllocation { mut allocation, resources, metrics, released } = decode(frame, bytes)?;
-            texts.share(&mut allocation);
+            interner.share(&mut allocation);
             Value::Allocation(Arc::new(allocation), resources, metrics, released)
         }
         Kind::Evaluation => Value::Evaluation(decode(frame, bytes)?),

@@ -1,4 +1,6 @@
 //! Writes a snapshot frame by frame.
+//!
+//! A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -29,7 +31,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         next_number,
         jobs,
         nodes,
-        reports,
+        update_sequences,
         evaluations,
         deployments,
         namespaces,
@@ -92,7 +94,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
     node_pools.values().try_for_each(|pool| frames.write(Kind::NodePool, &**pool))?;
     root_keys.values().try_for_each(|key| frames.write(Kind::RootKey, &**key))?;
     for (id, record) in nodes {
-        let (node, reported) = (record.node.clone(), reports.get(id).copied().unwrap_or(0));
+        let (node, reported) = (record.node.clone(), update_sequences.get(id).copied().unwrap_or(0));
         let node = StoredNode { node, secret: record.secret, generation: record.generation, reported };
         frames.write(Kind::Node, &node)?;
     }
@@ -148,17 +150,17 @@ fn allocations(state: &State, key: &JobKey, frames: &mut Frames<'_>) -> Result<(
             released: state.released.contains(&allocation.id),
             ..StoredAllocation::default()
         };
-        let own = std::mem::take(&mut stored.allocation.allocated_resources);
-        let known = resources.len() as u64;
-        stored.resources = *resources.entry(Arc::as_ptr(&own)).or_insert(known + 1);
-        if stored.resources > known {
-            frames.write(Kind::Resources, &*own)?;
+        let shared = std::mem::take(&mut stored.allocation.allocated_resources);
+        let count = resources.len() as u64;
+        stored.resources = *resources.entry(Arc::as_ptr(&shared)).or_insert(count + 1);
+        if stored.resources > count {
+            frames.write(Kind::Resources, &*shared)?;
         }
-        if let Some(own) = stored.allocation.metrics.take() {
-            let known = metrics.len() as u64;
-            stored.metrics = *metrics.entry(Arc::as_ptr(&own)).or_insert(known + 1);
-            if stored.metrics > known {
-                frames.write(Kind::Metrics, &*own)?;
+        if let Some(shared) = stored.allocation.metrics.take() {
+            let count = metrics.len() as u64;
+            stored.metrics = *metrics.entry(Arc::as_ptr(&shared)).or_insert(count + 1);
+            if stored.metrics > count {
+                frames.write(Kind::Metrics, &*shared)?;
             }
         }
         frames.write(Kind::Allocation, &stored)?;

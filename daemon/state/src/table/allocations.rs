@@ -40,13 +40,13 @@ impl State {
     }
     /// The allocations of a node by id.
     pub fn allocations_by_node(&self, node: NodeId) -> impl DoubleEndedIterator<Item = &Arc<Allocation>> {
-        let there = self.allocations_by_node.get(&node);
-        there.into_iter().flat_map(OrdSet::iter).filter_map(|id| self.allocations.get(id))
+        let on_node = self.allocations_by_node.get(&node);
+        on_node.into_iter().flat_map(OrdSet::iter).filter_map(|id| self.allocations.get(id))
     }
     /// Adds to the index by node.
     pub(crate) fn put_on_node(&mut self, node: NodeId, ids: impl IntoIterator<Item = AllocationId>) {
         match self.allocations_by_node.get_mut(&node) {
-            Some(there) => there.extend(ids),
+            Some(on_node) => on_node.extend(ids),
             None => {
                 self.allocations_by_node.insert(node, ids.into_iter().collect());
             }
@@ -54,9 +54,9 @@ impl State {
     }
     /// Removes an allocation from the index by node.
     pub(crate) fn take_from_node(&mut self, node: NodeId, id: AllocationId) {
-        let Some(there) = self.allocations_by_node.get_mut(&node) else { return };
-        there.remove(&id);
-        if there.is_empty() {
+        let Some(on_node) = self.allocations_by_node.get_mut(&node) else { return };
+        on_node.remove(&id);
+        if on_node.is_empty() {
             self.allocations_by_node.remove(&node);
         }
     }

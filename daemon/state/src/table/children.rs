@@ -40,7 +40,7 @@ impl State {
         let from = (parent.clone(), JobKey::default());
         self.children
             .range::<_, (JobKey, JobKey)>(from..)
-            .take_while(move |(of, _)| *of == parent)
+            .take_while(move |(child_parent, _)| *child_parent == parent)
             .filter_map(|(_, child)| self.jobs.get(child)?.job.as_ref())
     }
 

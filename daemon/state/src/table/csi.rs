@@ -77,7 +77,7 @@ impl State {
             return refuse(format!("CSI volume {id:?} is being deleted; finish with `nomadctl volume delete {id}`"));
         }
         let old = &stored.volume;
-        let fixed = [
+        let immutable = [
             ("name", !new.name.is_empty() && new.name != old.name),
             ("external ID", !new.external_id.is_empty() && new.external_id != old.external_id),
             ("plugin ID", new.plugin_id != old.plugin_id),
@@ -86,7 +86,7 @@ impl State {
             ("snapshot ID", new.snapshot_id != old.snapshot_id),
             ("clone ID", new.clone_id != old.clone_id),
         ];
-        if let Some((field, _)) = fixed.into_iter().find(|(_, differs)| *differs) {
+        if let Some((field, _)) = immutable.into_iter().find(|(_, differs)| *differs) {
             return refuse(format!("the {field} of CSI volume {id:?} cannot be updated"));
         }
         let changes_use = new.mount_options != old.mount_options

@@ -106,13 +106,13 @@ pub(crate) struct ServiceTable {
 impl ServiceTable {
     /// All rows by service, allocation and ID.
     pub(crate) fn rows(&self) -> impl Iterator<Item = &Arc<ServiceRow>> {
-        self.by_name.iter().flat_map(|(key, id)| self.of_both(key, *id))
+        self.by_name.iter().flat_map(|(key, id)| self.rows_for(key, *id))
     }
 
     pub(crate) fn named<'a>(&'a self, key: &ServiceKey) -> impl Iterator<Item = &'a Arc<ServiceRow>> + use<'a> {
         self.names.get_key_value(key).into_iter().flat_map(|(key, _)| {
             let range = (key.clone(), AllocationId::NONE)..=(key.clone(), AllocationId([0xff; 16]));
-            self.by_name.range(range).flat_map(|(key, id)| self.of_both(key, *id))
+            self.by_name.range(range).flat_map(|(key, id)| self.rows_for(key, *id))
         })
     }
 
@@ -120,7 +120,7 @@ impl ServiceTable {
         self.by_allocation.get(&id).map_or(&[], |rows| rows)
     }
 
-    fn of_both(&self, key: &Arc<ServiceKey>, id: AllocationId) -> &[Arc<ServiceRow>] {
+    fn rows_for(&self, key: &Arc<ServiceKey>, id: AllocationId) -> &[Arc<ServiceRow>] {
         let rows = self.of_allocation(id);
         &rows[rows.partition_point(|row| row.key() < key)..rows.partition_point(|row| row.key() <= key)]
     }
@@ -134,8 +134,8 @@ impl ServiceTable {
         }
         let mut rows = self.of_allocation(id).to_vec();
         match rows.binary_search_by(|old| (old.key(), &old.id).cmp(&(&key, &row.id))) {
-            Ok(at) => rows[at] = row,
-            Err(at) => rows.insert(at, row),
+            Ok(position) => rows[position] = row,
+            Err(position) => rows.insert(position, row),
         }
         self.by_allocation.insert(id, rows.into());
         self.by_name.insert((key.clone(), id));
@@ -149,7 +149,7 @@ impl ServiceTable {
             true => self.by_allocation.remove(&id),
             false => self.by_allocation.insert(id, rest.into()),
         };
-        if self.of_both(row.key(), id).is_empty() {
+        if self.rows_for(row.key(), id).is_empty() {
             self.by_name.remove(&(row.key().clone(), id));
         }
     }
@@ -167,16 +167,16 @@ impl ServiceTable {
     fn compact(&self, mut instance: ServiceInstance) -> ServiceRow {
         use std::mem::take;
         let key = ServiceKey::of(&instance);
-        let key = self.names.get_key_value(&key).map_or_else(|| Arc::new(key), |(known, _)| known.clone());
+        let key = self.names.get_key_value(&key).map_or_else(|| Arc::new(key), |(existing, _)| existing.clone());
         let neighbours: Vec<_> = self.named(&key).take(NEIGHBOURS).collect();
         let mut checks = take(&mut instance.checks);
         if let Some(first) = neighbours.first() {
-            for (check, known) in checks.iter_mut().zip(first.checks.iter()) {
-                share(&mut check.name, &known.name);
-                share(&mut check.kind, &known.kind);
-                share(&mut check.output, &known.output);
+            for (check, existing) in checks.iter_mut().zip(first.checks.iter()) {
+                share(&mut check.name, &existing.name);
+                share(&mut check.kind, &existing.kind);
+                share(&mut check.output, &existing.output);
             }
-            instance.tags.iter_mut().zip(&first.common().tags).for_each(|(tag, known)| share(tag, known));
+            instance.tags.iter_mut().zip(&first.common().tags).for_each(|(tag, existing)| share(tag, existing));
             share(&mut instance.namespace, &first.common().namespace);
             share(&mut instance.job_id, &first.common().job_id);
             share(&mut instance.datacenter, &first.common().datacenter);
@@ -201,9 +201,9 @@ impl ServiceTable {
     }
 }
 
-fn share(text: &mut Text, known: &Text) {
-    if text == known {
-        *text = known.clone();
+fn share(text: &mut Text, existing: &Text) {
+    if text == existing {
+        *text = existing.clone();
     }
 }
 

@@ -1,4 +1,6 @@
 //! Cluster-wide settings: scheduler configuration, namespaces, node pools, root keys and the cluster ID.
+//!
+//! A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
 
 use std::sync::Arc;
 

@@ -5,75 +5,75 @@ use imbl::{OrdMap, OrdSet};
 use crate::state::State;
 
 impl State {
-    pub(super) fn verify_services(&self, wrong: &mut Vec<String>) {
+    pub(super) fn verify_services(&self, problems: &mut Vec<String>) {
         let table = &self.services;
         let mut by_name = OrdSet::new();
         for row in table.by_allocation.values().flat_map(|rows| rows.iter()) {
             by_name.insert((row.key().clone(), row.alloc_id));
             let id = &row.id;
             if self.allocation(row.alloc_id).is_none_or(|allocation| allocation.client_status.is_terminal()) {
-                wrong.push(format!("service instance {id} outlives its allocation"));
+                problems.push(format!("service instance {id} outlives its allocation"));
             }
             if !table.names.contains_key(row.key()) {
-                wrong.push(format!("service instance {id} belongs to no listed service"));
+                problems.push(format!("service instance {id} belongs to no listed service"));
             }
         }
         if by_name != table.by_name {
-            wrong.push("the index of service instances by name differs from the instances".to_owned());
+            problems.push("the index of service instances by name differs from the instances".to_owned());
         }
         for key in table.names.keys().filter(|key| table.named(key).next().is_none()) {
-            wrong.push(format!("service {} is listed without instances", key.name));
+            problems.push(format!("service {} is listed without instances", key.name));
         }
     }
 
-    pub(super) fn verify_variables(&self, wrong: &mut Vec<String>) {
+    pub(super) fn verify_variables(&self, problems: &mut Vec<String>) {
         let mut locked = OrdSet::new();
         for (key, variable) in &self.variables {
             let Some(lock) = &variable.meta.lock else { continue };
             locked.insert(key.clone());
             if lock.id.is_empty() {
-                wrong.push(format!("variable {key} has a lock without a holder"));
+                problems.push(format!("variable {key} has a lock without a holder"));
             }
         }
         if locked != self.locked_variables {
-            wrong.push("the index of locked variables differs from the variables".to_owned());
+            problems.push("the index of locked variables differs from the variables".to_owned());
         }
         for id in self.root_keys_in_use().into_iter().filter(|id| self.root_key(*id).is_none()) {
-            wrong.push(format!("root key {id} encrypts data and is gone"));
+            problems.push(format!("root key {id} encrypts data and is gone"));
         }
         for key in self.variables.keys().chain(self.csi_volumes.keys()).chain(self.host_volumes.keys()) {
             if self.namespace(&key.namespace).is_none() {
-                wrong.push(format!("the namespace of {key} is gone"));
+                problems.push(format!("the namespace of {key} is gone"));
             }
         }
     }
 
-    pub(super) fn verify_volumes(&self, wrong: &mut Vec<String>) {
+    pub(super) fn verify_volumes(&self, problems: &mut Vec<String>) {
         let mut by_node = OrdSet::new();
         for (key, stored) in &self.csi_volumes {
             by_node.extend(stored.claims.iter().map(|claim| (claim.node_id, key.clone())));
             let writers: Vec<_> = stored.claims.iter().filter(|claim| !claim.read_only).collect();
             if writers.len() > 1 && writers.iter().any(|claim| claim.access_mode != "multi-node-multi-writer") {
-                wrong.push(format!("single-writer CSI volume {key} has {} writers", writers.len()));
+                problems.push(format!("single-writer CSI volume {key} has {} writers", writers.len()));
             }
             if stored.deleting && !stored.claims.is_empty() {
-                wrong.push(format!("CSI volume {key} is claimed while it is being deleted"));
+                problems.push(format!("CSI volume {key} is claimed while it is being deleted"));
             }
             if !stored.volume.secrets.is_empty() {
-                wrong.push(format!("CSI volume {key} has secrets in the clear"));
+                problems.push(format!("CSI volume {key} has secrets in the clear"));
             }
         }
         if by_node != self.csi_volumes_by_node {
-            wrong.push("the index of CSI volumes by node differs from the claims".to_owned());
+            problems.push("the index of CSI volumes by node differs from the claims".to_owned());
         }
         let by_name: OrdMap<_, _> = self.host_volumes().map(|stored| (stored.location(), stored.key())).collect();
         if by_name != self.host_volumes_by_name || by_name.len() != self.host_volumes.len() {
-            wrong.push("the index of host volumes by name differs from the volumes".to_owned());
+            problems.push("the index of host volumes by name differs from the volumes".to_owned());
         }
         for claim in self.sticky_claims() {
             let (volume, job) = (self.host_volume(&claim.namespace, &claim.volume_id), &claim.job_id);
             if volume.is_none() || self.job(&claim.namespace, job).is_none() {
-                wrong.push(format!("sticky claim {} outlives its volume or its job", claim.id));
+                problems.push(format!("sticky claim {} outlives its volume or its job", claim.id));
             }
         }
     }

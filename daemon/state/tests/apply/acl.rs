@@ -10,15 +10,17 @@ fn token(accessor: &str, secret: &str) -> AclToken {
 fn a_token_is_found_by_its_current_secret_only_and_events_never_carry_it() {
     let mut cluster = Cluster::new();
     let upsert = |secret| Command::AclUpsert(AclUpsert { tokens: vec![token("a", secret)], ..AclUpsert::default() });
-    cluster.accept(upsert("hunter1"));
-    let applied = cluster.accept(upsert("hunter2"));
+    cluster.expect_accepted(upsert("hunter1"));
+    let applied = cluster.expect_accepted(upsert("hunter2"));
     let found = cluster.state.acl_token_by_secret("hunter2").unwrap();
     assert_eq!((found.create_index, found.modify_index), (cluster.index - 1, cluster.index));
     for other in ["hunter1", "hunter", "", "a"] {
         assert!(cluster.state.acl_token_by_secret(other).is_none(), "{other}");
     }
-    let deleted =
-        cluster.accept(Command::AclDelete(AclDelete { tokens: vec!["a".into(), "b".into()], ..AclDelete::default() }));
+    let deleted = cluster.expect_accepted(Command::AclDelete(AclDelete {
+        tokens: vec!["a".into(), "b".into()],
+        ..AclDelete::default()
+    }));
     assert!(cluster.state.acl_token_by_secret("hunter2").is_none());
     assert!(deleted.changes.contains(&WatchKey::Table(Table::AclTokens)));
     for event in [&applied.events[0], &deleted.events[0]] {
@@ -32,14 +34,14 @@ fn a_token_is_found_by_its_current_secret_only_and_events_never_carry_it() {
 fn a_second_bootstrap_needs_the_index_of_the_first() {
     let mut cluster = Cluster::new();
     let bootstrap = |name, reset_index| Command::AclBootstrap(AclBootstrap { token: token(name, name), reset_index });
-    cluster.accept(bootstrap("a", 0));
+    cluster.expect_accepted(bootstrap("a", 0));
     let index = cluster.index;
     assert_eq!(
-        cluster.refuse(bootstrap("b", 0)).to_string(),
+        cluster.expect_refused(bootstrap("b", 0)).to_string(),
         format!("ACL bootstrap already done (reset index: {index})")
     );
-    cluster.accept(bootstrap("b", index));
-    cluster.refuse(bootstrap("c", index));
+    cluster.expect_accepted(bootstrap("b", index));
+    cluster.expect_refused(bootstrap("c", index));
     assert_eq!(cluster.state.acl_tokens().count(), 2);
 }
 
@@ -51,11 +53,11 @@ fn an_auth_method_takes_its_binding_rules_with_it() {
         auth_method: method.into(),
         ..Default::default()
     };
-    cluster.accept(Command::AclUpsert(AclUpsert {
+    cluster.expect_accepted(Command::AclUpsert(AclUpsert {
         auth_methods: ["m", "n"].map(|name| AclAuthMethod { name: name.into(), ..AclAuthMethod::default() }).into(),
         binding_rules: vec![rule(1, "m"), rule(2, "n")],
         ..AclUpsert::default()
     }));
-    cluster.accept(Command::AclDelete(AclDelete { auth_methods: vec!["m".into()], ..AclDelete::default() }));
+    cluster.expect_accepted(Command::AclDelete(AclDelete { auth_methods: vec!["m".into()], ..AclDelete::default() }));
     assert_eq!(cluster.state.acl_binding_rules().map(|rule| rule.id).collect::<Vec<_>>(), [ObjectId([2; 16])]);
 }

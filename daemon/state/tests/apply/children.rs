@@ -39,7 +39,7 @@ fn dispatch(number: u8, token: &str) -> JobDispatch {
 }
 
 fn child(cluster: &mut Cluster, command: Command) -> (String, ChildOutcome) {
-    match cluster.accept(command).response {
+    match cluster.expect_accepted(command).response {
         Response::Child { id, outcome, .. } => (id.to_string(), outcome),
         other => panic!("{other:?}"),
     }
@@ -47,7 +47,7 @@ fn child(cluster: &mut Cluster, command: Command) -> (String, ChildOutcome) {
 
 fn deregister(cluster: &mut Cluster, id: &str, purge: bool) {
     let command = JobDeregister { namespace: "default".into(), id: id.into(), purge, ..JobDeregister::default() };
-    cluster.accept(Command::JobDeregister(command));
+    cluster.expect_accepted(Command::JobDeregister(command));
 }
 
 #[test]
@@ -59,8 +59,8 @@ fn a_planned_time_launches_once_even_after_its_child_is_gone() {
         (Some(cluster.now()), JobStatus::Running)
     );
     assert_eq!(child(&mut cluster, launch("j", 5, false)), ("j/periodic-5".to_owned(), ChildOutcome::Created));
-    let made = cluster.state.job("default", "j/periodic-5").unwrap();
-    assert_eq!((&made.name, made.parent_id.as_str(), &made.periodic), (&made.id, "j", &None));
+    let created = cluster.state.job("default", "j/periodic-5").unwrap();
+    assert_eq!((&created.name, created.parent_id.as_str(), &created.periodic), (&created.id, "j", &None));
     assert_eq!(cluster.state.evaluation(EvaluationId([5; 16])).unwrap().triggered_by, Trigger::PeriodicJob);
     deregister(&mut cluster, "j/periodic-5", true);
     for second in [5, 4] {
@@ -95,7 +95,7 @@ fn the_schedule_restarts_only_when_it_changes_or_was_stopped() {
     });
     assert_eq!(cluster.state.last_launch("default", "j"), Some(first));
     deregister(&mut cluster, "j", false);
-    assert_eq!(cluster.refuse(launch("j", 1, true)).to_string(), "can't force run non-tracked job");
+    assert_eq!(cluster.expect_refused(launch("j", 1, true)).to_string(), "can't force run non-tracked job");
     cluster.register_with(|job| periodic(job, false));
     assert_eq!(cluster.state.last_launch("default", "j"), Some(cluster.now()));
 }
@@ -106,8 +106,8 @@ fn a_token_has_one_child_for_as_long_as_that_is_stored() {
     cluster.register_with(parameterized);
     let send = |cluster: &mut Cluster, number, token| child(cluster, Command::JobDispatch(dispatch(number, token)));
     assert_eq!(send(&mut cluster, 1, "t").1, ChildOutcome::Created);
-    let made = cluster.state.job("default", "j/dispatch-1").unwrap();
-    assert_eq!((made.dispatched, made.meta["kept"].as_str(), made.meta["set"].as_str()), (true, "a", "c"));
+    let created = cluster.state.job("default", "j/dispatch-1").unwrap();
+    assert_eq!((created.dispatched, created.meta["kept"].as_str(), created.meta["set"].as_str()), (true, "a", "c"));
     assert_eq!(send(&mut cluster, 2, "t"), ("j/dispatch-1".to_owned(), ChildOutcome::Duplicate));
     assert_eq!(cluster.state.evaluation_count(), 1);
     for (number, token) in [(3, "s"), (4, ""), (5, "")] {
@@ -115,9 +115,9 @@ fn a_token_has_one_child_for_as_long_as_that_is_stored() {
     }
     deregister(&mut cluster, "j/dispatch-1", true);
     assert_eq!(send(&mut cluster, 6, "t").1, ChildOutcome::Created);
-    assert_eq!(cluster.refuse(Command::JobDispatch(dispatch(6, ""))), Refused::JobExists);
+    assert_eq!(cluster.expect_refused(Command::JobDispatch(dispatch(6, ""))), Refused::JobExists);
     let stale = JobDispatch { parent_modify_index: 1, ..dispatch(7, "") };
-    assert!(matches!(cluster.refuse(Command::JobDispatch(stale)), Refused::JobModified { .. }));
+    assert!(matches!(cluster.expect_refused(Command::JobDispatch(stale)), Refused::JobModified { .. }));
 }
 
 #[test]

@@ -36,11 +36,11 @@ fn cluster(volume: CSIVolume, attaches: bool) -> Cluster {
     let mut plan = cluster.plan(&[(1, 10), (2, 10), (3, 10)]);
     plan.placements[0].placements[1].node_id = OTHER;
     cluster.commit(plan);
-    cluster.accept(upsert(volume));
+    cluster.expect_accepted(upsert(volume));
     cluster
 }
 
-fn take(id: u8, read_only: bool) -> Command {
+fn take_claim(id: u8, read_only: bool) -> Command {
     let (namespace, volume_id, alloc_id) = ("default".into(), "v".into(), allocation(id));
     Command::CsiClaimTake(CsiClaimTake { namespace, volume_id, alloc_id, read_only, ..Default::default() })
 }
@@ -59,42 +59,44 @@ fn step(id: u8, step: ReleaseStep) -> Command {
     Command::CsiClaimRelease(release(id, step))
 }
 
-fn next(cluster: &Cluster, id: u8) -> ReleaseAction {
+fn next_action(cluster: &Cluster, id: u8) -> ReleaseAction {
     let stored = cluster.state.csi_volume("default", "v").unwrap();
     cluster.state.next_release(stored, stored.claim(allocation(id)).unwrap(), cluster.now())
 }
 
 /// Allocation 1 holds the claim, and its node is down.
-fn cut_off(volume: CSIVolume, attaches: bool) -> Cluster {
+fn claim_on_down_node(volume: CSIVolume, attaches: bool) -> Cluster {
     let mut cluster = cluster(volume, attaches);
-    cluster.accept(take(1, false));
+    cluster.expect_accepted(take_claim(1, false));
     cluster.node_status(NODE, NodeStatus::Down);
-    cluster.client(1, ClientStatus::Lost);
-    cluster.accept(step(1, ReleaseStep::Begin));
+    cluster.set_client_status(1, ClientStatus::Lost);
+    cluster.expect_accepted(step(1, ReleaseStep::Begin));
     cluster
 }
 
 #[test]
 fn a_second_writer_waits_until_the_first_is_unpublished_and_detached() {
     let mut cluster = cluster(volume(SINGLE), true);
-    cluster.accept(take(1, false));
-    cluster.accept(take(1, false));
-    assert_eq!(next(&cluster, 1), ReleaseAction::Keep);
+    cluster.expect_accepted(take_claim(1, false));
+    cluster.expect_accepted(take_claim(1, false));
+    assert_eq!(next_action(&cluster, 1), ReleaseAction::Keep);
     for early in [ReleaseStep::Begin, ReleaseStep::ControllerDetached, ReleaseStep::Free, ReleaseStep::Force] {
-        cluster.refuse(step(1, early));
+        cluster.expect_refused(step(1, early));
     }
-    cluster.client(1, ClientStatus::Complete);
+    cluster.set_client_status(1, ClientStatus::Complete);
     for (action, done) in [
         (ReleaseAction::Commit(ReleaseStep::Begin), ReleaseStep::Begin),
         (ReleaseAction::UnpublishNode, ReleaseStep::NodeUnpublished),
         (ReleaseAction::DetachController, ReleaseStep::ControllerDetached),
     ] {
-        assert!(matches!(cluster.refuse(take(2, false)), Refused::Wait(text) if text.contains("allocation 01010101")));
-        assert_eq!(next(&cluster, 1), action);
+        assert!(
+            matches!(cluster.expect_refused(take_claim(2, false)), Refused::Wait(text) if text.contains("allocation 01010101"))
+        );
+        assert_eq!(next_action(&cluster, 1), action);
         assert_round_trip(&cluster.state);
-        cluster.accept(step(1, done));
+        cluster.expect_accepted(step(1, done));
     }
-    cluster.accept(take(2, false));
+    cluster.expect_accepted(take_claim(2, false));
     let (_, claim) = cluster.state.csi_claims().next().unwrap();
     assert_eq!((claim.external_node_id.as_str(), claim.access_mode.as_str()), ("external-2", SINGLE));
 }
@@ -112,8 +114,8 @@ fn access_modes_decide_who_may_share_a_volume() {
     ] {
         for (read_only, admitted) in [(true, reader), (false, writer)] {
             let mut cluster = cluster(volume(mode), false);
-            cluster.accept(take(1, first_reads));
-            let response = cluster.apply(take(2, read_only)).response;
+            cluster.expect_accepted(take_claim(1, first_reads));
+            let response = cluster.apply(take_claim(2, read_only)).response;
             assert_eq!(response.refused().is_none(), admitted, "{mode}, read_only {read_only}: {response:?}");
         }
     }
@@ -121,73 +123,74 @@ fn access_modes_decide_who_may_share_a_volume() {
 
 #[test]
 fn a_controller_detaches_from_an_unreachable_node_only_after_the_grace() {
-    let mut cluster = cut_off(volume(SINGLE), true);
+    let mut cluster = claim_on_down_node(volume(SINGLE), true);
     cluster.seconds += 119;
-    assert!(matches!(next(&cluster, 1), ReleaseAction::WaitUntil(_)));
-    cluster.refuse(step(1, ReleaseStep::ControllerDetached));
+    assert!(matches!(next_action(&cluster, 1), ReleaseAction::WaitUntil(_)));
+    cluster.expect_refused(step(1, ReleaseStep::ControllerDetached));
     cluster.seconds += 1;
-    assert_eq!(next(&cluster, 1), ReleaseAction::DetachController);
-    cluster.refuse(step(1, ReleaseStep::Free));
-    cluster.accept(step(1, ReleaseStep::ControllerDetached));
-    cluster.accept(take(2, false));
+    assert_eq!(next_action(&cluster, 1), ReleaseAction::DetachController);
+    cluster.expect_refused(step(1, ReleaseStep::Free));
+    cluster.expect_accepted(step(1, ReleaseStep::ControllerDetached));
+    cluster.expect_accepted(take_claim(2, false));
 }
 
 #[test]
 fn a_writer_that_cannot_be_fenced_keeps_its_claim_until_an_operator_forces_it() {
-    let mut cluster = cut_off(volume(SINGLE), false);
+    let mut cluster = claim_on_down_node(volume(SINGLE), false);
     cluster.seconds += 1_000_000;
-    cluster.accept(Command::NodeDeregister(NodeDeregister { ids: vec![NODE], evaluations: vec![] }));
-    assert_eq!(next(&cluster, 1), ReleaseAction::WaitForOperator);
-    cluster.refuse(step(1, ReleaseStep::Free));
-    let waits = cluster.refuse(take(2, false)).to_string();
-    assert!(waits.contains(&format!("`nomadctl volume detach -force v {NODE}`")), "{waits}");
-    cluster.accept(step(1, ReleaseStep::Force));
-    cluster.accept(take(2, false));
+    cluster.expect_accepted(Command::NodeDeregister(NodeDeregister { ids: vec![NODE], evaluations: vec![] }));
+    assert_eq!(next_action(&cluster, 1), ReleaseAction::WaitForOperator);
+    cluster.expect_refused(step(1, ReleaseStep::Free));
+    let message = cluster.expect_refused(take_claim(2, false)).to_string();
+    assert!(message.contains(&format!("`nomadctl volume detach -force v {NODE}`")), "{message}");
+    cluster.expect_accepted(step(1, ReleaseStep::Force));
+    cluster.expect_accepted(take_claim(2, false));
 }
 
 #[test]
 fn a_volume_that_opts_in_is_freed_without_confirmation() {
     let opted_in = || CSIVolume { force_detach_after: Duration::from_secs(30), ..volume(SINGLE) };
-    let mut cluster = cut_off(opted_in(), false);
-    cluster.refuse(step(1, ReleaseStep::Free));
+    let mut cluster = claim_on_down_node(opted_in(), false);
+    cluster.expect_refused(step(1, ReleaseStep::Free));
     cluster.seconds += 30;
-    cluster.accept(step(1, ReleaseStep::Free));
+    cluster.expect_accepted(step(1, ReleaseStep::Free));
 
-    let mut cluster = cut_off(opted_in(), true);
+    let mut cluster = claim_on_down_node(opted_in(), true);
     cluster.seconds += 30;
-    assert_eq!(next(&cluster, 1), ReleaseAction::DetachController);
-    cluster.accept(Command::CsiClaimRelease(CsiClaimRelease {
+    assert_eq!(next_action(&cluster, 1), ReleaseAction::DetachController);
+    cluster.expect_accepted(Command::CsiClaimRelease(CsiClaimRelease {
         error: "timeout".into(),
         ..release(1, ReleaseStep::Failed)
     }));
-    assert_eq!(next(&cluster, 1), ReleaseAction::Commit(ReleaseStep::Free));
+    assert_eq!(next_action(&cluster, 1), ReleaseAction::Commit(ReleaseStep::Free));
 }
 
 #[test]
 fn only_the_last_claim_of_a_node_detaches_and_no_new_one_overtakes_it() {
     let mut cluster = cluster(volume("multi-node-multi-writer"), true);
     for id in [1, 3] {
-        cluster.accept(take(id, false));
+        cluster.expect_accepted(take_claim(id, false));
     }
-    cluster.accept(step(1, ReleaseStep::NodeUnpublished));
-    assert_eq!(next(&cluster, 1), ReleaseAction::Commit(ReleaseStep::Free));
-    cluster.accept(step(1, ReleaseStep::Free));
-    cluster.accept(step(3, ReleaseStep::NodeUnpublished));
-    assert_eq!(next(&cluster, 3), ReleaseAction::DetachController);
-    assert!(matches!(cluster.refuse(take(1, false)), Refused::Wait(_)));
-    cluster.accept(take(2, false));
+    cluster.expect_accepted(step(1, ReleaseStep::NodeUnpublished));
+    assert_eq!(next_action(&cluster, 1), ReleaseAction::Commit(ReleaseStep::Free));
+    cluster.expect_accepted(step(1, ReleaseStep::Free));
+    cluster.expect_accepted(step(3, ReleaseStep::NodeUnpublished));
+    assert_eq!(next_action(&cluster, 3), ReleaseAction::DetachController);
+    assert!(matches!(cluster.expect_refused(take_claim(1, false)), Refused::Wait(_)));
+    cluster.expect_accepted(take_claim(2, false));
 }
 
 #[test]
 fn a_late_step_does_not_release_a_newer_claim_of_the_same_allocation() {
     let mut cluster = cluster(volume(SINGLE), false);
-    cluster.accept(take(1, false));
+    cluster.expect_accepted(take_claim(1, false));
     let claim_index = Some(cluster.index);
-    let late = || Command::CsiClaimRelease(CsiClaimRelease { claim_index, ..release(1, ReleaseStep::NodeUnpublished) });
-    cluster.accept(late());
-    cluster.accept(take(1, false));
-    cluster.accept(late());
-    assert_eq!(next(&cluster, 1), ReleaseAction::Keep);
+    let delayed_step =
+        || Command::CsiClaimRelease(CsiClaimRelease { claim_index, ..release(1, ReleaseStep::NodeUnpublished) });
+    cluster.expect_accepted(delayed_step());
+    cluster.expect_accepted(take_claim(1, false));
+    cluster.expect_accepted(delayed_step());
+    assert_eq!(next_action(&cluster, 1), ReleaseAction::Keep);
 }
 
 #[test]
@@ -199,15 +202,15 @@ fn a_claimed_volume_is_not_deleted_and_one_that_is_being_deleted_is_not_claimed(
     let deregister = |force| {
         Command::CsiVolumeDeregister(CsiVolumeDeregister { namespace: "default".into(), id: "v".into(), force })
     };
-    cluster.accept(take(1, false));
+    cluster.expect_accepted(take_claim(1, false));
     for command in [deleting(), deregister(false), deregister(true)] {
-        assert!(cluster.refuse(command).to_string().starts_with("volume in use: v"));
+        assert!(cluster.expect_refused(command).to_string().starts_with("volume in use: v"));
     }
-    cluster.accept(step(1, ReleaseStep::NodeUnpublished));
-    cluster.accept(deleting());
-    cluster.refuse(take(2, false));
-    cluster.refuse(upsert(volume(SINGLE)));
-    cluster.accept(deregister(false));
+    cluster.expect_accepted(step(1, ReleaseStep::NodeUnpublished));
+    cluster.expect_accepted(deleting());
+    cluster.expect_refused(take_claim(2, false));
+    cluster.expect_refused(upsert(volume(SINGLE)));
+    cluster.expect_accepted(deregister(false));
     assert_eq!(cluster.state.csi_volumes().count(), 0);
 }
 
@@ -216,9 +219,9 @@ fn views_compute_their_counts_and_show_no_secret() {
     let options = spec::CSIMountOptions { fs_type: "ext4".into(), mount_flags: Some(vec!["password=hunter2".into()]) };
     let secrets = Redacted([("key".to_owned(), "hunter2".to_owned())].into());
     let mut cluster = cluster(CSIVolume { mount_options: Some(options), secrets, ..volume(SINGLE) }, true);
-    let refused = cluster.refuse(upsert(CSIVolume { plugin_id: "q".into(), ..volume(SINGLE) }));
+    let refused = cluster.expect_refused(upsert(CSIVolume { plugin_id: "q".into(), ..volume(SINGLE) }));
     assert_eq!(refused.to_string(), "the plugin ID of CSI volume \"v\" cannot be updated");
-    cluster.accept(take(1, false));
+    cluster.expect_accepted(take_claim(1, false));
     cluster.node_status(OTHER, NodeStatus::Down);
     let view = cluster.state.csi_volume_view(cluster.state.csi_volume("default", "v").unwrap());
     assert_eq!((view.schedulable, view.nodes_healthy, view.allocations.len()), (true, 1, 1));

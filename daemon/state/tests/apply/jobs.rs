@@ -22,14 +22,18 @@ fn the_same_specification_makes_no_version_and_another_does() {
     cluster.register(2);
     let job = cluster.job();
     assert_eq!((job.version, job.create_index, job.job_modify_index), (1, created, cluster.index));
-    let refused = |wanted| {
-        Command::JobRegister(JobRegister { job: job.clone(), enforce_index: Some(wanted), ..JobRegister::default() })
+    let refused = |enforced_index| {
+        Command::JobRegister(JobRegister {
+            job: job.clone(),
+            enforce_index: Some(enforced_index),
+            ..JobRegister::default()
+        })
     };
-    for (wanted, text) in [
+    for (enforced_index, text) in [
         (0, "Enforcing job modify index 0: job already exists".to_owned()),
         (5, format!("Enforcing job modify index 5: job exists with conflicting job modify index: {}", cluster.index)),
     ] {
-        let applied = cluster.apply(refused(wanted));
+        let applied = cluster.apply(refused(enforced_index));
         assert_eq!(applied.response.refused().unwrap().to_string(), text);
         assert!(applied.changes.is_empty() && applied.events.is_empty());
     }
@@ -69,8 +73,8 @@ fn six_versions_are_kept_and_the_newest_stable_one_and_tagged_ones_stay() {
     let versions: Vec<u64> = cluster.state.job_versions("default", "j").map(|job| job.version).collect();
     assert_eq!(versions, [9, 8, 7, 6, 5, 3, 1]);
     assert!(cluster.state.job_version("default", "j", 2).is_none());
-    let of_first = cluster.state.job_of(cluster.allocation(1)).unwrap();
-    assert_eq!(of_first.version, 0, "an allocation keeps its version readable");
+    let pinned_job = cluster.state.job_of(cluster.allocation(1)).unwrap();
+    assert_eq!(pinned_job.version, 0, "an allocation keeps its version readable");
     let taken = cluster.apply(Command::JobVersionTag(JobVersionTagSet {
         namespace: "default".into(),
         id: "j".into(),
@@ -91,9 +95,9 @@ fn the_status_of_a_job_follows_its_evaluations_and_allocations() {
     cluster.place(&[(1, 10)]);
     assert_eq!(status(&cluster), JobStatus::Running);
     cluster.evaluate(EvaluationStatus::Complete, 0);
-    cluster.client(1, ClientStatus::Running);
+    cluster.set_client_status(1, ClientStatus::Running);
     let spec_index = cluster.job().job_modify_index;
-    cluster.client(1, ClientStatus::Complete);
+    cluster.set_client_status(1, ClientStatus::Complete);
     assert_eq!(status(&cluster), JobStatus::Dead);
     assert_eq!(cluster.job().job_modify_index, spec_index);
     assert_eq!(cluster.job().modify_index, cluster.index);
@@ -115,10 +119,10 @@ fn the_status_of_a_job_follows_its_evaluations_and_allocations() {
 #[test]
 fn a_job_is_counted_where_its_newest_version_belongs() {
     let mut cluster = Cluster::new();
-    let children = |cluster: &Cluster, of: &str| {
-        let summary = cluster.state.job_summary("default", of).unwrap();
+    let children = |cluster: &Cluster, parent_id: &str| {
+        let summary = cluster.state.job_summary("default", parent_id).unwrap();
         let counted = summary.children.as_ref().map_or(0, |counts| counts.pending);
-        (cluster.state.children("default", of).count(), counted)
+        (cluster.state.children("default", parent_id).count(), counted)
     };
     for parent in ["p", "q"] {
         cluster.register_with(|job| job.id = parent.into());
@@ -128,7 +132,7 @@ fn a_job_is_counted_where_its_newest_version_belongs() {
         assert_eq!((children(&cluster, "p"), children(&cluster, "q")), ((of_p, of_p as i64), (of_q, of_q as i64)));
         let mut bytes = Vec::new();
         snapshot::write(&cluster.state, &mut bytes).unwrap();
-        assert!(snapshot::read(bytes.as_slice()).unwrap() == cluster.state, "a server that restarts has the same");
+        assert!(snapshot::read(bytes.as_slice()).unwrap() == cluster.state, "the snapshot round-trips");
     }
     purge(&mut cluster);
     assert_eq!(children(&cluster, "q"), (0, 0));
@@ -136,7 +140,7 @@ fn a_job_is_counted_where_its_newest_version_belongs() {
 
 #[test]
 fn a_job_is_deleted_when_finished_and_not_merely_when_idle() {
-    for (kind, stopped, goes) in
+    for (kind, stopped, is_deleted) in
         [(JobType::Service, false, false), (JobType::Service, true, true), (JobType::Batch, false, true)]
     {
         let mut cluster = Cluster::new();
@@ -149,7 +153,7 @@ fn a_job_is_deleted_when_finished_and_not_merely_when_idle() {
         }
         assert_eq!(cluster.job().status, JobStatus::Dead);
         cluster.apply(Command::JobDelete(JobDelete { jobs: vec![JobDeletion { key, modify_index: 0 }] }));
-        assert_eq!(cluster.state.job("default", "j").is_none(), goes, "{kind}, stopped: {stopped}");
+        assert_eq!(cluster.state.job("default", "j").is_none(), is_deleted, "{kind}, stopped: {stopped}");
     }
 }
 
@@ -162,15 +166,15 @@ fn summaries_count_as_allocations_change() {
     assert_eq!(counts(&cluster).queued, 2);
     cluster.place(&[(1, 10), (2, 10)]);
     assert_eq!((counts(&cluster).queued, counts(&cluster).starting), (0, 2));
-    cluster.client(1, ClientStatus::Running);
-    cluster.client(2, ClientStatus::Failed);
+    cluster.set_client_status(1, ClientStatus::Running);
+    cluster.set_client_status(2, ClientStatus::Failed);
     let now = counts(&cluster);
     assert_eq!((now.starting, now.running, now.failed), (0, 1, 1));
-    cluster.client(1, ClientStatus::Complete);
+    cluster.set_client_status(1, ClientStatus::Complete);
     cluster
         .apply(Command::EvaluationDelete(EvaluationDelete { evaluations: vec![], allocations: vec![allocation(2)] }));
     let now = counts(&cluster);
-    assert_eq!((now.running, now.complete, now.failed), (0, 1, 1), "what ended stays counted");
+    assert_eq!((now.running, now.complete, now.failed), (0, 1, 1), "terminal allocations stay counted");
 }
 
 #[test]
@@ -191,7 +195,7 @@ fn an_allocation_adopted_by_a_new_job_is_counted_in_its_summary() {
     let mut cluster = Cluster::new();
     cluster.register(1);
     cluster.place(&[(1, 10)]);
-    cluster.client(1, ClientStatus::Running);
+    cluster.set_client_status(1, ClientStatus::Running);
     purge(&mut cluster);
     cluster.register(1);
     let counts = |cluster: &Cluster| {
@@ -203,7 +207,7 @@ fn an_allocation_adopted_by_a_new_job_is_counted_in_its_summary() {
     plan.in_place = vec![InPlaceUpdate { id: allocation(1), ..InPlaceUpdate::default() }];
     cluster.commit(plan);
     assert_eq!(counts(&cluster), (1, 0));
-    cluster.client(1, ClientStatus::Complete);
+    cluster.set_client_status(1, ClientStatus::Complete);
     assert_eq!(counts(&cluster), (0, 1));
 }
 
@@ -249,11 +253,11 @@ fn a_deployment_counts_health_and_success_makes_the_version_stable() {
     let placed_at = cluster.index as i64 * 1_000;
     let state = |cluster: &Cluster| cluster.state.deployment(id).unwrap().task_groups["web"].clone();
     assert_eq!((state(&cluster).placed_allocs, state(&cluster).require_progress_by), (2, Time(placed_at + 500)));
-    cluster.client_with(1, ClientStatus::Running, Some(true));
+    cluster.set_client_status_and_health(1, ClientStatus::Running, Some(true));
     let healthy_at = cluster.index as i64 * 1_000;
     assert_eq!((state(&cluster).healthy_allocs, state(&cluster).require_progress_by), (1, Time(healthy_at + 500)));
-    cluster.client_with(2, ClientStatus::Running, Some(false));
-    cluster.client_with(2, ClientStatus::Running, Some(true));
+    cluster.set_client_status_and_health(2, ClientStatus::Running, Some(false));
+    cluster.set_client_status_and_health(2, ClientStatus::Running, Some(true));
     assert_eq!((state(&cluster).healthy_allocs, state(&cluster).unhealthy_allocs), (2, 0));
     let end = |status| {
         let update = DeploymentStatusUpdate { deployment_id: id, status, description: "done".into() };
@@ -262,11 +266,11 @@ fn a_deployment_counts_health_and_success_makes_the_version_stable() {
     cluster.apply(end(DeploymentStatus::Paused));
     cluster.apply(end(DeploymentStatus::Running));
     let resumed_at = cluster.index as i64 * 1_000;
-    assert_eq!(state(&cluster).require_progress_by, Time(resumed_at + 500), "standing still is no lack of progress");
+    assert_eq!(state(&cluster).require_progress_by, Time(resumed_at + 500), "time spent paused does not count");
     assert!(!cluster.job().stable);
     cluster.apply(end(DeploymentStatus::Successful));
     assert!(cluster.job().stable);
-    assert!(cluster.apply(end(DeploymentStatus::Failed)).response.refused().is_some(), "what has ended stays so");
+    assert!(cluster.apply(end(DeploymentStatus::Failed)).response.refused().is_some(), "a terminal status is final");
     assert_eq!(cluster.state.latest_deployment("default", "j").unwrap().status, DeploymentStatus::Successful);
 }
 
@@ -282,7 +286,7 @@ fn a_successful_evaluation_cancels_the_blocked_ones_of_its_job() {
     assert!(applied.changes.contains(&WatchKey::Evaluation(EvaluationId([8; 16]))));
     let topics: Vec<_> = applied.events.iter().map(|event| event.topic().as_str()).collect();
     assert_eq!(topics, ["Evaluation", "Evaluation", "Job"], "the job's status has changed, too");
-    assert_eq!(cluster.job().status, JobStatus::Dead, "it had its evaluation and got nothing");
+    assert_eq!(cluster.job().status, JobStatus::Dead, "it was evaluated and has no allocations");
 }
 
 #[test]
@@ -324,18 +328,24 @@ fn a_namespace_goes_when_its_jobs_are_dead_and_not_before() {
 #[test]
 fn versions_made_by_scale_and_stop_keep_the_source() {
     let mut cluster = Cluster::new();
-    cluster.accept(Command::CommandSetRaise(CommandSetRaise { set: 2 }));
+    cluster.expect_accepted(Command::CommandSetRaise(CommandSetRaise { set: 2 }));
     cluster.register(1);
     let job = Arc::new(Job { priority: 70, ..(*cluster.job()).clone() });
     let submission = Some(JobSubmission { source: "job \"j\" {}".into(), ..JobSubmission::default() });
-    cluster.accept(Command::JobRegister(JobRegister { job, submission, ..JobRegister::default() }));
+    cluster.expect_accepted(Command::JobRegister(JobRegister { job, submission, ..JobRegister::default() }));
     // More versions than the history holds.
     for count in 2..12 {
         let (namespace, id, group) = ("default".into(), "j".into(), "web".into());
-        cluster.accept(Command::JobScale(JobScale { namespace, id, group, count: Some(count), ..JobScale::default() }));
+        cluster.expect_accepted(Command::JobScale(JobScale {
+            namespace,
+            id,
+            group,
+            count: Some(count),
+            ..JobScale::default()
+        }));
     }
     let stop = JobDeregister { namespace: "default".into(), id: "j".into(), ..JobDeregister::default() };
-    cluster.accept(Command::JobDeregister(stop));
+    cluster.expect_accepted(Command::JobDeregister(stop));
     assert_eq!(cluster.job().version, 12);
     assert_eq!(cluster.state.job_submission("default", "j", 12).unwrap().source, "job \"j\" {}");
 }

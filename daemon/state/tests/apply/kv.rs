@@ -11,7 +11,7 @@ fn with_root_keys() -> Cluster {
     for number in [1, 2] {
         let mut key = RootKey::default();
         key.meta.key_id = KeyId([number; 16]);
-        cluster.accept(Command::RootKeyUpsert(RootKeyUpsert { key }));
+        cluster.expect_accepted(Command::RootKeyUpsert(RootKeyUpsert { key }));
     }
     cluster
 }
@@ -27,14 +27,14 @@ fn delete(key: &str, recurse: bool, check_index: Option<u64>) -> Command {
 #[test]
 fn check_and_set_guards_writes_and_deletes() {
     let mut cluster = with_root_keys();
-    cluster.accept(set("a", Some(0)));
+    cluster.expect_accepted(set("a", Some(0)));
     let index = cluster.index;
     for stale in [set("a", Some(0)), set("b", Some(index)), delete("a", false, Some(1))] {
-        assert!(matches!(cluster.refuse(stale), Refused::Conflict(_)));
+        assert!(matches!(cluster.expect_refused(stale), Refused::Conflict(_)));
     }
-    cluster.accept(set("a", Some(index)));
+    cluster.expect_accepted(set("a", Some(index)));
     assert_eq!(cluster.state.kv("a").unwrap().create_index, index);
-    cluster.accept(delete("a", false, Some(cluster.index)));
+    cluster.expect_accepted(delete("a", false, Some(cluster.index)));
     assert!(cluster.state.kv("a").is_none());
 }
 
@@ -42,9 +42,9 @@ fn check_and_set_guards_writes_and_deletes() {
 fn a_tree_delete_wakes_the_watchers_of_each_key_with_a_higher_index() {
     let mut cluster = with_root_keys();
     for key in ["app", "app/a", "app/b/c", "apple"] {
-        cluster.accept(set(key, None));
+        cluster.expect_accepted(set(key, None));
     }
-    let applied = cluster.accept(delete("app/", true, None));
+    let applied = cluster.expect_accepted(delete("app/", true, None));
     assert_eq!(cluster.state.kv_by_prefix("").map(|entry| entry.key.as_str()).collect::<Vec<_>>(), ["app", "apple"]);
     for watched in [DataKey::Kv { key: "app/b/c".into() }, DataKey::KvTree { prefix: "app/".into() }] {
         assert!(WatchKey::of_data(&watched).iter().any(|key| applied.changes.contains(key)));
@@ -56,13 +56,13 @@ fn a_tree_delete_wakes_the_watchers_of_each_key_with_a_higher_index() {
 #[test]
 fn a_root_key_stays_until_its_values_are_resealed() {
     let mut cluster = with_root_keys();
-    cluster.accept(set("a", None));
+    cluster.expect_accepted(set("a", None));
     let modify_index = cluster.index;
     let remove = Command::RootKeyDelete(RootKeyDelete { id: KeyId([1; 16]) });
-    cluster.refuse(remove.clone());
+    cluster.expect_refused(remove.clone());
     let kv = vec![Resealed { id: "a".into(), modify_index, sealed: sealed(2), ..Resealed::default() }];
-    cluster.accept(Command::Reseal(Reseal { kv, ..Reseal::default() }));
+    cluster.expect_accepted(Command::Reseal(Reseal { kv, ..Reseal::default() }));
     assert_eq!(cluster.state.kv("a").unwrap().modify_index, modify_index);
-    cluster.accept(remove);
-    cluster.refuse(set("b", None));
+    cluster.expect_accepted(remove);
+    cluster.expect_refused(set("b", None));
 }

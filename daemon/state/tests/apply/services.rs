@@ -64,9 +64,9 @@ fn a_client_cannot_register_for_another_allocation_or_namespace() {
 fn instances_stay_while_their_allocation_is_unknown_and_go_when_it_ends_or_is_lost() {
     let mut cluster = two_allocations();
     (1..=2).for_each(|id| drop(report(&mut cluster, id, vec![instance("w", "web", Provider::Consul)])));
-    cluster.client(1, ClientStatus::Unknown);
+    cluster.set_client_status(1, ClientStatus::Unknown);
     assert_eq!(cluster.state.services_of_node(NODE).count(), 2);
-    cluster.client(1, ClientStatus::Failed);
+    cluster.set_client_status(1, ClientStatus::Failed);
     assert_eq!(cluster.state.service_count(), 1);
     let lost = AllocationStop { client_status: Some(ClientStatus::Lost), ..stop(2) };
     cluster.commit(Plan { stops: vec![lost], ..cluster.plan(&[]) });

@@ -56,41 +56,41 @@ fn items(cluster: &Cluster) -> Option<Sealed> {
 #[test]
 fn check_and_set_admits_only_the_writer_that_knows_the_index() {
     let mut cluster = with_key();
-    cluster.accept(set(sealed(1, 1), Some(0), ""));
+    cluster.expect_accepted(set(sealed(1, 1), Some(0), ""));
     let index = cluster.index;
     for stale in [set(sealed(1, 2), Some(0), ""), set(sealed(1, 2), Some(index - 1), ""), delete(Some(index - 1))] {
-        assert!(matches!(cluster.refuse(stale), Refused::Conflict(_)));
+        assert!(matches!(cluster.expect_refused(stale), Refused::Conflict(_)));
     }
     assert_eq!(items(&cluster), Some(sealed(1, 1)));
     let key = DataKey::Variable { namespace: "default".into(), path: "a/b".into() };
-    let applied = cluster.accept(delete(Some(index)));
+    let applied = cluster.expect_accepted(delete(Some(index)));
     assert!(applied.changes.contains(&WatchKey::of_data(&key)[0]));
     assert_eq!((items(&cluster), cluster.state.data_index(&key)), (None, cluster.index));
-    cluster.accept(delete(None));
+    cluster.expect_accepted(delete(None));
 }
 
 #[test]
 fn a_lock_has_one_holder_and_keeps_other_writers_out() {
     let mut cluster = with_key();
-    let applied = cluster.accept(acquire("first"));
+    let applied = cluster.expect_accepted(acquire("first"));
     assert!(!format!("{:?}", applied.events).contains("first"), "events must not reveal the lock's ID");
     for other in [acquire("second"), release("second"), set(sealed(1, 2), None, ""), delete(None)] {
-        assert!(matches!(cluster.refuse(other), Refused::Conflict(_)));
+        assert!(matches!(cluster.expect_refused(other), Refused::Conflict(_)));
     }
-    cluster.accept(set(sealed(1, 3), None, "first"));
+    cluster.expect_accepted(set(sealed(1, 3), None, "first"));
     assert_eq!(cluster.state.variable_locks().count(), 1);
     assert_round_trip(&cluster.state);
-    cluster.accept(release("first"));
-    cluster.accept(acquire("second"));
+    cluster.expect_accepted(release("first"));
+    cluster.expect_accepted(acquire("second"));
     // The first holder's expiry may arrive late.
-    cluster.refuse(release("first"));
+    cluster.expect_refused(release("first"));
     assert_eq!(items(&cluster), Some(sealed(1, 3)));
 }
 
 #[test]
 fn a_root_key_can_be_deleted_only_after_its_data_was_encrypted_again() {
     let mut cluster = with_key();
-    cluster.accept(set(sealed(1, 1), None, ""));
+    cluster.expect_accepted(set(sealed(1, 1), None, ""));
     let meta = cluster.state.variable("default", "a/b").unwrap().meta.clone();
     add_key(&mut cluster, 2);
     let delete_key = || Command::RootKeyDelete(RootKeyDelete { id: KeyId([1; 16]) });
@@ -98,21 +98,21 @@ fn a_root_key_can_be_deleted_only_after_its_data_was_encrypted_again() {
         let entry = Resealed { namespace: "default".into(), id: "a/b".into(), modify_index, sealed: sealed(2, 1) };
         Command::Reseal(Reseal { variables: vec![entry], ..Reseal::default() })
     };
-    cluster.accept(reseal(meta.modify_index - 1));
-    assert!(matches!(cluster.refuse(delete_key()), Refused::InUse { .. }));
-    cluster.accept(reseal(meta.modify_index));
+    cluster.expect_accepted(reseal(meta.modify_index - 1));
+    assert!(matches!(cluster.expect_refused(delete_key()), Refused::InUse { .. }));
+    cluster.expect_accepted(reseal(meta.modify_index));
     assert_eq!(cluster.state.variable("default", "a/b").unwrap().meta, meta);
-    cluster.accept(delete_key());
-    assert!(matches!(cluster.refuse(set(sealed(1, 4), None, "")), Refused::NotFound { .. }));
+    cluster.expect_accepted(delete_key());
+    assert!(matches!(cluster.expect_refused(set(sealed(1, 4), None, "")), Refused::NotFound { .. }));
 }
 
 #[test]
 fn a_namespace_with_variables_cannot_be_deleted() {
     let mut cluster = with_key();
     let namespaces = vec![Namespace { name: "team".into(), ..Namespace::default() }];
-    cluster.accept(Command::NamespaceUpsert(NamespaceUpsert { namespaces }));
+    cluster.expect_accepted(Command::NamespaceUpsert(NamespaceUpsert { namespaces }));
     let set = VariableSet { namespace: "team".into(), path: "x".into(), items: sealed(1, 1), ..Default::default() };
-    cluster.accept(Command::VariableSet(set));
-    let refused = cluster.refuse(Command::NamespaceDelete(NamespaceDelete { names: vec!["team".into()] }));
+    cluster.expect_accepted(Command::VariableSet(set));
+    let refused = cluster.expect_refused(Command::NamespaceDelete(NamespaceDelete { names: vec!["team".into()] }));
     assert_eq!(refused.to_string(), "namespace \"team\" cannot be deleted: it has variables");
 }

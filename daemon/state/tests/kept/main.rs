@@ -1,7 +1,7 @@
 //! Checks that this release reads the log entries and snapshots of every earlier release, field by field.
 //! `commands.json` has one sample of each command, with every field set. Append new samples to it.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot read what is kept has failed")]
+#![expect(clippy::unwrap_used, reason = "a test that cannot read its fixtures has failed")]
 
 use std::collections::BTreeSet;
 
@@ -27,25 +27,25 @@ fn kept() -> Kept {
 /// The state after a short history that places allocations, followed by these commands twice, so that every command
 /// finds the objects that it needs.
 fn state(commands: &[Command]) -> State {
-    continued(State::new(), commands)
+    with_history(State::new(), commands)
 }
 
 /// Release 0.1 did not record the index at which it was raised to the second set, so that reads as 0.
 fn state_of_0_1(commands: &[Command]) -> State {
     let mut raised = State::new();
     raised.apply(0, Time(0), Command::CommandSetRaise(CommandSetRaise { set: 2 }));
-    continued(raised, &commands[..RELEASE_0_1])
+    with_history(raised, &commands[..RELEASE_0_1])
 }
 
-fn continued(mut state: State, commands: &[Command]) -> State {
-    let begun: Vec<Command> = serde_json::from_str(include_str!("history.json")).unwrap();
+fn with_history(mut state: State, commands: &[Command]) -> State {
+    let setup: Vec<Command> = serde_json::from_str(include_str!("history.json")).unwrap();
     // Skip deletions, which would leave nothing to compare.
-    let stays = |command: &&Command| {
+    let is_kept = |command: &&Command| {
         let name = serde_json::to_value(command).unwrap();
         let name = name.as_object().map_or_else(String::new, |map| map.keys().next().unwrap().clone());
         !name.contains("Delete") && !name.contains("Deregister") && name != "Batch"
     };
-    let history = begun.iter().chain(commands.iter().filter(stays)).chain(commands.iter().filter(stays));
+    let history = setup.iter().chain(commands.iter().filter(is_kept)).chain(commands.iter().filter(is_kept));
     for (index, command) in history.enumerate() {
         state.apply(index as u64 + 1, Time(1_700_000_000_000_000_000 + index as i64), command.clone());
     }
@@ -76,7 +76,7 @@ fn the_fixtures_of_every_release_are_read_correctly() {
     ];
     kept.check("snapshot", &states, write, |bytes| {
         let state = snapshot::read(bytes).unwrap();
-        assert_eq!(write(&state), bytes, "nothing of a snapshot is passed over");
+        assert_eq!(write(&state), bytes, "no field of the snapshot is dropped");
         state
     });
     kept.finish();

@@ -1,6 +1,6 @@
 //! Defaults of a group, and the update, reschedule and migrate blocks that it inherits from its job.
 
-use super::{or, or_text, override_with};
+use super::{override_with, set_default, set_default_if_empty};
 use crate::enums::JobType;
 use crate::spec::{
     Consul, DisconnectStrategy, EphemeralDisk, Job, MigrateStrategy, ReschedulePolicy, RestartPolicy, ScalingPolicy,
@@ -10,35 +10,35 @@ use crate::value::Duration;
 
 impl TaskGroup {
     pub(super) fn fill_defaults(&mut self, job: &Job, kind: JobType) {
-        or(&mut self.name, String::new());
-        let least = self.scaling.as_ref().and_then(|scaling| scaling.min);
-        or(&mut self.count, least.unwrap_or(1));
+        set_default(&mut self.name, String::new());
+        let scaling_min = self.scaling.as_ref().and_then(|scaling| scaling.min);
+        set_default(&mut self.count, scaling_min.unwrap_or(1));
         if let Some(scaling) = &mut self.scaling {
             scaling.fill_defaults(self.count.unwrap_or(1));
         }
         self.ephemeral_disk.get_or_insert_default().fill_defaults();
         if let Some(consul) = &mut self.consul {
             if let Some(namespace) = &job.consul_namespace {
-                or_text(&mut consul.namespace, namespace);
+                set_default_if_empty(&mut consul.namespace, namespace);
             }
             consul.fill_defaults();
         }
         match (&job.update, &self.update) {
-            (Some(of_job), Some(own)) => {
-                let mut update = of_job.clone();
-                update.merge(own);
+            (Some(job_level), Some(group_level)) => {
+                let mut update = job_level.clone();
+                update.merge(group_level);
                 self.update = Some(update);
             }
-            (Some(of_job), None) if !of_job.is_empty() => self.update = Some(of_job.clone()),
+            (Some(job_level), None) if !job_level.is_empty() => self.update = Some(job_level.clone()),
             _ => {}
         }
         if let Some(update) = &mut self.update {
             update.fill_defaults();
         }
-        if let Some(of_job) = &job.reschedule {
-            let mut reschedule = of_job.clone();
-            if let Some(own) = &self.reschedule_policy {
-                reschedule.merge(own);
+        if let Some(job_level) = &job.reschedule {
+            let mut reschedule = job_level.clone();
+            if let Some(group_level) = &self.reschedule_policy {
+                reschedule.merge(group_level);
             }
             self.reschedule_policy = Some(reschedule);
         }
@@ -48,10 +48,10 @@ impl TaskGroup {
         if let Some(reschedule) = &mut self.reschedule_policy {
             reschedule.fill_defaults(kind);
         }
-        if let Some(of_job) = &job.migrate {
-            let mut migrate = of_job.clone();
-            if let Some(own) = &self.migrate {
-                migrate.merge(own);
+        if let Some(job_level) = &job.migrate {
+            let mut migrate = job_level.clone();
+            if let Some(group_level) = &self.migrate {
+                migrate.merge(group_level);
             }
             self.migrate = Some(migrate);
         }
@@ -86,16 +86,16 @@ impl TaskGroup {
 impl RestartPolicy {
     fn fill_defaults(&mut self, kind: JobType) {
         let (attempts, interval) = if kind.is_batch() { (3, 24 * 3600) } else { (2, 30 * 60) };
-        or(&mut self.interval, Duration::from_secs(interval));
-        or(&mut self.attempts, attempts);
-        or(&mut self.delay, Duration::from_secs(15));
-        or(&mut self.mode, "fail".into());
-        or(&mut self.render_templates, false);
+        set_default(&mut self.interval, Duration::from_secs(interval));
+        set_default(&mut self.attempts, attempts);
+        set_default(&mut self.delay, Duration::from_secs(15));
+        set_default(&mut self.mode, "fail".into());
+        set_default(&mut self.render_templates, false);
     }
 
-    /// Overrides these fields with those that `upper` sets.
-    pub(super) fn merge(&mut self, upper: &Self) {
-        let Self { interval, attempts, delay, mode, render_templates } = upper;
+    /// Overrides these fields with those that `overrides` sets.
+    pub(super) fn merge(&mut self, overrides: &Self) {
+        let Self { interval, attempts, delay, mode, render_templates } = overrides;
         override_with(&mut self.interval, interval);
         override_with(&mut self.attempts, attempts);
         override_with(&mut self.delay, delay);
@@ -112,16 +112,16 @@ impl ReschedulePolicy {
             // Servers reject this block for system jobs. Nomad's client fills in zeros.
             JobType::System | JobType::SystemBatch => (0, 0, 0, "", 0, false),
         };
-        or(&mut self.attempts, attempts);
-        or(&mut self.interval, Duration::from_secs(interval));
-        or(&mut self.delay, Duration::from_secs(delay));
-        or(&mut self.delay_function, function.into());
-        or(&mut self.max_delay, Duration::from_secs(max_delay));
-        or(&mut self.unlimited, unlimited);
+        set_default(&mut self.attempts, attempts);
+        set_default(&mut self.interval, Duration::from_secs(interval));
+        set_default(&mut self.delay, Duration::from_secs(delay));
+        set_default(&mut self.delay_function, function.into());
+        set_default(&mut self.max_delay, Duration::from_secs(max_delay));
+        set_default(&mut self.unlimited, unlimited);
     }
 
-    fn merge(&mut self, upper: &Self) {
-        let Self { attempts, interval, delay, delay_function, max_delay, unlimited } = upper;
+    fn merge(&mut self, overrides: &Self) {
+        let Self { attempts, interval, delay, delay_function, max_delay, unlimited } = overrides;
         override_with(&mut self.attempts, attempts);
         override_with(&mut self.interval, interval);
         override_with(&mut self.delay, delay);
@@ -133,14 +133,14 @@ impl ReschedulePolicy {
 
 impl MigrateStrategy {
     fn fill_defaults(&mut self) {
-        or(&mut self.max_parallel, 1);
-        or(&mut self.health_check, "checks".into());
-        or(&mut self.min_healthy_time, Duration::from_secs(10));
-        or(&mut self.healthy_deadline, Duration::from_secs(300));
+        set_default(&mut self.max_parallel, 1);
+        set_default(&mut self.health_check, "checks".into());
+        set_default(&mut self.min_healthy_time, Duration::from_secs(10));
+        set_default(&mut self.healthy_deadline, Duration::from_secs(300));
     }
 
-    fn merge(&mut self, upper: &Self) {
-        let Self { max_parallel, health_check, min_healthy_time, healthy_deadline } = upper;
+    fn merge(&mut self, overrides: &Self) {
+        let Self { max_parallel, health_check, min_healthy_time, healthy_deadline } = overrides;
         override_with(&mut self.max_parallel, max_parallel);
         override_with(&mut self.health_check, health_check);
         override_with(&mut self.min_healthy_time, min_healthy_time);
@@ -150,28 +150,28 @@ impl MigrateStrategy {
 
 impl EphemeralDisk {
     fn fill_defaults(&mut self) {
-        or(&mut self.sticky, false);
-        or(&mut self.migrate, false);
-        or(&mut self.size_mb, 300);
+        set_default(&mut self.sticky, false);
+        set_default(&mut self.migrate, false);
+        set_default(&mut self.size_mb, 300);
     }
 }
 
 impl DisconnectStrategy {
     fn fill_defaults(&mut self) {
-        or(&mut self.replace, true);
-        or(&mut self.reconcile, "best_score".into());
+        set_default(&mut self.replace, true);
+        set_default(&mut self.reconcile, "best_score".into());
     }
 }
 
 impl ScalingPolicy {
     fn fill_defaults(&mut self, count: i64) {
-        or(&mut self.enabled, true);
-        or(&mut self.min, count);
+        set_default(&mut self.enabled, true);
+        set_default(&mut self.min, count);
     }
 }
 
 impl Consul {
     pub(super) fn fill_defaults(&mut self) {
-        or_text(&mut self.cluster, "default");
+        set_default_if_empty(&mut self.cluster, "default");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{or, or_text};
+use super::{set_default, set_default_if_empty};
 use crate::spec::{
     CheckRestart, ConsulConnect, ConsulGateway, ConsulGatewayTLSConfig, ConsulProxy, ConsulSidecarService, Job,
     Service, ServiceWeights, SidecarTask,
@@ -32,10 +32,10 @@ impl Service {
                 None => format!("{job}-{group}"),
             };
         }
-        or_text(&mut self.address_mode, "auto");
-        or_text(&mut self.on_update, "require_healthy");
-        or_text(&mut self.provider, "consul");
-        or_text(&mut self.cluster, "default");
+        set_default_if_empty(&mut self.address_mode, "auto");
+        set_default_if_empty(&mut self.on_update, "require_healthy");
+        set_default_if_empty(&mut self.provider, "consul");
+        set_default_if_empty(&mut self.cluster, "default");
         none_if_empty_map(&mut self.meta);
         none_if_empty_map(&mut self.canary_meta);
         none_if_empty_map(&mut self.tagged_addresses);
@@ -51,35 +51,35 @@ impl Service {
         }
         for check in self.checks.iter_mut().flatten() {
             check.check_restart = match (self.check_restart.as_mut(), check.check_restart.take()) {
-                (Some(of_service), Some(own)) => Some(of_service.merged(own)),
-                (Some(of_service), None) => {
-                    of_service.fill_defaults();
-                    Some(of_service.clone())
+                (Some(service_level), Some(check_level)) => Some(service_level.merged(check_level)),
+                (Some(service_level), None) => {
+                    service_level.fill_defaults();
+                    Some(service_level.clone())
                 }
-                (None, own) => own,
+                (None, check_level) => check_level,
             };
             if let Some(restart) = &mut check.check_restart {
                 restart.fill_defaults();
             }
-            for times in [
+            for threshold in [
                 &mut check.success_before_passing,
                 &mut check.failures_before_critical,
                 &mut check.failures_before_warning,
             ] {
-                *times = (*times).max(0);
+                *threshold = (*threshold).max(0);
             }
-            or_text(&mut check.on_update, &self.on_update);
+            set_default_if_empty(&mut check.on_update, &self.on_update);
         }
     }
 }
 
 impl CheckRestart {
     fn fill_defaults(&mut self) {
-        or(&mut self.grace, Duration::from_secs(1));
+        set_default(&mut self.grace, Duration::from_secs(1));
     }
 
-    fn merged(&self, own: Self) -> Self {
-        let Self { limit, grace, ignore_warnings } = own;
+    fn merged(&self, check_level: Self) -> Self {
+        let Self { limit, grace, ignore_warnings } = check_level;
         Self {
             limit: if limit > 0 { limit } else { self.limit },
             grace: grace.or(self.grace),
@@ -110,8 +110,8 @@ impl ConsulConnect {
         if let Some(SidecarTask { resources, log_config, kill_timeout, shutdown_delay, .. }) = sidecar_task {
             resources.get_or_insert_default().fill_defaults();
             log_config.get_or_insert_default().fill_defaults();
-            or(kill_timeout, Duration::from_secs(5));
-            or(shutdown_delay, Duration(0));
+            set_default(kill_timeout, Duration::from_secs(5));
+            set_default(shutdown_delay, Duration(0));
         }
     }
 }
@@ -119,7 +119,7 @@ impl ConsulConnect {
 impl ConsulGateway {
     fn fill_defaults(&mut self) {
         if let Some(proxy) = &mut self.proxy {
-            or(&mut proxy.connect_timeout, Duration::from_secs(5));
+            set_default(&mut proxy.connect_timeout, Duration::from_secs(5));
             none_if_empty_map(&mut proxy.envoy_gateway_bind_addresses);
         }
         if let Some(ingress) = &mut self.ingress {
@@ -127,7 +127,7 @@ impl ConsulGateway {
                 none_if_empty(cipher_suites);
             }
             for listener in ingress.listeners.iter_mut().flatten() {
-                or_text(&mut listener.protocol, "tcp");
+                set_default_if_empty(&mut listener.protocol, "tcp");
                 for service in listener.services.iter_mut().flatten() {
                     none_if_empty(&mut service.hosts);
                 }

@@ -1,6 +1,6 @@
 //! Defaults of a task and its blocks.
 
-use super::{or, or_text};
+use super::{set_default, set_default_if_empty};
 use crate::spec::{
     ChangeScript, Job, LogConfig, RequestedDevice, Resources, Task, TaskArtifact, TaskCSIPluginConfig, TaskGroup,
     Template, Vault, VolumeMount,
@@ -10,7 +10,7 @@ use crate::value::Duration;
 impl Task {
     pub(super) fn fill_defaults(&mut self, group: &TaskGroup, job: &Job) {
         self.resources.get_or_insert_default().fill_defaults();
-        or(&mut self.kill_timeout, Duration::from_secs(5));
+        set_default(&mut self.kill_timeout, Duration::from_secs(5));
         self.log_config.get_or_insert_default().fill_defaults();
         for artifact in self.artifacts.iter_mut().flatten() {
             artifact.fill_defaults();
@@ -40,8 +40,8 @@ impl Task {
             plugin.fill_defaults();
         }
         let mut restart = group.restart_policy.clone().unwrap_or_default();
-        if let Some(own) = &self.restart_policy {
-            restart.merge(own);
+        if let Some(task_level) = &self.restart_policy {
+            restart.merge(task_level);
         }
         self.restart_policy = Some(restart);
     }
@@ -51,21 +51,21 @@ impl Resources {
     pub(super) fn fill_defaults(&mut self) {
         // A task that reserves cores gets no default CPU shares.
         let shares = if self.cores.is_some() { 0 } else { 100 };
-        or(&mut self.cpu, shares);
-        or(&mut self.cores, 0);
-        or(&mut self.memory_mb, 300);
+        set_default(&mut self.cpu, shares);
+        set_default(&mut self.cores, 0);
+        set_default(&mut self.memory_mb, 300);
         for device in self.devices.iter_mut().flatten() {
             device.fill_defaults();
         }
         if let Some(numa) = &mut self.numa {
-            or_text(&mut numa.affinity, "none");
+            set_default_if_empty(&mut numa.affinity, "none");
         }
     }
 }
 
 impl RequestedDevice {
     fn fill_defaults(&mut self) {
-        or(&mut self.count, 1);
+        set_default(&mut self.count, 1);
         for affinity in self.affinities.iter_mut().flatten() {
             affinity.fill_defaults();
         }
@@ -74,21 +74,21 @@ impl RequestedDevice {
 
 impl LogConfig {
     pub(super) fn fill_defaults(&mut self) {
-        or(&mut self.max_files, 10);
-        or(&mut self.max_file_size_mb, 10);
-        or(&mut self.disabled, false);
+        set_default(&mut self.max_files, 10);
+        set_default(&mut self.max_file_size_mb, 10);
+        set_default(&mut self.disabled, false);
     }
 }
 
 impl TaskArtifact {
     fn fill_defaults(&mut self) {
-        or(&mut self.getter_source, String::new());
-        or(&mut self.getter_mode, "any".into());
-        or(&mut self.getter_insecure, false);
+        set_default(&mut self.getter_source, String::new());
+        set_default(&mut self.getter_mode, "any".into());
+        set_default(&mut self.getter_insecure, false);
         let file = self.getter_mode.as_deref() == Some("file");
         let source = self.getter_source.as_deref().unwrap_or_default();
         let destination = if file { format!("local/{}", base_name(source)) } else { "local/".into() };
-        or(&mut self.relative_dest, destination);
+        set_default(&mut self.relative_dest, destination);
     }
 }
 
@@ -102,22 +102,22 @@ fn base_name(path: &str) -> &str {
 
 impl Vault {
     fn fill_defaults(&mut self) {
-        or(&mut self.env, true);
-        or(&mut self.disable_file, false);
-        or(&mut self.namespace, String::new());
-        or_text(&mut self.cluster, "default");
-        or(&mut self.change_mode, "restart".into());
-        or(&mut self.change_signal, "SIGHUP".into());
-        or(&mut self.allow_token_expiration, false);
+        set_default(&mut self.env, true);
+        set_default(&mut self.disable_file, false);
+        set_default(&mut self.namespace, String::new());
+        set_default_if_empty(&mut self.cluster, "default");
+        set_default(&mut self.change_mode, "restart".into());
+        set_default(&mut self.change_signal, "SIGHUP".into());
+        set_default(&mut self.allow_token_expiration, false);
     }
 }
 
 impl Template {
     fn fill_defaults(&mut self) {
         for text in [&mut self.source_path, &mut self.dest_path, &mut self.embedded_tmpl] {
-            or(text, String::new());
+            set_default(text, String::new());
         }
-        or(&mut self.change_mode, "restart".into());
+        set_default(&mut self.change_mode, "restart".into());
         match &mut self.change_signal {
             Some(signal) => *signal = signal.to_uppercase(),
             None if self.change_mode.as_deref() == Some("signal") => self.change_signal = Some("SIGHUP".into()),
@@ -126,39 +126,39 @@ impl Template {
         if let Some(script) = &mut self.change_script {
             script.fill_defaults();
         }
-        or(&mut self.once, false);
-        or(&mut self.splay, Duration::from_secs(5));
-        or(&mut self.perms, "0644".into());
-        or(&mut self.left_delim, "{{".into());
-        or(&mut self.right_delim, "}}".into());
-        or(&mut self.envvars, false);
-        or(&mut self.err_missing_key, false);
-        or(&mut self.vault_grace, Duration(0));
+        set_default(&mut self.once, false);
+        set_default(&mut self.splay, Duration::from_secs(5));
+        set_default(&mut self.perms, "0644".into());
+        set_default(&mut self.left_delim, "{{".into());
+        set_default(&mut self.right_delim, "}}".into());
+        set_default(&mut self.envvars, false);
+        set_default(&mut self.err_missing_key, false);
+        set_default(&mut self.vault_grace, Duration(0));
     }
 }
 
 impl ChangeScript {
     fn fill_defaults(&mut self) {
-        or(&mut self.command, String::new());
-        or(&mut self.args, Vec::new());
-        or(&mut self.timeout, Duration::from_secs(5));
-        or(&mut self.fail_on_error, false);
-        or(&mut self.run_on_first_render, false);
+        set_default(&mut self.command, String::new());
+        set_default(&mut self.args, Vec::new());
+        set_default(&mut self.timeout, Duration::from_secs(5));
+        set_default(&mut self.fail_on_error, false);
+        set_default(&mut self.run_on_first_render, false);
     }
 }
 
 impl VolumeMount {
     fn fill_defaults(&mut self) {
-        or(&mut self.propagation_mode, "private".into());
-        or(&mut self.read_only, false);
-        or(&mut self.se_linux_label, String::new());
+        set_default(&mut self.propagation_mode, "private".into());
+        set_default(&mut self.read_only, false);
+        set_default(&mut self.se_linux_label, String::new());
     }
 }
 
 impl TaskCSIPluginConfig {
     fn fill_defaults(&mut self) {
-        or_text(&mut self.mount_dir, "/csi");
-        or_text(&mut self.stage_publish_base_dir, "/local/csi");
+        set_default_if_empty(&mut self.mount_dir, "/csi");
+        set_default_if_empty(&mut self.stage_publish_base_dir, "/local/csi");
         if self.health_timeout == Duration(0) {
             self.health_timeout = Duration::from_secs(30);
         }
