@@ -32,11 +32,12 @@ impl Denied {
             other => PrepareError::User { user: text.to_owned(), reason: nomadd_text::error_chain(&other) },
         })?;
         let denied = |kind, id, key| PrepareError::Denied { driver: self.driver, kind, id, key };
-        let within = |ranges: &[(u32, u32)], id: u32| ranges.iter().any(|(first, last)| (*first..=*last).contains(&id));
-        if within(&self.uids, found.uid) {
+        let in_ranges =
+            |ranges: &[(u32, u32)], id: u32| ranges.iter().any(|(first, last)| (*first..=*last).contains(&id));
+        if in_ranges(&self.uids, found.uid) {
             return Err(denied("uid", found.uid, "denied_host_uids"));
         }
-        match std::iter::once(&found.gid).chain(&found.groups).find(|gid| within(&self.gids, **gid)) {
+        match std::iter::once(&found.gid).chain(&found.groups).find(|gid| in_ranges(&self.gids, **gid)) {
             Some(gid) => Err(denied("gid", *gid, "denied_host_gids")),
             None => Ok(found),
         }

@@ -129,9 +129,9 @@ impl Docker {
         mut emit: impl FnMut(DriverEvent),
     ) -> Result<Digest, PrepareError> {
         let puller = self.puller(driver)?;
-        let read = Reader::of(driver, &keys::KEYS, config)?;
-        keys::reject_unsupported(&read)?;
-        let source = ImageSource::read(&read)?;
+        let reader = Reader::interpolated(driver, &keys::KEYS, config)?;
+        keys::reject_unsupported(&reader)?;
+        let source = ImageSource::read(&reader)?;
         let platform = Platform::host();
         let image = source.reference.familiar();
         if !source.force_pull
@@ -141,7 +141,7 @@ impl Docker {
         }
         let (store, reference) = (puller.store().root().to_owned(), source.reference.to_string());
         let limits = Limits::default();
-        let (request, archive, what) = match &source.load {
+        let (request, archive, operation) = match &source.load {
             Some(path) => {
                 emit(DriverEvent { message: "Loading image".to_owned(), image: image.clone() });
                 let archive = open_file(task_directory, path).map_err(|error| {
@@ -172,12 +172,12 @@ impl Docker {
         };
         let mut progress = ProgressReporter::new(image.clone());
         let max_duration = source.timeout.unwrap_or(self.config.image_pull_timeout);
-        let pulled = puller.pull(&request, archive, source.force_pull, max_duration, |so_far| {
-            if let Some(notice) = progress.next(so_far) {
+        let pulled = puller.pull(&request, archive, source.force_pull, max_duration, |pull_progress| {
+            if let Some(notice) = progress.next(pull_progress) {
                 emit(notice);
             }
         });
-        pulled.await.map_err(|error| image_error(what, &image, error_chain(&error), error.recoverability()))
+        pulled.await.map_err(|error| image_error(operation, &image, error_chain(&error), error.recoverability()))
     }
 
     /// Creates a fresh root file system from a pulled image. Returns the process specification and the container's
@@ -186,25 +186,26 @@ impl Docker {
         let puller = self.puller(driver)?;
         let store = puller.store();
         let config = std::mem::take(&mut task.config);
-        let config = Reader::of(driver, &keys::KEYS, &config)?;
+        let config = Reader::interpolated(driver, &keys::KEYS, &config)?;
         keys::reject_unsupported(&config)?;
         let name = config.text("image");
-        let gone =
+        let collected_error =
             || image_error("find", &name, "it was just garbage collected".to_owned(), Recoverability::Recoverable);
-        let host =
+        let host_error =
             |error: &dyn std::error::Error| image_error("use", &name, error_chain(error), Recoverability::Recoverable);
-        let hold = store.lock_shared().map_err(|error| host(&error))?;
-        let digest = task.image.take().ok_or_else(gone)?;
-        let image: Image = store.image(&digest, &Platform::host()).map_err(|error| host(&error))?.ok_or_else(gone)?;
+        let store_lock = store.lock_shared().map_err(|error| host_error(&error))?;
+        let digest = task.image.take().ok_or_else(collected_error)?;
+        let image: Image =
+            store.image(&digest, &Platform::host()).map_err(|error| host_error(&error))?.ok_or_else(collected_error)?;
         let id = task.id.cgroup_name();
-        remote::unmount_all(store, &id).map_err(|error| host(&error))?;
-        let made = root::make(store, &id, &image, puller.helper(), root::Layering::Overlay);
-        let made = made.map_err(|error| host(&error))?;
-        drop(hold);
-        let (settings, helper, root) = (&self.config, puller.helper(), made.path.as_path());
+        remote::unmount_all(store, &id).map_err(|error| host_error(&error))?;
+        let rootfs = root::make(store, &id, &image, puller.helper(), root::Layering::Overlay);
+        let rootfs = rootfs.map_err(|error| host_error(&error))?;
+        drop(store_lock);
+        let (settings, helper, root) = (&self.config, puller.helper(), rootfs.path.as_path());
         let spec = spec::SpecInputs { settings, store, helper, config: &config, image: &image.config, root };
         let process = spec.process(task).inspect_err(|_| self.release(&id))?;
-        Ok((process, made.path.parent().unwrap_or(&made.path).to_owned()))
+        Ok((process, rootfs.path.parent().unwrap_or(&rootfs.path).to_owned()))
     }
 
     /// Returns the directory that holds a task's root file system and related files.
@@ -216,7 +217,7 @@ impl Docker {
     /// Wraps the handle of a container that was adopted after an agent restart.
     pub fn recover_task(&self, id: &TaskHandleId, handle: Handle) -> Handle {
         match self.container_directory(id) {
-            Some(place) => wrap(handle, place),
+            Some(directory) => wrap(handle, directory),
             None => handle,
         }
     }
@@ -229,8 +230,8 @@ impl Docker {
         env: impl FnOnce() -> BTreeMap<String, String>,
         emit: impl FnMut(DriverEvent),
     ) {
-        let Some(place) = self.container_directory(id) else { return std::future::pending().await };
-        let lifecycle = ImageLifecycle::read(&place).await;
+        let Some(directory) = self.container_directory(id) else { return std::future::pending().await };
+        let lifecycle = ImageLifecycle::read(&directory).await;
         health::watch(handle, &lifecycle, env, emit).await;
     }
 
@@ -250,11 +251,11 @@ impl Docker {
     }
 
     /// Removes root file systems that belong neither to `tasks` nor to another agent's allocation. Blocks.
-    pub fn sweep(&self, tasks: &[TaskHandleId], is_others: impl Fn(&str) -> bool) {
+    pub fn sweep(&self, tasks: &[TaskHandleId], belongs_to_other_agent: impl Fn(&str) -> bool) {
         let Ok(puller) = &self.puller else { return };
         let known: std::collections::BTreeSet<String> = tasks.iter().map(TaskHandleId::cgroup_name).collect();
-        let is_left = |id: &String| !known.contains(id) && !id.split('.').next().is_some_and(&is_others);
-        for id in root::list(puller.store()).into_iter().filter(is_left) {
+        let is_orphan = |id: &String| !known.contains(id) && !id.split('.').next().is_some_and(&belongs_to_other_agent);
+        for id in root::list(puller.store()).into_iter().filter(is_orphan) {
             self.release(&id);
         }
     }
@@ -292,11 +293,11 @@ impl Docker {
 /// that starts with `alloc/` or `../alloc/` is also looked up in the shared directory. The kernel keeps each lookup
 /// beneath its directory.
 fn open_file(task_directory: &Path, path: &str) -> std::io::Result<File> {
-    let own = [Path::new("local").join(path), PathBuf::from(path)].map(|path| (task_directory.to_owned(), path));
+    let task_paths = [Path::new("local").join(path), PathBuf::from(path)].map(|path| (task_directory.to_owned(), path));
     let shared = path.strip_prefix("../").unwrap_or(path).strip_prefix("alloc/");
     let shared = shared.map(|path| (task_directory.with_file_name("alloc"), PathBuf::from(path)));
     let mut found = Err(std::io::ErrorKind::NotFound.into());
-    for (root, path) in own.into_iter().chain(shared) {
+    for (root, path) in task_paths.into_iter().chain(shared) {
         found = found.or_else(|_| find_beneath(&root, &path));
     }
     reopen_regular_file(found?)
@@ -304,9 +305,9 @@ fn open_file(task_directory: &Path, path: &str) -> std::io::Result<File> {
 
 /// Reopens an `O_PATH` handle for reading if it is a regular file. Jobs and images can supply device nodes, and merely
 /// opening one can have effects: a watchdog resets the host.
-fn reopen_regular_file(found: File) -> std::io::Result<File> {
-    match found.metadata()?.is_file() {
-        true => File::open(format!("/proc/self/fd/{}", found.as_raw_fd())),
+fn reopen_regular_file(path_handle: File) -> std::io::Result<File> {
+    match path_handle.metadata()?.is_file() {
+        true => File::open(format!("/proc/self/fd/{}", path_handle.as_raw_fd())),
         false => Err(std::io::Error::other("it is not a regular file")),
     }
 }
@@ -316,9 +317,9 @@ fn find_beneath(root: &Path, path: &Path) -> std::io::Result<File> {
     Ok(File::from(locate(&root, path, OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::BENEATH)?))
 }
 
-/// Opens `path` relative to `root`, restricting symbolic links as `within` specifies.
-fn locate(root: &OwnedFd, path: &Path, flags: OFlags, within: ResolveFlags) -> rustix::io::Result<OwnedFd> {
-    let open = || rustix::fs::openat2(root, path, flags, Mode::empty(), within | ResolveFlags::NO_MAGICLINKS);
+/// Opens `path` relative to `root`, restricting symbolic links as `resolve_flags` specifies.
+fn locate(root: &OwnedFd, path: &Path, flags: OFlags, resolve_flags: ResolveFlags) -> rustix::io::Result<OwnedFd> {
+    let open = || rustix::fs::openat2(root, path, flags, Mode::empty(), resolve_flags | ResolveFlags::NO_MAGICLINKS);
     // `openat2` returns `EAGAIN` if anything on the host was renamed during the lookup.
     let mut found = open();
     for _ in 0..16 {
@@ -356,16 +357,16 @@ impl ProgressReporter {
         Self { image, started_at: now, reported_at: now }
     }
 
-    fn next(&mut self, so_far: Progress) -> Option<DriverEvent> {
+    fn next(&mut self, progress: Progress) -> Option<DriverEvent> {
         // The interval grows with the elapsed time, so that a long pull does not displace all other task events.
         let due = self.reported_at.elapsed() >= PROGRESS_INTERVAL.max((self.reported_at - self.started_at) / 2);
         if !due {
             return None;
         }
         self.reported_at = std::time::Instant::now();
-        let Progress { layers, layers_done, bytes, bytes_done } = so_far;
-        let (done, all) = (bytes_done >> 20, bytes >> 20);
-        let message = format!("Image pull progress: {layers_done} of {layers} layers ({done} of {all} MiB)");
+        let Progress { layers, layers_done, bytes, bytes_done } = progress;
+        let (done, total) = (bytes_done >> 20, bytes >> 20);
+        let message = format!("Image pull progress: {layers_done} of {layers} layers ({done} of {total} MiB)");
         Some(DriverEvent { message, image: self.image.clone() })
     }
 }

@@ -25,7 +25,7 @@ impl Exec {
     /// Builds a task's process specification.
     pub fn prepare(&self, task: TaskContext) -> Result<ProcessSpec, PrepareError> {
         let config = task.config.clone();
-        let config = Reader::of(NAME, &KEYS, &config)?;
+        let config = Reader::interpolated(NAME, &KEYS, &config)?;
         let program = Program { file: config.text("command").into(), arguments: config.texts("args") };
         self.0.prepare(task, &config, program)
     }
@@ -45,13 +45,13 @@ mod tests {
         driver.prepare(context(config)).map_err(|error| error.to_string())
     }
 
-    fn of(config: Value) -> ProcessSpec {
+    fn default_spec(config: Value) -> ProcessSpec {
         prepare(&IsolationConfig::default(), config).unwrap()
     }
 
     #[test]
     fn a_task_gets_a_root_of_the_hosts_programs_and_its_own_directory() {
-        let spec = of(json!({"command": "sh", "args": ["-c", 1]}));
+        let spec = default_spec(json!({"command": "sh", "args": ["-c", 1]}));
         assert_eq!(spec.argv, ["sh", "-c", "1"].map(std::ffi::OsString::from));
         let container = spec.container.unwrap();
         assert_eq!((container.root.to_str(), spec.working_directory.to_str()), (Some("/usr"), Some("/")));
@@ -62,12 +62,16 @@ mod tests {
         assert_eq!((&spaces.pid, &spaces.ipc, &spaces.network), (&Share::Own, &Share::Own, &Network::Host));
         assert_eq!(container.user.uid, nomadd_supervisor::users::lookup("nobody").unwrap().uid);
         assert_eq!(container.pivot, Pivot::Root);
-        assert_eq!(of(json!({"command": "sh", "work_dir": "/srv/x"})).working_directory.to_str(), Some("/srv/x"));
+        assert_eq!(
+            default_spec(json!({"command": "sh", "work_dir": "/srv/x"})).working_directory.to_str(),
+            Some("/srv/x")
+        );
     }
 
     #[test]
     fn namespaces_are_the_hosts_where_the_job_or_the_agent_says_so() {
-        let container = of(json!({"command": "sh", "pid_mode": "host", "ipc_mode": "host"})).container.unwrap();
+        let container =
+            default_spec(json!({"command": "sh", "pid_mode": "host", "ipc_mode": "host"})).container.unwrap();
         assert_eq!((container.namespaces.pid, container.namespaces.ipc), (Share::Host, Share::Host));
         let agent = IsolationConfig { default_pid_mode: "host".into(), no_pivot_root: true, ..Default::default() };
         let container = prepare(&agent, json!({"command": "sh"})).unwrap().container.unwrap();
@@ -81,10 +85,11 @@ mod tests {
 
     #[test]
     fn capabilities_are_the_usual_ones_changed_as_the_job_asks_and_the_agent_allows() {
-        let container = of(json!({"command": "sh", "cap_drop": ["all"], "cap_add": ["sys_chroot"]})).container.unwrap();
+        let container =
+            default_spec(json!({"command": "sh", "cap_drop": ["all"], "cap_add": ["sys_chroot"]})).container.unwrap();
         assert_eq!(container.capabilities, ["CAP_SYS_CHROOT".to_owned()].into());
         assert_eq!(container.ambient, ["CAP_SYS_CHROOT".to_owned()].into());
-        let container = of(json!({"command": "sh"})).container.unwrap();
+        let container = default_spec(json!({"command": "sh"})).container.unwrap();
         assert_eq!(container.capabilities.len(), 13);
         assert_eq!(container.ambient, ["CAP_NET_BIND_SERVICE".to_owned()].into());
         let error =
@@ -103,33 +108,39 @@ mod tests {
 
     #[test]
     fn non_root_users_get_root_equivalent_capabilities_only_through_allow_caps() {
-        let of = |agent: &IsolationConfig, user: Option<&str>, capability: &str| {
+        let prepare_with = |agent: &IsolationConfig, user: Option<&str>, capability: &str| {
             let mut task = context(json!({"command": "sh", "cap_add": [capability]}));
             task.user = user.map(str::to_owned);
             Exec::new(agent).unwrap().prepare(task).map(drop).map_err(|error| error.to_string())
         };
         let default_value = IsolationConfig::default();
         for capability in ["dac_override", "setuid", "setgid", "setfcap", "chown", "kill", "mknod"] {
-            let error = of(&default_value, None, capability).unwrap_err();
+            let error = prepare_with(&default_value, None, capability).unwrap_err();
             assert!(error.contains("which the agent's allow_caps of driver \"exec\" does not include"), "{error}");
             let named = IsolationConfig { allow_caps: Some(vec![capability.into()]), ..Default::default() };
-            assert_eq!((of(&default_value, Some("root"), capability), of(&named, None, capability)), (Ok(()), Ok(())));
+            assert_eq!(
+                (prepare_with(&default_value, Some("root"), capability), prepare_with(&named, None, capability)),
+                (Ok(()), Ok(()))
+            );
         }
         for user in ["nobody:root", "4711:0"] {
-            let error = of(&default_value, Some(user), "kill").unwrap_err();
+            let error = prepare_with(&default_value, Some(user), "kill").unwrap_err();
             assert!(error.ends_with("the user's own groups"), "{error}");
         }
     }
 
     #[test]
     fn only_root_can_gain_privileges() {
-        let of = |user: &str| {
+        let new_privileges_for = |user: &str| {
             let mut task = context(json!({"command": "sh"}));
             task.user = Some(user.to_owned());
             let spec = Exec::new(&IsolationConfig::default()).unwrap().prepare(task).unwrap();
             spec.container.unwrap().new_privileges
         };
-        assert_eq!((of("nobody"), of("root")), (NewPrivileges::Deny, NewPrivileges::Allow));
+        assert_eq!(
+            (new_privileges_for("nobody"), new_privileges_for("root")),
+            (NewPrivileges::Deny, NewPrivileges::Allow)
+        );
     }
 
     #[test]
@@ -149,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_volume_may_be_mounted_anywhere_below_the_root() {
-        let at = |destination: &str| {
+        let mount_at = |destination: &str| {
             let mut task = context(json!({"command": "sh"}));
             task.volumes = vec![crate::task::TaskVolume {
                 name: "site".into(),
@@ -161,9 +172,9 @@ mod tests {
             Exec::new(&IsolationConfig::default()).unwrap().prepare(task).map(drop).map_err(|error| error.to_string())
         };
         for destination in ["/srv/site", "data", "/usr/share", "/usr/share/no-such-site"] {
-            assert_eq!(at(destination), Ok(()));
+            assert_eq!(mount_at(destination), Ok(()));
         }
-        assert!(at("/usr/../..").is_err());
+        assert!(mount_at("/usr/../..").is_err());
     }
 
     #[test]

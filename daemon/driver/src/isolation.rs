@@ -108,7 +108,9 @@ impl Isolation {
         };
         let mode = |key, word: &str| match word {
             "" => Ok(Mode::Private),
-            word => Mode::of(word).ok_or_else(|| error(key, format!("must be \"private\" or \"host\", not {word:?}"))),
+            word => {
+                Mode::parse(word).ok_or_else(|| error(key, format!("must be \"private\" or \"host\", not {word:?}")))
+            }
         };
         let allowed = match allow_caps {
             None => DEFAULT_CAPABILITIES.into(),
@@ -210,8 +212,8 @@ impl Isolation {
         let (all, ambient) = self.capabilities(config, user.uid)?;
         container.capabilities = all;
         container.ambient = ambient;
-        let is_own = config.is_true("dynamic_user");
-        container.user = ContainerUser { uid: user.uid, gid: user.gid, groups: user.groups, is_own };
+        let is_dynamic = config.is_true("dynamic_user");
+        container.user = ContainerUser { uid: user.uid, gid: user.gid, groups: user.groups, is_dynamic };
         container.search = vec!["/local".into(), "/".into()];
         container.pivot = self.pivot;
         // A root task of the same job may have left a setuid binary in a volume or in a sticky `/local`.
@@ -285,16 +287,16 @@ impl Isolation {
         let default_value = DEFAULT_CAPABILITIES.into_iter().filter(|name| self.allowed.contains(name));
         let mut all: BTreeSet<&str> = default_value.filter(|name| !dropped.contains(name)).collect();
         all.extend(&added);
-        let from_start = |name: &&str| *name == "CAP_NET_BIND_SERVICE" || added.contains(name);
-        let ambient = all.iter().copied().filter(from_start).map(str::to_owned).collect();
+        let is_ambient = |name: &&str| *name == "CAP_NET_BIND_SERVICE" || added.contains(name);
+        let ambient = all.iter().copied().filter(is_ambient).map(str::to_owned).collect();
         Ok((all.into_iter().map(str::to_owned).collect(), ambient))
     }
 }
 
 /// Returns a bind for the host's `resolv.conf` if it links to a directory that is not in the task's root.
 fn resolver(real: PathBuf, root: &[(PathBuf, PathBuf)]) -> Option<Mount> {
-    let is_shown = root.iter().any(|(from, to)| from == to && real.starts_with(from));
-    (!is_shown).then(|| Mount::bind(real, RESOLVER, Access::ReadOnly))
+    let is_visible = root.iter().any(|(from, to)| from == to && real.starts_with(from));
+    (!is_visible).then(|| Mount::bind(real, RESOLVER, Access::ReadOnly))
 }
 
 /// The mounts of a task's volumes in a container.

@@ -50,7 +50,7 @@ impl Java {
     /// Builds a task's process specification.
     pub fn prepare(&self, task: TaskContext) -> Result<ProcessSpec, PrepareError> {
         let config = task.config.clone();
-        let config = Reader::of(NAME, &KEYS, &config)?;
+        let config = Reader::interpolated(NAME, &KEYS, &config)?;
         let arguments = arguments(&config)?;
         self.isolation.prepare(task, &config, Program { file: JAVA.into(), arguments })
     }

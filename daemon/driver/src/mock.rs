@@ -49,16 +49,16 @@ struct Output {
 impl MockSpec {
     /// Reads a task's configuration.
     pub fn read(id: TaskHandleId, config: &Value, log: LogSpec) -> Result<Self, ConfigError> {
-        let config = Reader::of(NAME, &KEYS, config)?;
-        let words = |key: &str| Some(config.text(key)).filter(|text| !text.is_empty());
+        let config = Reader::interpolated(NAME, &KEYS, config)?;
+        let non_empty_text = |key: &str| Some(config.text(key)).filter(|text| !text.is_empty());
         let time = |key: &str| config.time(key).unwrap_or_default();
-        let small = |key: &str| {
+        let read_i32 = |key: &str| {
             let number = config.number(key).unwrap_or(0);
             i32::try_from(number).map_err(|_| config.error(key, &format!("is out of range: {number}")))
         };
         let mut output = Vec::new();
         for stream in [Stream::Stdout, Stream::Stderr] {
-            if let Some(text) = words(&format!("{stream}_string")) {
+            if let Some(text) = non_empty_text(&format!("{stream}_string")) {
                 let repeat = config.number(&format!("{stream}_repeat")).unwrap_or(0);
                 let repeat = u64::try_from(repeat).unwrap_or(0);
                 output.push(Output { stream, text, repeat, every: time(&format!("{stream}_repeat_duration")) });
@@ -68,15 +68,15 @@ impl MockSpec {
         Ok(Self {
             id,
             log,
-            start_error: words("start_error").map(|message| (message, recoverable)),
+            start_error: non_empty_text("start_error").map(|message| (message, recoverable)),
             start_block_for: time("start_block_for"),
             kill_after: time("kill_after"),
             plugin_exit_after: config.time("plugin_exit_after"),
             run_for: time("run_for"),
-            exit_code: small("exit_code")?,
-            exit_signal: small("exit_signal")?,
-            exit_error: words("exit_err_msg"),
-            signal_error: words("signal_error"),
+            exit_code: read_i32("exit_code")?,
+            exit_signal: read_i32("exit_signal")?,
+            exit_error: non_empty_text("exit_err_msg"),
+            signal_error: non_empty_text("signal_error"),
             output,
         })
     }
@@ -96,9 +96,9 @@ impl MockSpec {
 
     /// Resumes the task after an agent restart. It runs for the remaining time, if any, and does not repeat its output.
     pub fn resume(mut self, runtime: &Runtime, started_at: Time) -> Handle {
-        let passed = runtime.clock.now().since(started_at).to_std();
+        let elapsed = runtime.clock.now().since(started_at).to_std();
         self.output.clear();
-        let rest = self.run_for.saturating_sub(passed);
+        let rest = self.run_for.saturating_sub(elapsed);
         self.run(runtime, started_at, rest)
     }
 
@@ -171,16 +171,16 @@ impl MockSpec {
 
     async fn write(&self, runtime: &Runtime) {
         let mut due: Vec<(Instant, usize, u64)> =
-            (0..self.output.len()).map(|place| (Instant::now(), place, 0)).collect();
-        while let Some(next) = (0..due.len()).min_by_key(|place| due[*place].0) {
-            let (at, place, count) = due[next];
+            (0..self.output.len()).map(|index| (Instant::now(), index, 0)).collect();
+        while let Some(next) = (0..due.len()).min_by_key(|index| due[*index].0) {
+            let (at, index, count) = due[next];
             if count > 0 {
                 sleep_until(at).await;
             }
-            let output = &self.output[place];
+            let output = &self.output[index];
             self.append(output, runtime).await;
             if count < output.repeat {
-                due[next] = (at + output.every, place, count + 1);
+                due[next] = (at + output.every, index, count + 1);
             } else {
                 due.swap_remove(next);
             }

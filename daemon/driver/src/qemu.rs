@@ -87,7 +87,7 @@ impl Qemu {
             signal_source: _,
             kill_timeout,
         } = task;
-        let config = Reader::of(NAME, &KEYS, &config)?;
+        let config = Reader::interpolated(NAME, &KEYS, &config)?;
         let emulator = self.emulator(&config)?;
         let (image, format) = self.image(&config, &task_directory, &alloc_directory)?;
         let mut arguments = {
@@ -152,23 +152,24 @@ impl Qemu {
         task_directory: &Path,
         shared: &Path,
     ) -> Result<(PathBuf, &'static str), ConfigError> {
-        let written = config.text("image_path");
-        let closed =
-            |error: io::Error| config.error("image_path", &format!("is {written:?}, which cannot be opened: {error}"));
-        let found = fs::canonicalize(task_directory.join(&written)).map_err(closed)?;
+        let configured = config.text("image_path");
+        let open_error = |error: io::Error| {
+            config.error("image_path", &format!("is {configured:?}, which cannot be opened: {error}"))
+        };
+        let found = fs::canonicalize(task_directory.join(&configured)).map_err(open_error)?;
         let is_in = |directory: &Path| fs::canonicalize(directory).is_ok_and(|directory| found.starts_with(directory));
         if self.config.image_paths.iter().any(|directory| is_in(Path::new(directory))) {
             return Ok((found, ""));
         }
         if is_in(task_directory) || is_in(shared) {
             let reason = format!(
-                "is {written:?}, which refers to other files; only images in the agent's image_paths may do that"
+                "is {configured:?}, which refers to other files; only images in the agent's image_paths may do that"
             );
-            let format = format_of(&found).map_err(closed)?;
+            let format = format_of(&found).map_err(open_error)?;
             return format.map(|format| (found, format)).ok_or_else(|| config.error("image_path", &reason));
         }
         let reason = format!(
-            "is {written:?}, which is outside the task directory, the shared alloc directory and the agent's \
+            "is {configured:?}, which is outside the task directory, the shared alloc directory and the agent's \
              image_paths"
         );
         Err(config.error("image_path", &reason))
@@ -214,8 +215,8 @@ fn format_of(image: &Path) -> io::Result<Option<&'static str>> {
         return Ok(Some(",format=raw"));
     }
     // The qcow2 header's backing file offset and, from version 3 on, the external data file bit.
-    let names_others = header[8..16] != [0_u8; 8] || (header[7] >= 3 && header[79] & 4 != 0);
-    Ok((!names_others).then_some(",format=qcow2"))
+    let refers_to_other_files = header[8..16] != [0_u8; 8] || (header[7] >= 3 && header[79] & 4 != 0);
+    Ok((!refers_to_other_files).then_some(",format=qcow2"))
 }
 
 /// Returns the emulator's memory limit in bytes; 0 means unlimited.
@@ -377,10 +378,10 @@ mod tests {
         let guest = Limits { memory_bytes: Some(512 << 20), ..Limits::default() };
         let max = |accelerator: &str, limits: &Limits| {
             let config = json!({"image_path": "x", "accelerator": accelerator});
-            memory_limit(&Reader::of(NAME, &KEYS, &config).unwrap(), limits) >> 20
+            memory_limit(&Reader::interpolated(NAME, &KEYS, &config).unwrap(), limits) >> 20
         };
         assert_eq!((max("", &guest), max("kvm", &guest)), (512 + 256 + 1024, 512 + 256));
-        assert_eq!(max("", &Limits { memory_max_bytes: Some(0), ..guest }), 0, "the job wants no limit");
+        assert_eq!(max("", &Limits { memory_max_bytes: Some(0), ..guest }), 0, "memory_max of 0 means unlimited");
     }
 
     #[test]

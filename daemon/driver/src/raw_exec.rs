@@ -79,7 +79,7 @@ impl RawExec {
             signal_source: _,
             kill_timeout,
         } = task;
-        let config = Reader::of(NAME, &KEYS, &config)?;
+        let config = Reader::interpolated(NAME, &KEYS, &config)?;
         let rlimits = resources::apply(check(&config)?, &config, &mut limits)?;
         let user = user.filter(|user| !user.is_empty());
         let found = self.check_user(user.as_deref())?.filter(|_| user.is_some());
@@ -139,9 +139,9 @@ fn volume_mounts(volumes: Vec<TaskVolume>, task_directory: &Path) -> Result<Vec<
             return Err(refused("is not a path below /".to_owned()));
         }
         if !target.starts_with(task_directory) && !target.is_dir() {
-            let words = "is not a directory on this host, whose file system raw_exec tasks share; create it, or use a path \
+            let message = "is not a directory on this host, whose file system raw_exec tasks share; create it, or use a path \
                  relative to the task directory";
-            return Err(refused(words.to_owned()));
+            return Err(refused(message.to_owned()));
         }
         Ok(Mount { propagation, ..Mount::bind(source, target, access) })
     };

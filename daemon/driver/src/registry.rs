@@ -284,8 +284,10 @@ impl Registry {
                 Some(reason) => Fingerprint::absent(reason),
                 None => {
                     let mut report = Fingerprint::healthy(driver);
-                    let facts = self.docker.attributes();
-                    report.attributes.extend(facts.map(|(fact, value)| (format!("driver.{driver}.{fact}"), value)));
+                    let driver_attributes = self.docker.attributes();
+                    report.attributes.extend(
+                        driver_attributes.map(|(attribute, value)| (format!("driver.{driver}.{attribute}"), value)),
+                    );
                     report
                 }
             };
@@ -293,8 +295,10 @@ impl Registry {
         }
         if let (Some(java), Some(report)) = (self.java.version(), drivers.get_mut(java::NAME).filter(|it| it.detected))
         {
-            let facts = [("version", &java.version), ("runtime", &java.runtime), ("vm", &java.vm)];
-            report.attributes.extend(facts.map(|(fact, value)| (format!("driver.java.{fact}"), value.clone())));
+            let driver_attributes = [("version", &java.version), ("runtime", &java.runtime), ("vm", &java.vm)];
+            report.attributes.extend(
+                driver_attributes.map(|(attribute, value)| (format!("driver.java.{attribute}"), value.clone())),
+            );
         }
         for (_, report) in drivers.iter_mut().filter(|(name, _)| !self.selection.has(name)) {
             *report = Fingerprint::absent("disabled by client.options");
@@ -337,15 +341,15 @@ impl Registry {
             let yes = Support::Yes;
             return Some(Capabilities { signals: yes, exec: Support::No, host_paths: yes, host_environment: yes });
         }
-        let of = |drivers: &[&str]| if drivers.contains(&driver) { Support::Yes } else { Support::No };
+        let supported_by = |drivers: &[&str]| if drivers.contains(&driver) { Support::Yes } else { Support::No };
         Some(Capabilities {
             signals: Support::Yes,
             exec: match docker::NAMES.contains(&driver) {
                 true => Support::Yes,
-                false => of(&[raw_exec::NAME, exec::NAME, java::NAME]),
+                false => supported_by(&[raw_exec::NAME, exec::NAME, java::NAME]),
             },
-            host_paths: of(&[raw_exec::NAME, mock::NAME]),
-            host_environment: of(&[raw_exec::NAME, exec::NAME, java::NAME]),
+            host_paths: supported_by(&[raw_exec::NAME, mock::NAME]),
+            host_environment: supported_by(&[raw_exec::NAME, exec::NAME, java::NAME]),
         })
     }
 
@@ -385,8 +389,8 @@ impl Registry {
     }
 
     /// Cleans up after tasks that are not in `tasks`, except those of another agent's allocations. Blocks.
-    pub fn sweep(&self, tasks: &[TaskHandleId], is_others: impl Fn(&str) -> bool) {
-        self.docker.sweep(tasks, is_others);
+    pub fn sweep(&self, tasks: &[TaskHandleId], belongs_to_other_agent: impl Fn(&str) -> bool) {
+        self.docker.sweep(tasks, belongs_to_other_agent);
     }
 
     /// Removes images that have been unused for `image_delay`. Blocks, possibly for minutes.
@@ -486,6 +490,10 @@ mod tests {
         };
         assert_eq!(has(&[], "docker"), [false, false, false, true]);
         assert_eq!(has(&[], "podman"), [true, true, false, true]);
-        assert_eq!(has(&["podman", "exec"], "docker"), [false, false, true, true], "one that is allowed by name");
+        assert_eq!(
+            has(&["podman", "exec"], "docker"),
+            [false, false, true, true],
+            "the allowlist overrides a denied alias"
+        );
     }
 }

@@ -49,7 +49,7 @@ mod tests {
     const KEYS: [Key; 9] = concat_keys([]);
 
     fn limits(config: &Value) -> Result<(Limits, Vec<Rlimit>), String> {
-        let reader = Reader::of("d", &KEYS, config).map_err(|error| error.to_string())?;
+        let reader = Reader::interpolated("d", &KEYS, config).map_err(|error| error.to_string())?;
         let mut limits = Limits { cpu_shares: 500, core_mhz: 2000, ..Limits::default() };
         let wanted = ResourceOptions::read(&reader).and_then(|wanted| apply(wanted, &reader, &mut limits));
         wanted.map(|ulimit| (limits, ulimit)).map_err(|error| error.to_string())
@@ -85,7 +85,7 @@ mod tests {
     #[test]
     fn limits_that_raise_cpu_priority_are_detected() {
         let cpu_priority_key = |config: Value| {
-            ResourceOptions::read(&Reader::of("d", &KEYS, &config).unwrap()).unwrap().cpu_priority_key()
+            ResourceOptions::read(&Reader::interpolated("d", &KEYS, &config).unwrap()).unwrap().cpu_priority_key()
         };
         for limit in ["rtprio", "nice"] {
             assert_eq!(
@@ -123,6 +123,10 @@ mod tests {
             "io_read_iops_max": {"${meta.disk}": "5", "/srv": "${meta.most}"}});
         assert_eq!(check(&open), Ok(()));
         assert!(check(&json!({"io_write_bandwidth_max": {"/srv": "x"}})).is_err());
-        assert_eq!(check(&json!({"io_write_bandwidth_max": {"/no/such": "1G"}})), Ok(()), "nodes differ in disks");
+        assert_eq!(
+            check(&json!({"io_write_bandwidth_max": {"/no/such": "1G"}})),
+            Ok(()),
+            "registration does not check that the disk exists"
+        );
     }
 }

@@ -14,12 +14,11 @@ use crate::{docker, exec, java, qemu};
 /// `plugin_pids_limit` is the `pids_limit` of the docker plugin, or 0.
 pub(crate) fn of_task(driver: &str, task: &TaskContext, plugin_pids_limit: u64) -> Vec<String> {
     let warnings = match driver {
-        exec::NAME => Reader::of(driver, &EXEC_KEYS, &task.config).map(|config| isolated(&config, task)),
-        java::NAME => Reader::of(driver, &JAVA_KEYS, &task.config).map(|config| isolated(&config, task)),
+        exec::NAME => Reader::interpolated(driver, &EXEC_KEYS, &task.config).map(|config| isolated(&config, task)),
+        java::NAME => Reader::interpolated(driver, &JAVA_KEYS, &task.config).map(|config| isolated(&config, task)),
         qemu::NAME => return virtual_machine(task),
-        name if docker::NAMES.contains(&name) => {
-            Reader::of(driver, &keys::KEYS, &task.config).and_then(|config| container(&config, task, plugin_pids_limit))
-        }
+        name if docker::NAMES.contains(&name) => Reader::interpolated(driver, &keys::KEYS, &task.config)
+            .and_then(|config| container(&config, task, plugin_pids_limit)),
         _ => return Vec::new(),
     };
     warnings.unwrap_or_default().iter().map(ToString::to_string).collect()

@@ -228,8 +228,8 @@ async fn run(
             return Err(io::Error::other(format!("it exited without a result ({})", child.wait().await?)));
         }
         let failure = match serde_json::from_slice(&line)? {
-            ArtifactEvent::Progress(so_far) => {
-                progress(so_far);
+            ArtifactEvent::Progress(update) => {
+                progress(update);
                 continue;
             }
             ArtifactEvent::Done => None,

@@ -189,11 +189,17 @@ impl Manifest {
 
     /// Selects the index entry for a platform.
     pub fn choose(&self, platform: &Platform) -> Result<&Descriptor, ImageError> {
-        let of = |entry: &&Descriptor| {
-            entry.platform.as_ref().is_some_and(|is| is.os == platform.os && is.architecture == platform.architecture)
+        let matches_platform = |entry: &&Descriptor| {
+            entry
+                .platform
+                .as_ref()
+                .is_some_and(|offered| offered.os == platform.os && offered.architecture == platform.architecture)
         };
-        if let Some(entry) =
-            self.manifests.iter().filter(of).min_by_key(|entry| entry.platform.as_ref().map(Platform::level))
+        if let Some(entry) = self
+            .manifests
+            .iter()
+            .filter(matches_platform)
+            .min_by_key(|entry| entry.platform.as_ref().map(Platform::level))
         {
             return Ok(entry);
         }
@@ -239,7 +245,7 @@ pub fn read_config(bytes: &[u8], platform: &Platform) -> Result<(ImageConfig, Ve
     let malformed =
         |error: serde_json::Error| ImageError::Malformed { what: "configuration", reason: error.to_string() };
     let ConfigFile { architecture, os, config, rootfs } = serde_json::from_slice(bytes).map_err(malformed)?;
-    let fits = |is: &str, needs: &str| is.is_empty() || is == needs;
+    let fits = |actual: &str, required: &str| actual.is_empty() || actual == required;
     if !fits(&architecture, &platform.architecture) || !fits(&os, &platform.os) {
         let has = format!("{os}/{architecture}").chars().take(60).collect();
         return Err(ImageError::OtherPlatform { has, needs: platform.clone() });
@@ -281,8 +287,8 @@ mod tests {
 
     #[test]
     fn the_variant_for_this_host_is_chosen_and_others_are_named() {
-        let of_two = index(&["linux/arm64", "linux/amd64"]);
-        assert_eq!(of_two.choose(&amd64()).unwrap().digest, Digest::of(b"linux/amd64"));
+        let two_platforms = index(&["linux/arm64", "linux/amd64"]);
+        assert_eq!(two_platforms.choose(&amd64()).unwrap().digest, Digest::of(b"linux/amd64"));
         let error = index(&["windows/amd64", "linux/arm64"]).choose(&amd64()).unwrap_err().to_string();
         let expected = "it is built for windows/amd64, linux/arm64, but this host needs linux/amd64; build or choose an image for linux/amd64";
         assert_eq!(error, expected);
@@ -311,16 +317,16 @@ mod tests {
             assert!(error.contains(reason), "{error}");
         }
         let digest = Digest::of(b"x");
-        let of = |kind: &str| Manifest {
+        let with_layer_type = |kind: &str| Manifest {
             schema_version: 2,
             media_type: None,
             config: None,
             layers: vec![Descriptor { media_type: kind.into(), digest, size: 1, platform: None, annotations: None }],
             manifests: Vec::new(),
         };
-        assert!(of("application/vnd.oci.image.layer.v1.tar+zstd").check_layers(1).is_ok());
-        assert!(of("application/vnd.docker.image.rootfs.diff.tar.gzip").check_layers(1).is_ok());
-        assert!(matches!(of("application/wasm").check_layers(1), Err(ImageError::LayerKind { .. })));
-        assert!(matches!(of("x.tar").check_layers(0), Err(ImageError::TooManyLayers { .. })));
+        assert!(with_layer_type("application/vnd.oci.image.layer.v1.tar+zstd").check_layers(1).is_ok());
+        assert!(with_layer_type("application/vnd.docker.image.rootfs.diff.tar.gzip").check_layers(1).is_ok());
+        assert!(matches!(with_layer_type("application/wasm").check_layers(1), Err(ImageError::LayerKind { .. })));
+        assert!(matches!(with_layer_type("x.tar").check_layers(0), Err(ImageError::TooManyLayers { .. })));
     }
 }

@@ -196,11 +196,11 @@ impl Puller {
             None => command.arg("pull").stdin(Stdio::piped()),
         };
         let mut child = KillOnDrop(Some(command.spawn().map_err(fail)?));
-        let Some(of_child) = &mut child.0 else { return Err(fail(std::io::ErrorKind::BrokenPipe.into())) };
+        let Some(process) = &mut child.0 else { return Err(fail(std::io::ErrorKind::BrokenPipe.into())) };
         // Closing this pipe cancels the pull.
-        let mut waiting = of_child.stdin.take();
-        let Some(stdout) = of_child.stdout.take() else { return Err(fail(std::io::ErrorKind::BrokenPipe.into())) };
-        if let Some(stdin) = &mut waiting {
+        let mut request_pipe = process.stdin.take();
+        let Some(stdout) = process.stdout.take() else { return Err(fail(std::io::ErrorKind::BrokenPipe.into())) };
+        if let Some(stdin) = &mut request_pipe {
             stdin.write_all(format!("{text}\n").as_bytes()).await.map_err(fail)?;
         }
         let mut lines = BufReader::new(stdout);
@@ -214,7 +214,7 @@ impl Puller {
                 });
             }
             match serde_json::from_slice(&line) {
-                Ok(Event::Progress(so_far)) => progress(so_far),
+                Ok(Event::Progress(update)) => progress(update),
                 Ok(Event::Ready { manifest }) => {
                     // The helper is still syncing the layers. Let it finish in the background.
                     drop(child.0.take());
@@ -271,6 +271,6 @@ mod tests {
         let request = Request::Load { store, reference, platform, limits: Limits::default() };
         let max_duration = Duration::from_secs(1);
         let pull = puller.pull(&request, None, true, max_duration, |_| ());
-        assert!(timeout(max_duration * 2, pull).await.is_err(), "it still waits for the others");
+        assert!(timeout(max_duration * 2, pull).await.is_err(), "the pull is still queued");
     }
 }

@@ -121,33 +121,33 @@ pub fn make(store: &Store, id: &str, image: &Image, helper: &Path, wanted: Layer
 }
 
 fn assemble(directory: &Path, image: &Image, helper: &Path, wanted: Layering) -> Result<Root, RootError> {
-    let make = |path: &Path, mode| {
-        let made = fs::DirBuilder::new().recursive(true).mode(mode).create(path);
-        made.map_err(system("create", path))
+    let create_directory = |path: &Path, mode| {
+        let created = fs::DirBuilder::new().recursive(true).mode(mode).create(path);
+        created.map_err(system("create", path))
     };
-    let at = |name: &str| directory.join(name);
-    make(directory, 0o700)?;
+    let subpath = |name: &str| directory.join(name);
+    create_directory(directory, 0o700)?;
     let record = Record { manifest: image.manifest, layers: image.layers.clone() };
-    let path = at("record.json");
+    let path = subpath("record.json");
     let text = serde_json::to_vec(&record).map_err(|error| system("write", &path)(error.into()))?;
     fs::write(&path, text).map_err(system("write", &path))?;
     for name in ["upper", "work", "root"] {
-        make(&at(name), 0o755)?;
+        create_directory(&subpath(name), 0o755)?;
     }
-    let refused = match wanted {
-        Layering::Overlay => match overlay(image, &at("upper"), &at("work"), &at("root")) {
-            Ok(()) => return Ok(Root { path: at("root"), layering: Layering::Overlay }),
+    let overlay_error = match wanted {
+        Layering::Overlay => match overlay(image, &subpath("upper"), &subpath("work"), &subpath("root")) {
+            Ok(()) => return Ok(Root { path: subpath("root"), layering: Layering::Overlay }),
             Err(error) => error,
         },
         Layering::Copy => io::Error::other("it was not tried"),
     };
     if wanted == Layering::Overlay {
-        tracing::warn!(error = %refused, "cannot mount an image's layers with overlayfs; copying them instead");
+        tracing::warn!(error = %overlay_error, "cannot mount an image's layers with overlayfs; copying them instead");
     }
-    let to = at("root");
+    let to = subpath("root");
     match copy(image, helper, &to) {
         Ok(()) => Ok(Root { path: to, layering: Layering::Copy }),
-        Err(copy) => Err(RootError::Layers { overlay: refused, copy }),
+        Err(copy) => Err(RootError::Layers { overlay: overlay_error, copy }),
     }
 }
 
@@ -222,10 +222,10 @@ fn overlay(image: &Image, upper: &Path, work: &Path, root: &Path) -> io::Result<
 }
 
 fn copy(image: &Image, helper: &Path, to: &Path) -> Result<(), String> {
-    let order = wire::Copy { layers: image.directories.clone(), to: to.to_owned() };
-    let order = serde_json::to_string(&order).map_err(|error| error.to_string())?;
+    let request = wire::Copy { layers: image.directories.clone(), to: to.to_owned() };
+    let request = serde_json::to_string(&request).map_err(|error| error.to_string())?;
     let mut command = crate::locate::command(helper);
-    command.arg("copy").arg(order).stdin(Stdio::null());
+    command.arg("copy").arg(request).stdin(Stdio::null());
     let output = command.output().map_err(|error| format!("cannot run {}: {error}", helper.display()))?;
     match output.status.success() {
         true => Ok(()),
@@ -268,8 +268,8 @@ mod tests {
         let id = "a".repeat(4090 - store.root().join("roots/").as_os_str().len());
         let (layers, directories, config) = (Vec::new(), Vec::new(), ImageConfig::default());
         let image = Image { manifest: Digest::of(b""), layers, directories, config };
-        let made = make(&store, &id, &image, Path::new("nomadd-image"), Layering::Copy);
-        assert!(matches!(made, Err(RootError::Store(_))), "{made:?}");
+        let created = make(&store, &id, &image, Path::new("nomadd-image"), Layering::Copy);
+        assert!(matches!(created, Err(RootError::Store(_))), "{created:?}");
         assert!(list(&store).is_empty());
     }
 }

@@ -111,8 +111,8 @@ fn lock_name(digest: &Digest) -> String {
 
 /// Records an image's last use as the modification time of its name file.
 fn touch(name: &Path) {
-    let noted = File::options().write(true).open(name).and_then(|file| file.set_modified(SystemTime::now()));
-    if let Err(error) = noted {
+    let touched = File::options().write(true).open(name).and_then(|file| file.set_modified(SystemTime::now()));
+    if let Err(error) = touched {
         tracing::debug!(%error, "cannot update an image's last-used time");
     }
 }
@@ -130,12 +130,12 @@ impl Store {
             let mut builder = fs::DirBuilder::new();
             builder.recursive(true).mode(0o700).create(&path).map_err(system("create", &path))?;
         }
-        if let Some(hold) = store.try_lock_exclusive()? {
+        if let Some(store_lock) = store.try_lock_exclusive()? {
             store.trash_torn_layers();
             let trash = store.trash_partial_layers();
             if !trash.is_empty() {
-                hold.share().map_err(system("lock", &store.root))?;
-                let remove = move || collect::empty_trash(&trash, hold);
+                store_lock.share().map_err(system("lock", &store.root))?;
+                let remove = move || collect::empty_trash(&trash, store_lock);
                 // If the thread cannot be started, the next garbage collection empties the trash.
                 drop(std::thread::Builder::new().name("images".into()).spawn(remove));
             }
@@ -261,9 +261,9 @@ impl Store {
     /// Commits an unpacked layer to the store. The caller must hold the layer's lock.
     pub fn finish_layer(&self, digest: &Digest, bytes: u64, entries: u64) -> Result<(), StoreError> {
         let (from, to) = (self.unfinished(digest), self.layer_path(digest));
-        let about = LayerMetadata { bytes, entries, boot: self.boot.clone() };
+        let metadata = LayerMetadata { bytes, entries, boot: self.boot.clone() };
         let path = from.join("about.json");
-        let text = serde_json::to_vec(&about).map_err(|error| system("write", &path)(error.into()))?;
+        let text = serde_json::to_vec(&metadata).map_err(|error| system("write", &path)(error.into()))?;
         fs::write(&path, text).map_err(system("write", &path))?;
         remove_tree(&to).map_err(system("remove", &to))?;
         fs::rename(&from, &to).map_err(system("rename", &from))
@@ -282,8 +282,8 @@ impl Store {
 
     /// Syncs unsynced layers to disk and marks them, so that they survive a reboot.
     pub fn sync(&self, layers: &[Digest]) -> Result<(), StoreError> {
-        let notes = layers.iter().map(|digest| self.layer_path(digest).join("synced"));
-        let missing: Vec<PathBuf> = notes.filter(|path| !path.exists()).collect();
+        let markers = layers.iter().map(|digest| self.layer_path(digest).join("synced"));
+        let missing: Vec<PathBuf> = markers.filter(|path| !path.exists()).collect();
         if missing.is_empty() {
             return Ok(());
         }
@@ -384,16 +384,16 @@ mod tests {
     #[test]
     fn a_directory_with_foreign_files_is_left_alone() {
         let directory = tempfile::tempdir().unwrap();
-        let (theirs, beside) = (directory.path().join("tmp"), directory.path().join("lost+found"));
-        fs::create_dir(&theirs).unwrap();
-        fs::write(theirs.join("photo"), "x").unwrap();
-        assert!(matches!(Store::open(directory.path()), Err(StoreError::Foreign(path)) if path == theirs));
-        assert!(theirs.join("photo").exists());
+        let (foreign, unmanaged) = (directory.path().join("tmp"), directory.path().join("lost+found"));
+        fs::create_dir(&foreign).unwrap();
+        fs::write(foreign.join("photo"), "x").unwrap();
+        assert!(matches!(Store::open(directory.path()), Err(StoreError::Foreign(path)) if path == foreign));
+        assert!(foreign.join("photo").exists());
         // Entries outside the managed directories are allowed, as on a dedicated disk.
-        fs::rename(&theirs, &beside).unwrap();
+        fs::rename(&foreign, &unmanaged).unwrap();
         Store::open(directory.path()).unwrap();
         Store::open(directory.path()).unwrap();
-        assert!(beside.join("photo").exists());
+        assert!(unmanaged.join("photo").exists());
     }
 
     #[test]
@@ -407,10 +407,10 @@ mod tests {
         store.sync(&[whole_layer]).unwrap();
         store.begin_layer(&Digest::of(b"unfinished")).unwrap();
         // Nothing is removed while a helper holds the store.
-        let hold = store.lock_shared().unwrap();
+        let store_lock = store.lock_shared().unwrap();
         let store = Store::open(&root).unwrap();
         assert!(store.find(&torn, &amd64()).unwrap().is_some());
-        drop(hold);
+        drop(store_lock);
         let store = Store::open(&root).unwrap();
         // The background removal releases the store lock when it is done.
         rustix::fs::flock(store.lock("lock").unwrap(), FlockOperation::LockExclusive).unwrap();
@@ -437,12 +437,12 @@ mod tests {
         };
         let present = || names.each_ref().map(|(_, layer)| store.layer(layer).exists());
         assert_eq!(collect(None, None), Some(0));
-        assert_eq!(collect(Some(250), None), Some(0), "what a task uses stays");
+        assert_eq!(collect(Some(250), None), Some(0), "an image in use is kept");
         assert_eq!(collect(None, Some(250)), Some(1));
         assert_eq!(present(), [true, false, true]);
-        let hold = store.lock_shared().unwrap();
-        assert_eq!(collect(Some(0), None), None, "somebody uses the store");
-        drop(hold);
+        let store_lock = store.lock_shared().unwrap();
+        assert_eq!(collect(Some(0), None), None, "the store is locked");
+        drop(store_lock);
         fs::remove_file(used).unwrap();
         assert_eq!(collect(Some(50), None), Some(2));
         assert_eq!(present(), [false; 3]);
@@ -455,13 +455,13 @@ mod tests {
         let store = Store::open(directory.path().join("images")).unwrap();
         let (_, layer) = put(&store, "a", 1);
         let policy = Policy { delay: Some(Duration::ZERO), max_bytes: None };
-        let (_, trash, _hold) = store.unlink_garbage(&policy, SystemTime::now()).unwrap().unwrap();
+        let (_, trash, _store_lock) = store.unlink_garbage(&policy, SystemTime::now()).unwrap().unwrap();
         assert!(!store.layer(&layer).exists());
         rustix::fs::flock(store.lock("lock").unwrap(), FlockOperation::NonBlockingLockShared).unwrap();
         // The same layer can be unpacked again meanwhile.
         store.begin_layer(&layer).unwrap();
         assert!(trash[0].join("fs/file").exists());
-        assert_eq!(store.collect(&policy, SystemTime::now()).unwrap(), None, "one removes at a time");
+        assert_eq!(store.collect(&policy, SystemTime::now()).unwrap(), None, "only one collection runs at a time");
     }
 
     #[test]
@@ -486,18 +486,18 @@ mod tests {
         let (reference, layer) = put(&store, "a", 1);
         let record = crate::root::Record::test(&store, "task", &reference, &amd64());
         let manifest = store.blob_path(&store.name(&reference).unwrap().manifest);
-        let (about, aside) = (store.layer_path(&layer).join("about.json"), directory.path().join("aside"));
+        let (metadata, backup) = (store.layer_path(&layer).join("about.json"), directory.path().join("aside"));
         let policy = Policy { delay: Some(Duration::ZERO), max_bytes: None };
-        for path in [record, store.name_path(&reference), manifest, about.clone()] {
-            fs::rename(&path, &aside).unwrap();
+        for path in [record, store.name_path(&reference), manifest, metadata.clone()] {
+            fs::rename(&path, &backup).unwrap();
             // A symlink loop exists but cannot be opened.
             std::os::unix::fs::symlink(&path, &path).unwrap();
-            if path == about {
+            if path == metadata {
                 Store::open(&root).unwrap();
             } else {
                 assert!(store.collect(&policy, SystemTime::now()).is_err(), "{}", path.display());
             }
-            fs::rename(&aside, &path).unwrap();
+            fs::rename(&backup, &path).unwrap();
             assert!(store.find(&reference, &amd64()).unwrap().is_some(), "{}", path.display());
         }
     }

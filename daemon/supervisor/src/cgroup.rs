@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use crate::spec::{CgroupOverride, Limits, TaskHandleId};
 use crate::systemd::name;
 
-pub use hierarchy::{Hierarchies, Place};
+pub use hierarchy::{ControllerRoot, Hierarchies};
 pub use plan::Plan;
 pub(crate) use plan::{check_cores, named, weight};
 
@@ -49,7 +49,7 @@ impl Controller {
     }
 
     /// Returns the controller's cgroup v1 name.
-    pub const fn in_version_1(self) -> &'static str {
+    pub const fn v1_name(self) -> &'static str {
         match self {
             Self::Io => "blkio",
             other => other.as_str(),
@@ -98,18 +98,19 @@ impl Enforcement {
 
     /// Returns the `alloc status` note on a task's unenforced limits, such as `not enforced: cpuset`, if there are any.
     pub fn note(&self, limits: &Limits) -> Option<String> {
-        let asked = |controller| match controller {
+        let is_requested = |controller| match controller {
             Controller::Memory => limits.hard_memory().is_some(),
             Controller::Cpu => limits.cpu_shares > 0 || limits.cpu_quota.is_some(),
             Controller::Cpuset => limits.cores.is_some(),
             Controller::Pids => limits.pids.is_some(),
             Controller::Io => limits.io_weight.is_some() || !limits.io.is_empty(),
         };
-        let mut words: Vec<_> = self.missing.keys().filter(|it| asked(**it)).map(|it| it.as_str()).collect();
+        let mut unenforced: Vec<_> =
+            self.missing.keys().filter(|it| is_requested(**it)).map(|it| it.as_str()).collect();
         if limits.io_weight.is_some() && self.enforces(Controller::Io) && self.disks == Disks::Unweighted {
-            words.push("io_weight (no disk of this host has an I/O scheduler that supports weights, such as bfq)");
+            unenforced.push("io_weight (no disk of this host has an I/O scheduler that supports weights, such as bfq)");
         }
-        if words.is_empty() { None } else { Some(format!("not enforced: {}", words.join(", "))) }
+        if unenforced.is_empty() { None } else { Some(format!("not enforced: {}", unenforced.join(", "))) }
     }
 }
 
@@ -186,9 +187,9 @@ impl Cgroups {
 
     /// Returns the cgroup version of the memory controller: 1, 2, or 0 if there is none.
     pub fn version(&self) -> u32 {
-        match self.hierarchies.place(Controller::Memory) {
-            Some(Place::V2(_)) => 2,
-            Some(Place::V1(_)) => 1,
+        match self.hierarchies.root_of(Controller::Memory) {
+            Some(ControllerRoot::V2(_)) => 2,
+            Some(ControllerRoot::V1(_)) => 1,
             None => 0,
         }
     }
@@ -198,10 +199,10 @@ impl Cgroups {
         &self,
         id: &TaskHandleId,
         limits: &Limits,
-        instead: Option<&CgroupOverride>,
+        cgroup_override: Option<&CgroupOverride>,
     ) -> Result<Plan, CgroupError> {
-        if let Some(instead) = instead {
-            return named(&self.hierarchies, instead);
+        if let Some(cgroup_override) = cgroup_override {
+            return named(&self.hierarchies, cgroup_override);
         }
         for root in self.hierarchies.roots() {
             let directory = root.join(&self.parent);
@@ -211,7 +212,7 @@ impl Cgroups {
                     .map_err(|reason| CgroupError::Parent { directory, source: io::Error::other(reason) })?;
             }
         }
-        plan::own(&self.hierarchies, &self.parent.join(id.cgroup_name()), limits)
+        plan::for_task(&self.hierarchies, &self.parent.join(id.cgroup_name()), limits)
     }
 
     fn reenable_controllers(&self) -> Result<(), String> {
@@ -230,7 +231,7 @@ impl Cgroups {
 fn make_parent(root: &Path, parent: &Path) -> Result<(), String> {
     let mut directory = root.to_owned();
     for part in parent.components() {
-        let above = directory.clone();
+        let parent_directory = directory.clone();
         directory.push(part);
         match fs::create_dir(&directory) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
@@ -239,10 +240,10 @@ fn make_parent(root: &Path, parent: &Path) -> Result<(), String> {
             _ => {}
         }
         for file in ["cpuset.cpus", "cpuset.mems"] {
-            let (from, to) = (above.join(file), directory.join(file));
+            let (from, to) = (parent_directory.join(file), directory.join(file));
             // Cgroup v2 inherits automatically, and its root has no such file.
-            if let (Ok(value), Ok(own)) = (fs::read_to_string(from), fs::read_to_string(&to))
-                && own.trim().is_empty()
+            if let (Ok(value), Ok(current)) = (fs::read_to_string(from), fs::read_to_string(&to))
+                && current.trim().is_empty()
                 && directory.join("cpuset.cpu_exclusive").exists()
             {
                 fs::write(&to, value.trim()).map_err(|error| format!("cannot write {}: {error}", to.display()))?;
@@ -261,8 +262,8 @@ pub fn is_of(pid: u32, allocation: &str) -> bool {
 
 /// Like [`is_of`], given the content of `/proc/PID/cgroup`.
 fn names_allocation(cgroups: &str, allocation: &str) -> bool {
-    let (own, slice) = (format!("{allocation}."), format!("-{}.slice", name::short(allocation)));
-    cgroups.split(['/', '\n']).any(|part| part.starts_with(&own) || part.ends_with(&slice))
+    let (prefix, slice) = (format!("{allocation}."), format!("-{}.slice", name::short(allocation)));
+    cgroups.split(['/', '\n']).any(|part| part.starts_with(&prefix) || part.ends_with(&slice))
 }
 
 #[cfg(test)]

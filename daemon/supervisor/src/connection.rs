@@ -92,7 +92,7 @@ impl Connection {
         exit: watch::Sender<Option<ExitStatus>>,
         conditions: watch::Sender<TaskConditions>,
     ) {
-        let mut waiting = BTreeMap::new();
+        let mut pending = BTreeMap::new();
         let mut next_id = 0_u64;
         let mut open = true;
         let exited = loop {
@@ -110,7 +110,7 @@ impl Connection {
                     Ok(Some(record)) if record.kind() == PIDS_EXHAUSTED => {
                         conditions.send_modify(|conditions| conditions.pids_exhausted = true);
                     }
-                    Ok(Some(record)) => dispatch_response(&record, &mut waiting),
+                    Ok(Some(record)) => dispatch_response(&record, &mut pending),
                     Ok(None) | Err(_) => break None,
                 },
                 request = requests.recv(), if open => match request {
@@ -120,7 +120,7 @@ impl Connection {
                         next_id += 1;
                         record.push("id", next_id);
                         if self.writer.write_all(&record.frame()).await.is_ok() {
-                            waiting.insert(next_id, answer);
+                            pending.insert(next_id, answer);
                         }
                     }
                 },
@@ -132,13 +132,13 @@ impl Connection {
                 // Cleanup may take long, and no request is served meanwhile.
                 requests.close();
                 while requests.try_recv().is_ok() {}
-                waiting.clear();
+                pending.clear();
                 self.exit_after_disconnect().await
             }
         };
         exit.send_replace(Some(status));
         // Pending and later requests fail with `Ended`.
-        drop(waiting);
+        drop(pending);
         drop(requests);
         if self.parentage == Parentage::Child {
             reap(self.started.executor_pid).await;
@@ -148,8 +148,8 @@ impl Connection {
     /// Handles a socket that closed without an exit report: reads the exit file, or else treats the executor as dead.
     async fn exit_after_disconnect(&self) -> ExitStatus {
         let directory = self.state_directory.clone();
-        let noted = self.pool.run(move || read_exit(&directory).ok().flatten()).await;
-        let Some(exited) = noted.ok().flatten() else {
+        let recorded = self.pool.run(move || read_exit(&directory).ok().flatten()).await;
+        let Some(exited) = recorded.ok().flatten() else {
             return kill_without_executor(&self.pool, &self.clock, &self.started).await;
         };
         let mut status = exit_status(exited);
@@ -160,9 +160,9 @@ impl Connection {
     }
 }
 
-fn dispatch_response(record: &Record, waiting: &mut BTreeMap<u64, oneshot::Sender<Result<(), SignalError>>>) {
+fn dispatch_response(record: &Record, pending: &mut BTreeMap<u64, oneshot::Sender<Result<(), SignalError>>>) {
     let Ok(Some(id)) = record.get("id") else { return };
-    let Some(answer) = waiting.remove(&id) else { return };
+    let Some(answer) = pending.remove(&id) else { return };
     let result = match record.kind().as_str() {
         "ok" => Ok(()),
         _ if record.text("ended").is_some() => Err(SignalError::Ended),

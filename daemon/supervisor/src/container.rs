@@ -49,7 +49,7 @@ pub(crate) fn persist(spec: &ProcessSpec) -> io::Result<()> {
 
 /// Reads a running task's private namespaces and its working directory inside them. Returns `None` if it uses the
 /// host's.
-pub(crate) fn of(started: &Started, state_directory: &Path) -> io::Result<Option<(Inside, PathBuf)>> {
+pub(crate) fn read_namespaces(started: &Started, state_directory: &Path) -> io::Result<Option<(Inside, PathBuf)>> {
     let bytes = match fs::read(state_directory.join(CONTAINER_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         bytes => bytes?,

@@ -81,8 +81,8 @@ pub struct Direct {
 fn default_pids_limit() -> Option<u64> {
     const PERCENT: u64 = 15;
     let read = |name: &str| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse().ok();
-    let all: Option<u64> = ["pid_max", "threads-max"].into_iter().filter_map(read).min();
-    all.map(|all| (all * PERCENT / 100).max(1))
+    let kernel_limit: Option<u64> = ["pid_max", "threads-max"].into_iter().filter_map(read).min();
+    kernel_limit.map(|kernel_limit| (kernel_limit * PERCENT / 100).max(1))
 }
 
 impl Direct {
@@ -106,10 +106,10 @@ impl Direct {
         self.cgroups.parent()
     }
 
-    async fn start_in(&self, own: Plan, spec: ProcessSpec) -> Result<Handle, StartError> {
+    async fn start_in(&self, plan: Plan, spec: ProcessSpec) -> Result<Handle, StartError> {
         let (executor, host_info) = (self.executors.executor.clone(), self.executors.host_info());
         let blocking = self.executors.pool.run(move || {
-            let frame = ExecutorManager::frame(host_info, executor_manager::Cgroups { own, unit: None }, &spec)?;
+            let frame = ExecutorManager::frame(host_info, executor_manager::Cgroups { own: plan, unit: None }, &spec)?;
             spawn(&executor, &spec).map(|(pid, socket)| (pid, socket, frame, spec))
         });
         let (executor_pid, socket, frame, spec) = blocking.await.map_err(|_| StartError::ShuttingDown)??;
@@ -131,10 +131,10 @@ impl Supervisor for Direct {
         if spec.cgroup_override.is_none() && self.cgroups.enforcement().enforces(Controller::Pids) {
             spec.limits.pids = spec.limits.pids.or(self.default_pids_limit);
         }
-        let own = self.cgroups.plan(&spec.id, &spec.limits, spec.cgroup_override.as_ref())?;
-        let started = self.start_in(own.clone(), spec).await;
+        let plan = self.cgroups.plan(&spec.id, &spec.limits, spec.cgroup_override.as_ref())?;
+        let started = self.start_in(plan.clone(), spec).await;
         if started.is_err() {
-            self.executors.discard(own).await;
+            self.executors.discard(plan).await;
         }
         started
     }
@@ -153,8 +153,8 @@ impl Supervisor for Direct {
 
     async fn remove_leftovers(&self, id: &TaskHandleId, state_directory: &Path) {
         self.executors.end(state_directory).await;
-        let own = |directory| Cgroup { directory, owner: Owner::Task, settings: Vec::new() };
-        let cgroups: Vec<_> = self.cgroups.directories(id).into_iter().map(own).collect();
+        let task_cgroup = |directory| Cgroup { directory, owner: Owner::Task, settings: Vec::new() };
+        let cgroups: Vec<_> = self.cgroups.directories(id).into_iter().map(task_cgroup).collect();
         self.executors.remove(id, cgroups, state_directory).await;
     }
 
@@ -167,7 +167,9 @@ impl Supervisor for Direct {
 fn parent(config: &Config) -> String {
     let text = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     match text.lines().find_map(|line| line.strip_prefix("0::/")) {
-        Some(own) if sys::user_id() != 0 => format!("{own}/{}", config.cgroup_parent.trim_matches('/')),
+        Some(agent_cgroup) if sys::user_id() != 0 => {
+            format!("{agent_cgroup}/{}", config.cgroup_parent.trim_matches('/'))
+        }
         _ => config.cgroup_parent.clone(),
     }
 }
@@ -175,8 +177,8 @@ fn parent(config: &Config) -> String {
 /// The blocking part of a start: spawns the executor as a child process.
 fn spawn(executor: &Path, spec: &ProcessSpec) -> Result<(i32, StdStream), StartError> {
     let failed = |source| StartError::Executor { executor: executor.to_owned(), source };
-    let (ours, theirs) = executor_manager::control_sockets().map_err(failed)?;
+    let (agent_socket, executor_socket) = executor_manager::control_sockets().map_err(failed)?;
     let arguments = [executor_manager::executor_name(spec), &spec.id.to_string()];
-    let pid = sys::spawn(executor, &arguments, &[None, None, None, Some(&theirs)]).map_err(failed)?;
-    Ok((pid, ours))
+    let pid = sys::spawn(executor, &arguments, &[None, None, None, Some(&executor_socket)]).map_err(failed)?;
+    Ok((pid, agent_socket))
 }

@@ -13,12 +13,12 @@ pub fn disk_of(path: &Path) -> io::Result<(u32, u32)> {
     if major == 0 {
         return Err(io::Error::other("its file system is in memory, or on several devices"));
     }
-    let known = PathBuf::from(format!("/sys/dev/block/{major}:{minor}"));
-    if !known.join("partition").exists() {
+    let sysfs_entry = PathBuf::from(format!("/sys/dev/block/{major}:{minor}"));
+    if !sysfs_entry.join("partition").exists() {
         return Ok((major, minor));
     }
-    let whole = fs::canonicalize(&known)?.join("../dev");
-    let text = fs::read_to_string(whole)?;
+    let disk_dev_file = fs::canonicalize(&sysfs_entry)?.join("../dev");
+    let text = fs::read_to_string(disk_dev_file)?;
     let numbers =
         text.trim().split_once(':').and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
     numbers.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{text:?} is not a device number")))

@@ -110,7 +110,7 @@ struct Spawned {
     pid: i32,
     /// The leader of the command's process group.
     command: i32,
-    ours: Streams,
+    streams: Streams,
 }
 
 /// Starts the command; resolves when it runs.
@@ -126,13 +126,13 @@ pub(crate) async fn start(
     // This task always reaps the helper, even if the start is cancelled or the session is dropped.
     runtime.tasks.spawn(TaskKind::Request, async move {
         let spawned = pool.run(move || spawn(&helper, task, &request)).await;
-        let Spawned { pid, command, ours } = match spawned.unwrap_or(Err(ExecError::ShuttingDown)) {
+        let Spawned { pid, command, streams } = match spawned.unwrap_or(Err(ExecError::ShuttingDown)) {
             Ok(spawned) => spawned,
             Err(error) => return drop(answer.send(Err(error))),
         };
         let (exit, ended) = watch::channel(None);
         // If the caller is gone, the session is dropped here, which kills the command.
-        drop(answer.send(session_of(command, ours, ended)));
+        drop(answer.send(session_of(command, streams, ended)));
         let (exit_code, signal) = connection::reap(pid).await.unwrap_or((-1, 0));
         let exit_code = if signal > 0 { 128 + signal } else { exit_code };
         exit.send_replace(Some(ExecExit { exit_code, signal }));
@@ -141,8 +141,8 @@ pub(crate) async fn start(
 }
 
 /// Builds the session for a running command.
-fn session_of(pid: i32, ours: Streams, ended: watch::Receiver<Option<ExecExit>>) -> Result<ExecSession, ExecError> {
-    match ours {
+fn session_of(pid: i32, streams: Streams, ended: watch::Receiver<Option<ExecExit>>) -> Result<ExecSession, ExecError> {
+    match streams {
         Streams::Pipes { stdin, stdout, stderr } => {
             let pipe = failed("pipe");
             let stdin = pipe::Sender::from_owned_fd(stdin).map_err(&pipe)?;
@@ -158,12 +158,12 @@ fn session_of(pid: i32, ours: Streams, ended: watch::Receiver<Option<ExecExit>>)
 fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, ExecError> {
     let ExecRequest { argv, terminal, env, working_directory, user } = request;
     let Task { cgroups, started, state } = task;
-    let found = container::of(&started, &state).map_err(failed("look up the task's namespaces"))?;
+    let found = container::read_namespaces(&started, &state).map_err(failed("look up the task's namespaces"))?;
     let (inside, directory) = found.unzip();
-    let contained = inside.as_ref().is_some_and(|inside| inside.container.is_some());
+    let is_container = inside.as_ref().is_some_and(|inside| inside.container.is_some());
     let command = argv.first().map(String::as_str).unwrap_or_default();
     // In a container, the helper looks up the program after entering, and the user is the container's.
-    let (program, user) = if contained {
+    let (program, user) = if is_container {
         (PathBuf::from(command), None)
     } else {
         let program = program::find(command, working_directory, &[], env.get("PATH").map(String::as_str))?;
@@ -184,31 +184,31 @@ fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, Ex
             program,
             argv: argv.iter().map(OsString::from).collect(),
             env: env.iter().map(|(name, value)| format!("{name}={value}").into()).collect(),
-            working_directory: directory.filter(|_| contained).unwrap_or_else(|| working_directory.clone()),
+            working_directory: directory.filter(|_| is_container).unwrap_or_else(|| working_directory.clone()),
             user,
             oom_score_adj: 0,
             umask: 0o022,
             rlimits: files.iter().map(|limit| (limit.number, limit.soft, limit.hard)).collect(),
             // In a container, the helper joins the network namespace along with the others.
-            network: if contained { None } else { network_of(started.pid) },
+            network: if is_container { None } else { network_of(started.pid) },
             nice: 0,
         },
         inside,
         cgroups,
         terminal: if terminal.is_some() { Terminal::Pty } else { Terminal::None },
     };
-    let (ours_control, theirs_control) = StdStream::pair().map_err(failed("control socket"))?;
+    let (agent_socket, helper_socket) = StdStream::pair().map_err(failed("control socket"))?;
     // The task could stop the helper once it has joined, so the wait needs a timeout.
-    ours_control.set_read_timeout(Some(connection::RESPONSE_TIMEOUT)).map_err(failed("control socket"))?;
-    let theirs_control = OwnedFd::from(theirs_control);
-    let arguments = [if contained { SEALED_NAME } else { "nomadd-executor" }, "exec"];
-    let (pid, ours) = match terminal {
+    agent_socket.set_read_timeout(Some(connection::RESPONSE_TIMEOUT)).map_err(failed("control socket"))?;
+    let helper_socket = OwnedFd::from(helper_socket);
+    let arguments = [if is_container { SEALED_NAME } else { "nomadd-executor" }, "exec"];
+    let (pid, streams) = match terminal {
         Some(TerminalSize { rows, columns }) => {
             let (master, slave) = sys::open_terminal(*rows, *columns, started.pid).map_err(failed("terminal"))?;
             if let Some(uid) = uid {
                 sys::chown_terminal(&slave, uid).map_err(failed("terminal's owner"))?;
             }
-            let descriptors = [Some(&slave), Some(&slave), Some(&slave), Some(&theirs_control)];
+            let descriptors = [Some(&slave), Some(&slave), Some(&slave), Some(&helper_socket)];
             let pid = sys::spawn(helper, &arguments, &descriptors).map_err(failed("helper"))?;
             (pid, Streams::Terminal(master))
         }
@@ -216,20 +216,20 @@ fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, Ex
             let pipe = || io::pipe().map_err(failed("pipe"));
             let ((in_read, in_write), (out_read, out_write), (err_read, err_write)) = (pipe()?, pipe()?, pipe()?);
             let (stdin, stdout, stderr) = (in_read.into(), out_write.into(), err_write.into());
-            let descriptors = [Some(&stdin), Some(&stdout), Some(&stderr), Some(&theirs_control)];
+            let descriptors = [Some(&stdin), Some(&stdout), Some(&stderr), Some(&helper_socket)];
             let pid = sys::spawn(helper, &arguments, &descriptors).map_err(failed("helper"))?;
             (pid, Streams::Pipes { stdin: in_write.into(), stdout: out_read.into(), stderr: err_read.into() })
         }
     };
-    drop(theirs_control);
-    let reported = spec.to_record().send(&ours_control);
-    let word = Record::receive(&ours_control);
-    match (reported, word) {
+    drop(helper_socket);
+    let sent = spec.to_record().send(&agent_socket);
+    let response = Record::receive(&agent_socket);
+    match (sent, response) {
         // Exec closed the helper's end of the socket, so the command is running.
         (Ok(()), Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
             // With private namespaces the command is the helper's child, and its descendants can outlive the helper.
             let child = spec.inside.as_ref().and_then(|_| usage::process_tree(pid).get(1).copied());
-            Ok(Spawned { pid, command: child.unwrap_or(pid), ours })
+            Ok(Spawned { pid, command: child.unwrap_or(pid), streams })
         }
         (_, Ok(record)) => {
             drop(sys::wait(pid));
@@ -255,8 +255,9 @@ fn host_user_of(inside: &Inside, request: &ExecRequest) -> Option<User> {
 /// Returns a process's network namespace if it differs from the agent's.
 fn network_of(pid: i32) -> Option<PathBuf> {
     let path = PathBuf::from(format!("/proc/{pid}/ns/net"));
-    let (its, ours) = (std::fs::read_link(&path).ok()?, std::fs::read_link("/proc/self/ns/net").ok()?);
-    (its != ours).then_some(path)
+    let (task_namespace, agent_namespace) =
+        (std::fs::read_link(&path).ok()?, std::fs::read_link("/proc/self/ns/net").ok()?);
+    (task_namespace != agent_namespace).then_some(path)
 }
 
 fn from_report(record: &Record, program: PathBuf) -> ExecError {

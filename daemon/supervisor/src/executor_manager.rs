@@ -179,12 +179,12 @@ impl ExecutorManager {
         spec: &ProcessSpec,
         parentage: Parentage,
     ) -> Result<Option<Handle>, StartError> {
-        let died = |source| StartError::Executor { executor: self.executor.clone(), source };
-        let (read, mut writer) = UnixStream::from_std(socket).map_err(died)?.into_split();
+        let executor_error = |source| StartError::Executor { executor: self.executor.clone(), source };
+        let (read, mut writer) = UnixStream::from_std(socket).map_err(executor_error)?.into_split();
         let mut reader = Reader::new(read);
         // The executor also responds if it cannot read the whole frame.
         drop(writer.write_all(frame).await);
-        let Some(record) = reader.next().await.map_err(died)? else { return Ok(None) };
+        let Some(record) = reader.next().await.map_err(executor_error)? else { return Ok(None) };
         if record.kind() == "started" {
             let started = Started::from_record(&record).map_err(|error| StartError::Refused(error.to_string()))?;
             return Ok(Some(self.attach(reader, writer, started, spec.state_directory.clone(), parentage)));
@@ -266,22 +266,22 @@ impl ExecutorManager {
     /// nothing about the task, and giving up would get it killed.
     async fn probe_with_retry(&self, state_directory: &Path) -> Result<Probe, AdoptError> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
-        let mut reminder = Instant::now();
-        let last = Instant::now() + UNREADABLE_TIMEOUT;
-        let may_pass = |error: &io::Error| match error.raw_os_error() {
+        let mut next_warning = Instant::now();
+        let deadline = Instant::now() + UNREADABLE_TIMEOUT;
+        let is_transient = |error: &io::Error| match error.raw_os_error() {
             // The file was read but is malformed.
             None => false,
             Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM) => true,
-            Some(_) => Instant::now() < last,
+            Some(_) => Instant::now() < deadline,
         };
         loop {
             let (path, error) = match self.probe(state_directory).await {
-                Err(AdoptError::Read { path, source }) if may_pass(&source) => (path, source),
-                seen => return seen,
+                Err(AdoptError::Read { path, source }) if is_transient(&source) => (path, source),
+                result => return result,
             };
-            if Instant::now() >= reminder {
+            if Instant::now() >= next_warning {
                 tracing::warn!(%error, path = %path.display(), "cannot read a task's state; retrying");
-                reminder = Instant::now() + WARNING_INTERVAL;
+                next_warning = Instant::now() + WARNING_INTERVAL;
             }
             backoff.sleep().await;
         }
@@ -414,7 +414,7 @@ pub fn executor_name(spec: &ProcessSpec) -> &'static str {
 
 /// Creates an executor's connection. Returns the agent's non-blocking end and the executor's end.
 pub fn control_sockets() -> io::Result<(StdStream, OwnedFd)> {
-    let (ours, theirs) = StdStream::pair()?;
-    ours.set_nonblocking(true)?;
-    Ok((ours, theirs.into()))
+    let (agent_socket, executor_socket) = StdStream::pair()?;
+    agent_socket.set_nonblocking(true)?;
+    Ok((agent_socket, executor_socket.into()))
 }

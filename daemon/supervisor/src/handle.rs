@@ -45,7 +45,7 @@ impl Running {
         Self { started, state_directory, requests, exit, conditions, executor, runtime, pool, execs }
     }
 
-    fn ended(&self) -> bool {
+    fn has_exited(&self) -> bool {
         self.exit.borrow().is_some()
     }
 
@@ -53,7 +53,7 @@ impl Running {
         let (answer, reply) = oneshot::channel();
         self.requests.send(Request { record, answer }).await.map_err(|_| SignalError::Ended)?;
         match timeout(RESPONSE_TIMEOUT, reply).await {
-            Ok(Ok(result)) => result.map_err(|error| if self.ended() { SignalError::Ended } else { error }),
+            Ok(Ok(result)) => result.map_err(|error| if self.has_exited() { SignalError::Ended } else { error }),
             Ok(Err(_)) => Err(SignalError::Ended),
             Err(_) => Err(SignalError::NoAnswer),
         }
@@ -106,7 +106,7 @@ impl Process for Running {
     }
 
     async fn stats(&self) -> Result<Usage, StatsError> {
-        if self.ended() {
+        if self.has_exited() {
             return Err(StatsError::Ended);
         }
         let (directories, pid) = (self.directories(), self.started.pid);
@@ -115,11 +115,15 @@ impl Process for Running {
     }
 
     async fn exec(&self, request: ExecRequest) -> Result<ExecSession, ExecError> {
-        if self.ended() {
+        if self.has_exited() {
             return Err(ExecError::Ended);
         }
-        let places = cgroup::places(&self.started.cgroups);
-        let task = exec::Task { cgroups: places, started: self.started.clone(), state: self.state_directory.clone() };
+        let directories_to_join = cgroup::leaf_directories(&self.started.cgroups);
+        let task = exec::Task {
+            cgroups: directories_to_join,
+            started: self.started.clone(),
+            state: self.state_directory.clone(),
+        };
         exec::start(self.executor.clone(), task, request, &self.runtime, &self.execs).await
     }
 
@@ -136,7 +140,7 @@ impl Process for Running {
     }
 
     async fn destroy(&self) {
-        if !self.ended() && self.kill().await.is_ok() {
+        if !self.has_exited() && self.kill().await.is_ok() {
             let mut exit = self.exit.clone();
             drop(exit.wait_for(Option::is_some).await);
         }

@@ -249,19 +249,19 @@ mod tests {
 
     #[test]
     fn only_the_jobs_own_fields_are_asked_for_and_nothing_becomes_a_flag() {
-        let asked = |query: &Query| query.arguments().join(" ");
-        let text = asked(&query());
+        let arguments_text = |query: &Query| query.arguments().join(" ");
+        let text = arguments_text(&query());
         assert!(text.ends_with("_COMM -- NOMAD_NAMESPACE=default NOMAD_JOB_ID=a/b c"), "{text}");
         let since = Some(Time(5_900_000_000));
         let other = Query { task: Some("--x".into()), since, until: since, end: End::Waits, ..query() };
-        let text = asked(&other);
+        let text = arguments_text(&other);
         assert!(text.contains("--since=@5 --until=@6 --follow --no-tail -- "), "{text}");
         assert!(text.ends_with(" NOMAD_TASK=--x"), "{text}");
     }
 
     #[test]
     fn entries_become_lines_whatever_their_text_is() {
-        let of = |change: Value| {
+        let parse_with = |change: Value| {
             let mut entry = json!({"__REALTIME_TIMESTAMP": "1000001", "NOMAD_ALLOC_ID": "i", "NOMAD_TASK": "t", "PRIORITY": "6",
                 "_COMM": "nomadd-executor", "MESSAGE": "fine"});
             entry.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
@@ -275,22 +275,23 @@ mod tests {
             text: "fine".into(),
             missing: 0,
         };
-        assert_eq!(of(json!({})), Some(expected.clone()));
+        assert_eq!(parse_with(json!({})), Some(expected.clone()));
         let error = JournalLine { kind: "stderr".into(), text: "\u{fffd}a".into(), ..expected };
-        assert_eq!(of(json!({"PRIORITY": "3", "MESSAGE": [255, 97]})), Some(error));
-        assert_eq!(of(json!({"MESSAGE": ["one", "two"]})).unwrap().text, "one");
-        assert_eq!(of(json!({"MESSAGE": null})).unwrap().text, "");
-        assert_eq!(of(json!({"MESSAGE": "nomadd: 7 lines only in the file"})).unwrap().missing, 7);
-        assert_eq!(of(json!({"_COMM": "systemd"})), None);
+        assert_eq!(parse_with(json!({"PRIORITY": "3", "MESSAGE": [255, 97]})), Some(error));
+        assert_eq!(parse_with(json!({"MESSAGE": ["one", "two"]})).unwrap().text, "one");
+        assert_eq!(parse_with(json!({"MESSAGE": null})).unwrap().text, "");
+        assert_eq!(parse_with(json!({"MESSAGE": "nomadd: 7 lines only in the file"})).unwrap().missing, 7);
+        assert_eq!(parse_with(json!({"_COMM": "systemd"})), None);
         assert_eq!(line(b"{"), None);
     }
 
     #[test]
     fn times_are_kept_to_the_microsecond_and_the_end_is_not_in_it() {
-        let at = |time: i64, kind: &str| JournalLine { time: Time(time), kind: kind.into(), ..JournalLine::default() };
+        let line_at =
+            |time: i64, kind: &str| JournalLine { time: Time(time), kind: kind.into(), ..JournalLine::default() };
         let query = Query { since: Some(Time(2000)), until: Some(Time(4000)), stream: Some(Stream::Stderr), ..query() };
-        let wanted = [1000, 2000, 3000, 4000].map(|time| query.wants(&at(time, "stderr")));
+        let wanted = [1000, 2000, 3000, 4000].map(|time| query.wants(&line_at(time, "stderr")));
         assert_eq!(wanted, [false, true, true, false]);
-        assert!(!query.wants(&at(3000, "stdout")));
+        assert!(!query.wants(&line_at(3000, "stdout")));
     }
 }

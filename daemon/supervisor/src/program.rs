@@ -69,9 +69,10 @@ pub fn find(
     }
     let searched = search_path.filter(|path| !path.is_empty()).unwrap_or(DEFAULT_PATH);
     let mut unusable = None;
-    let places = directories.iter().map(|path| path.to_path_buf());
-    let places = places.chain(searched.split(':').filter(|part| part.starts_with('/')).map(PathBuf::from));
-    for path in places.map(|place| place.join(command)) {
+    let search_directories = directories.iter().map(|path| path.to_path_buf());
+    let search_directories =
+        search_directories.chain(searched.split(':').filter(|part| part.starts_with('/')).map(PathBuf::from));
+    for path in search_directories.map(|candidate_directory| candidate_directory.join(command)) {
         match problem(&path) {
             None => return Ok(path),
             Some(Problem::Missing) => {}
@@ -92,9 +93,9 @@ pub fn make_executable(command: &Path, task_directory: &Path) {
         return;
     };
     let candidates = match (command.strip_prefix(allocation), command.strip_prefix("/")) {
-        (Ok(inside), _) => vec![inside.to_owned()],
-        (_, Ok(inside)) if inside.starts_with("alloc") => vec![inside.to_owned()],
-        (_, Ok(inside)) => vec![task.join(inside)],
+        (Ok(relative), _) => vec![relative.to_owned()],
+        (_, Ok(relative)) if relative.starts_with("alloc") => vec![relative.to_owned()],
+        (_, Ok(relative)) => vec![task.join(relative)],
         _ => vec![task.join("local").join(command), task.join(command)],
     };
     let grant = |path: &PathBuf| -> io::Result<()> {

@@ -44,8 +44,11 @@ pub fn number(name: &str) -> Option<i32> {
     let upper = name.to_ascii_uppercase();
     let full = if upper.starts_with("SIG") { upper } else { format!("SIG{upper}") };
     // Real-time signals, which systemd images use. The C library reserves the first two.
-    let place = |begin: &str| full.strip_prefix(begin)?.parse::<i32>().ok().filter(|place| (0..=30).contains(place));
-    if let Some(number) = place("SIGRTMIN+").map(|place| 34 + place).or(place("SIGRTMAX-").map(|place| 64 - place)) {
+    let offset =
+        |prefix: &str| full.strip_prefix(prefix)?.parse::<i32>().ok().filter(|offset| (0..=30).contains(offset));
+    if let Some(number) =
+        offset("SIGRTMIN+").map(|offset| 34 + offset).or(offset("SIGRTMAX-").map(|offset| 64 - offset))
+    {
         return Some(number);
     }
     SIGNALS.iter().find(|(known, _)| *known == full).map(|(_, number)| *number)

@@ -29,14 +29,14 @@ impl TaskHandleId {
     pub fn cgroup_name(&self) -> String {
         const MAX_BYTES: usize = 200;
         let mut name = String::with_capacity(self.allocation.len() + self.task.len() + 1);
-        for (part, between) in [(&self.allocation, "."), (&self.task, "")] {
+        for (part, separator) in [(&self.allocation, "."), (&self.task, "")] {
             for byte in part.bytes() {
                 match byte {
                     b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' => name.push(char::from(byte)),
                     byte => name.push_str(&format!("%{byte:02x}")),
                 }
             }
-            name.push_str(between);
+            name.push_str(separator);
         }
         if name.len() <= MAX_BYTES {
             return name;

@@ -215,12 +215,12 @@ impl StartError {
     pub(crate) fn from_report(failed: Failed, spec: &ProcessSpec) -> Self {
         let Failed { stage, errno, what } = failed;
         let source = reported_error(errno);
-        let contained = spec.container.is_some();
-        let program = if contained && stage == Stage::Exec { PathBuf::from(&what) } else { spec.program.clone() };
+        let is_container = spec.container.is_some();
+        let program = if is_container && stage == Stage::Exec { PathBuf::from(&what) } else { spec.program.clone() };
         match (stage, errno) {
             (Stage::Container, _) => Self::Container { what, source },
             (Stage::Program, _) => Self::NoProgram(what),
-            (Stage::Exec, libc::ENOENT) if contained => Self::NoInterpreter(program),
+            (Stage::Exec, libc::ENOENT) if is_container => Self::NoInterpreter(program),
             (Stage::Exec, libc::ENOENT) if program.exists() => Self::NoInterpreter(program),
             (Stage::Exec, libc::ENOENT | libc::ENOTDIR) => Self::NotFound(program),
             (Stage::Exec, libc::EACCES | libc::EPERM) => Self::NotExecutable(program),

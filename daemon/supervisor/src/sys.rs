@@ -76,9 +76,9 @@ pub fn spawn(program: &Path, arguments: &[&str], descriptors: &[Option<&OwnedFd>
     }
 }
 
-fn duplicate_above(fd: &OwnedFd, least: i32) -> io::Result<OwnedFd> {
+fn duplicate_above(fd: &OwnedFd, minimum: i32) -> io::Result<OwnedFd> {
     // SAFETY: fcntl on an open descriptor; the new one has no other owner.
-    unsafe { Ok(OwnedFd::from_raw_fd(check(libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, least))?)) }
+    unsafe { Ok(OwnedFd::from_raw_fd(check(libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, minimum))?)) }
 }
 
 /// Opens a pidfd, which becomes readable when the process exits. An unreaped child's ID cannot be reused.
@@ -120,13 +120,13 @@ fn wait_for(pid: i32, flags: i32) -> io::Result<Option<(i32, i32)>> {
 pub fn open_terminal(rows: u16, columns: u16, pid: i32) -> io::Result<(OwnedFd, OwnedFd)> {
     let open = |path: &Path, flags| File::options().read(true).write(true).custom_flags(flags).open(path);
     let flags = libc::O_NOCTTY | libc::O_NONBLOCK;
-    let of_task = || {
+    let open_in_task = || {
         // Check the file before opening it, because a container may have put anything there.
         let found = open(Path::new(&format!("/proc/{pid}/root/dev/pts/ptmx")), libc::O_PATH | libc::O_NOFOLLOW).ok()?;
         let is_terminal = file_system(&found).ok()? == libc::DEVPTS_SUPER_MAGIC;
         is_terminal.then(|| open(Path::new(&format!("/proc/self/fd/{}", found.as_raw_fd())), flags).ok())?
     };
-    let master = OwnedFd::from(of_task().map_or_else(|| open(Path::new("/dev/ptmx"), flags), Ok)?);
+    let master = OwnedFd::from(open_in_task().map_or_else(|| open(Path::new("/dev/ptmx"), flags), Ok)?);
     let (unlocked, size): (libc::c_int, _) = (0, window(rows, columns));
     // SAFETY: the first two read live locals of the types that they take; the last takes flags, and its descriptor has no owner.
     let slave = unsafe {
@@ -197,8 +197,8 @@ pub fn raise_nofile_limit() -> Option<Rlimit> {
 
 /// Returns the open file limit for an exec session if the task's limit is lower than this process's.
 pub fn exec_nofile_limit(task: i32) -> Option<Rlimit> {
-    let (its, own) = (open_files(task)?, open_files(0)?);
-    (its.soft < own.soft).then_some(Rlimit { soft: its.soft, ..own })
+    let (task_limit, agent_limit) = (open_files(task)?, open_files(0)?);
+    (task_limit.soft < agent_limit.soft).then_some(Rlimit { soft: task_limit.soft, ..agent_limit })
 }
 
 /// Changes a terminal's owner.

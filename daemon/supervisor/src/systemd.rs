@@ -23,7 +23,7 @@ use nomadd_runtime::Runtime;
 use tokio::time::{Instant, sleep, timeout};
 use zbus::{OwnedObjectPath, Variant};
 
-use crate::cgroup::{self, Cgroups, Controller, Enforcement, Hierarchies, Place, Plan};
+use crate::cgroup::{self, Cgroups, Controller, ControllerRoot, Enforcement, Hierarchies, Plan};
 use crate::connection::Parentage;
 use crate::direct::{Config, SetupError};
 use crate::executor_manager::{self, ExecutorManager};
@@ -108,13 +108,13 @@ pub struct Systemd {
 impl Systemd {
     /// Checks that tasks can run as units on this host, and prepares their slices.
     pub async fn connect(config: &Config, runtime: Runtime) -> Result<Self, SystemdError> {
-        let manager = Manager::own()?;
+        let manager = Manager::detect()?;
         let parent = &config.cgroup_parent;
         let slice = ParentSlice::from_cgroup(parent).ok_or_else(|| SystemdError::Parent(parent.clone()))?;
         let executors = ExecutorManager::new(config, runtime.clone())?;
         let (bus, release) = Bus::connect(&manager, runtime).await?;
-        if let Ok((_ours, theirs)) = executor_manager::control_sockets() {
-            bus.probe_fd_passing(&theirs).await.map_err(SystemdError::Sockets)?;
+        if let Ok((_agent_socket, executor_socket)) = executor_manager::control_sockets() {
+            bus.probe_fd_passing(&executor_socket).await.map_err(SystemdError::Sockets)?;
         }
         if write_settings(&manager, &slice)? && bus.unit(&slice.unit()).await.is_ok() {
             // Tasks of an earlier release keep the slice loaded, so it needs a reload to pick up its drop-ins.
@@ -122,8 +122,8 @@ impl Systemd {
         }
         manager.warn();
         let hierarchies = manager.hierarchies();
-        let version = match hierarchies.place(Controller::Memory) {
-            Some(Place::V1(_)) => Version::One,
+        let version = match hierarchies.root_of(Controller::Memory) {
+            Some(ControllerRoot::V1(_)) => Version::One,
             _ => Version::Two,
         };
         let cores = hierarchies.cpuset_only().map(|processors| Cgroups::prepare(processors, parent));
@@ -153,8 +153,11 @@ impl Systemd {
 
     /// Plans the cgroups for the executor's specification.
     fn cgroups(&self, spec: &ProcessSpec, unit: &str) -> Result<executor_manager::Cgroups, StartError> {
-        if let Some(instead) = &spec.cgroup_override {
-            return Ok(executor_manager::Cgroups { own: cgroup::named(&self.hierarchies, instead)?, unit: None });
+        if let Some(cgroup_override) = &spec.cgroup_override {
+            return Ok(executor_manager::Cgroups {
+                own: cgroup::named(&self.hierarchies, cgroup_override)?,
+                unit: None,
+            });
         }
         let cores = Limits { cores: spec.limits.cores.clone(), ..Limits::default() };
         let own = match &self.cores {
@@ -164,7 +167,7 @@ impl Systemd {
                 Plan::default()
             }
         };
-        let roots = self.hierarchies.of_units(&spec.limits);
+        let roots = self.hierarchies.unit_hierarchies(&spec.limits);
         let hierarchies =
             roots.into_iter().map(|(controller, root, settings)| UnitHierarchy { controller, root, settings });
         let unit = UnitSpec { name: unit.to_owned(), hierarchies: hierarchies.collect() };
@@ -174,10 +177,10 @@ impl Systemd {
     /// Starts the task under this unit name. Returns `None` if the name belongs to something else.
     async fn start_as(&self, unit: &str, spec: &ProcessSpec) -> Result<Option<Handle>, StartError> {
         let cgroups = self.cgroups(spec, unit)?;
-        let own = cgroups.own.clone();
+        let plan = cgroups.own.clone();
         let started = self.start_unit(unit, cgroups, spec).await;
         if !matches!(started, Ok(Some(_))) {
-            self.executors.discard(own).await;
+            self.executors.discard(plan).await;
         }
         started
     }
@@ -193,18 +196,26 @@ impl Systemd {
             let frame = ExecutorManager::frame(host_info, cgroups, &task)?;
             let state = |source| StartError::State { directory: task.state_directory.clone(), source };
             fs::write(task.state_directory.join(UNIT_FILE), name).map_err(state)?;
-            executor_manager::control_sockets().map(|(ours, theirs)| (frame, ours, theirs)).map_err(state)
+            executor_manager::control_sockets()
+                .map(|(agent_socket, executor_socket)| (frame, agent_socket, executor_socket))
+                .map_err(state)
         });
-        let (frame, ours, theirs) = prepared.await.map_err(|_| StartError::ShuttingDown)??;
+        let (frame, agent_socket, executor_socket) = prepared.await.map_err(|_| StartError::ShuttingDown)??;
         let slice = self.slice.of_allocation(&spec.id.allocation);
         let deadline = Instant::now() + REMOVAL_TIMEOUT;
         let agent = self.agent.as_deref().filter(|_| !self.is_agent_stopping.load(Ordering::Acquire));
         let mut placement = Placement { slice: &slice, agent, host: Host::Up };
-        let weighed = self.supports_slice_weights.then(|| (slice.as_str(), properties::of_slice(&spec.limits)));
-        let mut auxiliary: Vec<_> = weighed.into_iter().collect();
+        let weighted_slice = self.supports_slice_weights.then(|| (slice.as_str(), properties::for_slice(&spec.limits)));
+        let mut auxiliary: Vec<_> = weighted_slice.into_iter().collect();
         loop {
-            let properties =
-                properties::of(spec, &self.manager, &self.executors.executor, placement, self.version, &theirs);
+            let properties = properties::for_task(
+                spec,
+                &self.manager,
+                &self.executors.executor,
+                placement,
+                self.version,
+                &executor_socket,
+            );
             // Use mode `replace`, because the slice may be stopping after its last task has exited.
             let body = (unit, "replace", properties, &auxiliary);
             let (result, attempts) = self.bus.manager("StartTransientUnit", &body).await;
@@ -212,7 +223,7 @@ impl Systemd {
                 Ok(_) => break,
                 // Another task of the allocation runs, or has just ended.
                 Err(error) if error.is("UnitExists") && error.to_string().contains(&slice) => auxiliary.clear(),
-                Err(error) if error.is("UnitExists") => match (self.is_ours(unit, &spec.id).await, attempts) {
+                Err(error) if error.is("UnitExists") => match (self.belongs_to_task(unit, &spec.id).await, attempts) {
                     // An earlier attempt succeeded but its response was lost. That unit has this connection's socket.
                     (Some(true), Attempts::Several) => break,
                     (Some(true) | None, _) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
@@ -226,27 +237,27 @@ impl Systemd {
             }
         }
         // Only the unit holds the other end now, so end of file means that the executor is gone.
-        drop(theirs);
+        drop(executor_socket);
         if auxiliary.is_empty() {
             // The slice already existed or was created without its weight. It cannot disappear now, because the
             // executor is waiting for its specification.
-            let share = (slice.as_str(), true, properties::of_slice(&spec.limits));
+            let share = (slice.as_str(), true, properties::for_slice(&spec.limits));
             if let Err(error) = self.bus.manager("SetUnitProperties", &share).await.0 {
                 tracing::warn!(%slice, %error, "cannot set the CPU weight of an allocation's slice");
             }
         }
-        let ended = || StartError::Unit { unit: unit.to_owned() };
-        match timeout(START_TIMEOUT, self.executors.send_spec(ours, &frame, spec, Parentage::Foreign)).await {
-            Ok(result) => result?.ok_or_else(ended).map(Some),
+        let exited_early = || StartError::Unit { unit: unit.to_owned() };
+        match timeout(START_TIMEOUT, self.executors.send_spec(agent_socket, &frame, spec, Parentage::Foreign)).await {
+            Ok(result) => result?.ok_or_else(exited_early).map(Some),
             Err(_) => {
                 self.kill(unit).await;
-                Err(ended())
+                Err(exited_early())
             }
         }
     }
 
     /// Returns whether a unit belongs to this task, or `None` if it is gone or cannot be queried.
-    async fn is_ours(&self, unit: &str, id: &TaskHandleId) -> Option<bool> {
+    async fn belongs_to_task(&self, unit: &str, id: &TaskHandleId) -> Option<bool> {
         let fields = self.fields(unit).await.ok()?;
         let has = |name: &str, value: &str| fields.get(name).is_some_and(|found| found == value);
         Some(has("NOMAD_ALLOC_ID", &id.allocation) && has("NOMAD_TASK", &id.task))
@@ -255,8 +266,8 @@ impl Systemd {
     /// Returns the unit's extra journal fields.
     async fn fields(&self, unit: &str) -> Result<BTreeMap<String, String>, BusError> {
         let property = "LogExtraFields";
-        let answer = self.bus.property(unit, "org.freedesktop.systemd1.Service", property).await?;
-        let body = answer.body();
+        let response = self.bus.property(unit, "org.freedesktop.systemd1.Service", property).await?;
+        let body = response.body();
         let value: Variant<'_> = body.deserialize().map_err(unreadable(property))?;
         let fields = Vec::<Vec<u8>>::try_from(value).map_err(|error| unreadable(property)(error))?;
         let split = |field: &Vec<u8>| {
@@ -294,8 +305,8 @@ impl Systemd {
     async fn units(&self, pattern: &str) -> Result<Vec<String>, BusError> {
         type Unit = (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
         let method = "ListUnitsByPatterns";
-        let answer = self.bus.manager(method, &(Vec::<&str>::new(), vec![pattern])).await.0?;
-        let units: Vec<Unit> = answer.body().deserialize().map_err(unreadable(method))?;
+        let response = self.bus.manager(method, &(Vec::<&str>::new(), vec![pattern])).await.0?;
+        let units: Vec<Unit> = response.body().deserialize().map_err(unreadable(method))?;
         Ok(units.into_iter().map(|(unit, ..)| unit).collect())
     }
 
@@ -315,22 +326,24 @@ impl Systemd {
 
     /// Lists the task units of unknown allocations: first this node's, then those of other nodes.
     async fn orphaned_units(&self, node: &str, known: &BTreeSet<String>) -> Result<[Vec<String>; 2], BusError> {
-        let (mut own, mut others) = (Vec::new(), Vec::new());
+        let (mut this_node, mut other_nodes) = (Vec::new(), Vec::new());
         // Filter by name first, because querying the fields of hundreds of units would noticeably slow the agent's
         // start.
-        let named: BTreeSet<String> = known.iter().map(|id| name::short(id)).collect();
+        let known_short_ids: BTreeSet<String> = known.iter().map(|id| name::short(id)).collect();
         let units = self.units(name::PATTERN).await?;
-        for unit in units.into_iter().filter(|unit| !name::allocation(unit).is_some_and(|short| named.contains(short)))
+        for unit in units
+            .into_iter()
+            .filter(|unit| !name::allocation(unit).is_some_and(|short| known_short_ids.contains(short)))
         {
             let Ok(fields) = self.fields(&unit).await else { continue };
-            let is = |name: &str| fields.get(name).cloned().unwrap_or_default();
-            let its_node = is("NOMAD_NODE_ID");
-            if !its_node.is_empty() && !known.contains(&is("NOMAD_ALLOC_ID")) {
-                let found = if its_node == node { &mut own } else { &mut others };
+            let field = |name: &str| fields.get(name).cloned().unwrap_or_default();
+            let unit_node = field("NOMAD_NODE_ID");
+            if !unit_node.is_empty() && !known.contains(&field("NOMAD_ALLOC_ID")) {
+                let found = if unit_node == node { &mut this_node } else { &mut other_nodes };
                 found.push(unit);
             }
         }
-        Ok([own, others])
+        Ok([this_node, other_nodes])
     }
 }
 
@@ -367,32 +380,32 @@ impl Supervisor for Systemd {
         let file = state_directory.join(UNIT_FILE);
         let unit = self.executors.pool.run(move || fs::read_to_string(file)).await;
         if let Ok(Ok(unit)) = unit
-            && self.is_ours(&unit, id).await == Some(true)
+            && self.belongs_to_task(&unit, id).await == Some(true)
         {
             self.kill(&unit).await;
         }
-        let kept = self.manager.control_directory(&self.slice.of_allocation(&id.allocation));
+        let control_directory = self.manager.control_directory(&self.slice.of_allocation(&id.allocation));
         // The directory rarely exists. systemd restores the slice's CPU weight from it on a reload.
-        if kept.exists() && !self.has_sibling_units(id).await {
-            drop(self.executors.pool.run(move || fs::remove_dir_all(kept)).await);
+        if control_directory.exists() && !self.has_sibling_units(id).await {
+            drop(self.executors.pool.run(move || fs::remove_dir_all(control_directory)).await);
         }
-        let own = |directory| Cgroup { directory, owner: Owner::Task, settings: Vec::new() };
-        let cgroups = self.cores.iter().flat_map(|cores| cores.directories(id)).map(own).collect();
+        let task_cgroup = |directory| Cgroup { directory, owner: Owner::Task, settings: Vec::new() };
+        let cgroups = self.cores.iter().flat_map(|cores| cores.directories(id)).map(task_cgroup).collect();
         self.executors.remove(id, cgroups, state_directory).await;
     }
 
     async fn remove_orphans(&self, node: &str, known: &BTreeSet<String>) {
         match self.orphaned_units(node, known).await {
-            Ok([own, others]) => {
+            Ok([this_node, other_nodes]) => {
                 // A node without allocations may be a new node that replaces an earlier one on this host.
-                if known.is_empty() && !others.is_empty() {
-                    let units = others.join(" ");
+                if known.is_empty() && !other_nodes.is_empty() {
+                    let units = other_nodes.join(" ");
                     tracing::warn!(
                         "tasks of another node are running on this host; if this agent started them with another \
                          state_dir, stop them: systemctl stop {units}"
                     );
                 }
-                for unit in own {
+                for unit in this_node {
                     tracing::warn!(unit, "removing the unit of an unknown allocation");
                     self.kill(&unit).await;
                 }
@@ -413,7 +426,7 @@ impl Supervisor for Systemd {
 /// Returns the agent's service if it has a private mount namespace. Task units and later agents would not see the
 /// mounts that it creates.
 pub(crate) fn service_with_private_mounts() -> Option<String> {
-    let manager = Manager::own().ok().filter(|manager| *manager == Manager::System)?;
+    let manager = Manager::detect().ok().filter(|manager| *manager == Manager::System)?;
     let mounts = |process: &str| fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
     // If PID 1 cannot be inspected, assume the same namespace.
     let has_private_mounts = mounts("self")? != mounts("1")?;
@@ -437,13 +450,13 @@ fn is_sibling(fields: &BTreeMap<String, String>, id: &TaskHandleId) -> bool {
 fn enforcement(hierarchies: &Hierarchies, cores: Option<&Cgroups>) -> Enforcement {
     let mut missing = BTreeMap::new();
     for controller in Controller::ALL {
-        if hierarchies.place(controller).is_none() {
+        if hierarchies.root_of(controller).is_none() {
             missing.insert(controller, format!("this host has no {controller} controller"));
         }
     }
     missing.extend(cores.into_iter().flat_map(|cores| {
-        let own = cores.enforcement().missing().filter(|(controller, _)| *controller == Controller::Cpuset);
-        own.map(|(controller, reason)| (controller, reason.to_owned()))
+        let missing_cpuset = cores.enforcement().missing().filter(|(controller, _)| *controller == Controller::Cpuset);
+        missing_cpuset.map(|(controller, reason)| (controller, reason.to_owned()))
     }));
     Enforcement::without(missing, hierarchies.disks())
 }
@@ -454,7 +467,7 @@ fn enforcement(hierarchies: &Hierarchies, cores: Option<&Cgroups>) -> Enforcemen
 fn write_settings(manager: &Manager, slice: &ParentSlice) -> Result<bool, SystemdError> {
     const BEGIN: &str = "# Written by nomadd at each start.\n[Unit]\nDefaultDependencies=no\n";
     const ALLOCATION: &str = "Description=nomadd: tasks of allocation %j\nStopWhenUnneeded=yes\n";
-    let (units, mut is_new) = (manager.runtime_units(), false);
+    let (units, mut has_changed) = (manager.runtime_units(), false);
     for (drop_in, text) in [(slice.drop_in_directory(), ALLOCATION), (slice.parent_drop_in_directory(), "")] {
         let drop_in = units.join(drop_in);
         let (path, text) = (drop_in.join("50-nomadd.conf"), format!("{BEGIN}{text}"));
@@ -464,9 +477,9 @@ fn write_settings(manager: &Manager, slice: &ParentSlice) -> Result<bool, System
         fs::create_dir_all(&drop_in)
             .and_then(|()| fs::write(&path, text))
             .map_err(|source| SystemdError::Settings { path, source })?;
-        is_new = true;
+        has_changed = true;
     }
-    Ok(is_new)
+    Ok(has_changed)
 }
 
 #[cfg(test)]
@@ -481,7 +494,7 @@ mod tests {
             let fields = BTreeMap::from(fields.map(|(name, value)| (name.to_owned(), value.to_owned())));
             assert_eq!(is_sibling(&fields, &id), expected, "{allocation} {task}");
         }
-        assert!(!is_sibling(&BTreeMap::new(), &id), "a unit of somebody else");
+        assert!(!is_sibling(&BTreeMap::new(), &id), "a unit without task fields");
     }
 
     #[test]

@@ -199,7 +199,7 @@ fn processes(pids: &[i32]) -> Sums {
         let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else { continue };
         let Some((_, rest)) = stat.rsplit_once(')') else { continue };
         let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
-        let field = |place: usize| fields.get(place).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+        let field = |index: usize| fields.get(index).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
         sums.user_ns += field(11) * TICK_NS;
         sums.system_ns += field(12) * TICK_NS;
         sums.resident += field(21) * PAGE;

@@ -222,27 +222,27 @@ impl Source {
 fn split_options(
     getter: Getter,
     query: &str,
-    given: &BTreeMap<String, String>,
+    block_options: &BTreeMap<String, String>,
 ) -> (BTreeMap<String, String>, Vec<String>) {
-    let is_own = |name: &str| getter != Getter::Http || matches!(name, "archive" | "checksum" | "filename");
-    let (mut own, mut forwarded) = (BTreeMap::new(), Vec::new());
+    let is_getter_option = |name: &str| getter != Getter::Http || matches!(name, "archive" | "checksum" | "filename");
+    let (mut getter_options, mut forwarded) = (BTreeMap::new(), Vec::new());
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let name = decode(name);
-        if is_own(&name) {
-            own.insert(name, decode(value));
-        } else if !given.contains_key(&name) {
+        if is_getter_option(&name) {
+            getter_options.insert(name, decode(value));
+        } else if !block_options.contains_key(&name) {
             forwarded.push(pair.to_owned());
         }
     }
-    for (name, value) in given {
-        if is_own(name) {
-            own.insert(name.clone(), value.trim().to_owned());
+    for (name, value) in block_options {
+        if is_getter_option(name) {
+            getter_options.insert(name.clone(), value.trim().to_owned());
         } else {
             forwarded.push(format!("{}={}", encode(name), encode(value)));
         }
     }
-    (own, forwarded)
+    (getter_options, forwarded)
 }
 
 #[cfg(test)]

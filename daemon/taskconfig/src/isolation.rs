@@ -33,7 +33,7 @@ pub enum Mode {
 
 impl Mode {
     /// Reads `private` or `host`.
-    pub fn of(word: &str) -> Option<Self> {
+    pub fn parse(word: &str) -> Option<Self> {
         match word {
             "private" => Some(Self::Private),
             "host" => Some(Self::Host),
@@ -55,13 +55,15 @@ const COMMON_KEYS: [Key; 8] = [
 ];
 
 /// Concatenates a driver's own keys with the shared ones.
-const fn concat_keys<const PROGRAM: usize, const HERE: usize, const ALL: usize>(program: [Key; PROGRAM]) -> [Key; ALL] {
-    assert!(HERE == PROGRAM + COMMON_KEYS.len(), "the result must have room for both key lists");
-    let mut all = [COMMON_KEYS[0]; HERE];
-    let mut at = 0;
-    while at < HERE {
-        all[at] = if at < PROGRAM { program[at] } else { COMMON_KEYS[at - PROGRAM] };
-        at += 1;
+const fn concat_keys<const PROGRAM: usize, const COMBINED: usize, const ALL: usize>(
+    program: [Key; PROGRAM],
+) -> [Key; ALL] {
+    assert!(COMBINED == PROGRAM + COMMON_KEYS.len(), "the result must have room for both key lists");
+    let mut all = [COMMON_KEYS[0]; COMBINED];
+    let mut index = 0;
+    while index < COMBINED {
+        all[index] = if index < PROGRAM { program[index] } else { COMMON_KEYS[index - PROGRAM] };
+        index += 1;
     }
     resources::concat_keys(all)
 }
@@ -94,7 +96,7 @@ pub fn java_warning(config: &Reader<'_>) -> Option<ConfigError> {
 /// Reads an optional namespace mode such as `pid_mode`.
 pub fn mode(config: &Reader<'_>, key: &str) -> Result<Option<Mode>, ConfigError> {
     let word = config.text(key);
-    let mode = Mode::of(&word);
+    let mode = Mode::parse(&word);
     match word.is_empty() || mode.is_some() {
         true => Ok(mode),
         false => Err(config.error(key, &format!("must be \"private\" or \"host\", not {word:?}"))),

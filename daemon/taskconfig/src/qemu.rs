@@ -30,17 +30,17 @@ pub struct Hardware {
 
 /// Validates everything that does not depend on the host or the agent.
 pub fn check(config: &Reader<'_>) -> Result<Hardware, ConfigError> {
-    let or = |key: &str, default_value: &str| match config.text(key) {
+    let text_or = |key: &str, default_value: &str| match config.text(key) {
         text if text.is_empty() => default_value.to_owned(),
         text => text,
     };
-    let plain = |key: &'static str, value: String| {
+    let single_word = |key: &'static str, value: String| {
         let is_plain = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
         if is_plain { Ok(value) } else { Err(config.error(key, &format!("must be one word, not {value:?}"))) }
     };
-    let accelerator = plain("accelerator", or("accelerator", "tcg"))?;
-    let machine = plain("machine_type", or("machine_type", "pc"))?;
-    let interface = or("drive_interface", "ide");
+    let accelerator = single_word("accelerator", text_or("accelerator", "tcg"))?;
+    let machine = single_word("machine_type", text_or("machine_type", "pc"))?;
+    let interface = text_or("drive_interface", "ide");
     if !INTERFACES.contains(&interface.as_str()) {
         return Err(config.error("drive_interface", &format!("must be one of {INTERFACES:?}, not {interface:?}")));
     }

@@ -123,10 +123,10 @@ impl Reference {
             true => self.repository.strip_prefix(OFFICIAL_PREFIX).unwrap_or(&self.repository).to_owned(),
             false => format!("{}/{}", self.registry, self.repository),
         };
-        format!("{repository}{}", self.end())
+        format!("{repository}{}", self.tag_and_digest())
     }
 
-    fn end(&self) -> String {
+    fn tag_and_digest(&self) -> String {
         let tag = self.tag.as_ref().map(|tag| format!(":{tag}"));
         let digest = self.digest.as_ref().map(|digest| format!("@{digest}"));
         tag.into_iter().chain(digest).collect()
@@ -136,7 +136,7 @@ impl Reference {
 /// The full name.
 impl fmt::Display for Reference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}{}", self.registry, self.repository, self.end())
+        write!(f, "{}/{}{}", self.registry, self.repository, self.tag_and_digest())
     }
 }
 
@@ -182,8 +182,11 @@ fn is_tag(text: &str) -> bool {
 
 fn is_component(text: &str) -> bool {
     let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'_' | b'.' | b'-');
-    let end = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
-    text.bytes().all(inner) && end(text.bytes().next()) && end(text.bytes().next_back()) && !text.contains("..")
+    let is_valid_edge = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+    text.bytes().all(inner)
+        && is_valid_edge(text.bytes().next())
+        && is_valid_edge(text.bytes().next_back())
+        && !text.contains("..")
 }
 
 #[cfg(test)]
@@ -193,7 +196,7 @@ mod tests {
     fn check(text: &str, full: &str, familiar: &str) {
         let reference = Reference::parse(text).unwrap();
         assert_eq!((reference.to_string().as_str(), reference.familiar().as_str()), (full, familiar));
-        assert_eq!(Reference::parse(full).unwrap(), reference, "the full name means the same");
+        assert_eq!(Reference::parse(full).unwrap(), reference, "the full name round-trips");
     }
 
     #[test]

@@ -54,10 +54,10 @@ const RLIMITS: [&str; 16] = [
 pub const fn concat_keys<const OTHERS: usize, const ALL: usize>(others: [Key; OTHERS]) -> [Key; ALL] {
     assert!(ALL == OTHERS + COMMON_KEYS.len(), "the result must have room for both key lists");
     let mut all = [COMMON_KEYS[0]; ALL];
-    let mut at = 0;
-    while at < ALL {
-        all[at] = if at < OTHERS { others[at] } else { COMMON_KEYS[at - OTHERS] };
-        at += 1;
+    let mut index = 0;
+    while index < ALL {
+        all[index] = if index < OTHERS { others[index] } else { COMMON_KEYS[index - OTHERS] };
+        index += 1;
     }
     all
 }
@@ -112,7 +112,7 @@ impl ResourceOptions {
                 if !is_normal_absolute(Path::new(&path)) && path != "/" {
                     return Err(config.error(key, &format!("names {path:?}, which is not an absolute path")));
                 }
-                let Some(max) = amount(&max).filter(|max| *max > 0) else {
+                let Some(max) = parse_amount(&max).filter(|max| *max > 0) else {
                     let reason = format!("has {path} = {max:?}, which is not a number like 5000000 or 5M");
                     return Err(config.error(key, &reason));
                 };
@@ -122,9 +122,9 @@ impl ResourceOptions {
         Ok(Self {
             cpu_hard_limit: config.is_true("cpu_hard_limit"),
             // As in Docker, 0 means unlimited.
-            pids: within(config, "pids_limit", 0, 4_194_304)?.filter(|max| *max > 0).map(i64::unsigned_abs),
-            nice: within(config, "nice", -20, 19)?.and_then(|nice| i32::try_from(nice).ok()).unwrap_or(0),
-            io_weight: within(config, "io_weight", 1, 10_000)?.map(i64::unsigned_abs),
+            pids: number_in_range(config, "pids_limit", 0, 4_194_304)?.filter(|max| *max > 0).map(i64::unsigned_abs),
+            nice: number_in_range(config, "nice", -20, 19)?.and_then(|nice| i32::try_from(nice).ok()).unwrap_or(0),
+            io_weight: number_in_range(config, "io_weight", 1, 10_000)?.map(i64::unsigned_abs),
             disks,
             ulimit: ulimit(config)?,
         })
@@ -136,7 +136,7 @@ impl ResourceOptions {
         let all =
             [(*cpu_hard_limit, "cpu_hard_limit"), (pids.is_some(), "pids_limit"), (io_weight.is_some(), "io_weight")];
         let disk = disks.first().map(|(key, ..)| *key);
-        all.into_iter().find_map(|(is, key)| is.then_some(key)).or(disk)
+        all.into_iter().find_map(|(is_set, key)| is_set.then_some(key)).or(disk)
     }
 
     /// Returns a key that raises the task's CPU priority, with a description for the error message.
@@ -146,17 +146,17 @@ impl ResourceOptions {
     }
 }
 
-fn within(config: &Reader<'_>, key: &str, least: i64, max: i64) -> Result<Option<i64>, ConfigError> {
+fn number_in_range(config: &Reader<'_>, key: &str, min: i64, max: i64) -> Result<Option<i64>, ConfigError> {
     match config.number(key) {
-        Some(number) if !(least..=max).contains(&number) => {
-            Err(config.error(key, &format!("must be between {least} and {max}, not {number}")))
+        Some(number) if !(min..=max).contains(&number) => {
+            Err(config.error(key, &format!("must be between {min} and {max}, not {number}")))
         }
         number => Ok(number),
     }
 }
 
 /// Parses a number with an optional decimal suffix K, M, G or T, as in systemd's disk limits.
-fn amount(text: &str) -> Option<u64> {
+fn parse_amount(text: &str) -> Option<u64> {
     let text = text.trim();
     let (digits, scale) = match text.char_indices().last()? {
         (at, 'K' | 'k') => (&text[..at], 1_000),
@@ -172,18 +172,18 @@ fn amount(text: &str) -> Option<u64> {
 pub fn ulimit(config: &Reader<'_>) -> Result<Vec<Ulimit>, ConfigError> {
     let mut limits = Vec::new();
     for (name, text) in config.map("ulimit") {
-        let wrong = |reason: &str| config.error("ulimit", &format!("has {name} = {text:?}, {reason}"));
-        let number = rlimit(&name).ok_or_else(|| wrong("but there is no such limit"))?;
+        let invalid = |reason: &str| config.error("ulimit", &format!("has {name} = {text:?}, {reason}"));
+        let number = rlimit(&name).ok_or_else(|| invalid("but there is no such limit"))?;
         let (soft, hard) = text.split_once(':').unwrap_or((&text, &text));
         let value = |text: &str| match text.trim() {
             "-1" | "unlimited" => Some(u64::MAX),
             text => text.parse().ok(),
         };
         let (Some(soft), Some(hard)) = (value(soft), value(hard)) else {
-            return Err(wrong("which is neither a number nor SOFT:HARD"));
+            return Err(invalid("which is neither a number nor SOFT:HARD"));
         };
         if soft > hard {
-            return Err(wrong("but the soft limit is above the hard one"));
+            return Err(invalid("but the soft limit is above the hard one"));
         }
         limits.push(Ulimit { number, soft, hard });
     }
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn amounts_are_read_as_systemd_has_them() {
-        let read = ["5", "5K", "5 M", "2g", "M", "", "-1", "99999999999T"].map(amount);
+        let read = ["5", "5K", "5 M", "2g", "M", "", "-1", "99999999999T"].map(parse_amount);
         assert_eq!(read, [Some(5), Some(5000), Some(5_000_000), Some(2_000_000_000), None, None, None, None]);
     }
 }

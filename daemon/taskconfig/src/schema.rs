@@ -113,11 +113,11 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// Validates an interpolated configuration and returns a reader for it.
-    pub fn of(driver: &str, keys: &[Key], config: &'a Value) -> Result<Self, ConfigError> {
+    pub fn interpolated(driver: &str, keys: &[Key], config: &'a Value) -> Result<Self, ConfigError> {
         Self::new(driver, keys, config, Phase::Final)
     }
 
-    /// Like [`Self::of`], before interpolation. Strings that need interpolation match any type and read as absent.
+    /// Like [`Self::interpolated`], before interpolation. Strings that need interpolation match any type and read as absent.
     pub fn as_written(driver: &str, keys: &[Key], config: &'a Value) -> Result<Self, ConfigError> {
         Self::new(driver, keys, config, Phase::AsWritten)
     }
@@ -164,9 +164,9 @@ impl<'a> Reader<'a> {
                 }
             }
             if !matches_kind(key.kind, value, phase) {
-                let given = serde_json::to_string(value).unwrap_or_default();
-                let given: String = given.chars().take(60).collect();
-                return Err(empty.error(name, &format!("must be {}, not {given}", key.kind.description())));
+                let actual = serde_json::to_string(value).unwrap_or_default();
+                let actual: String = actual.chars().take(60).collect();
+                return Err(empty.error(name, &format!("must be {}, not {actual}", key.kind.description())));
             }
             values.insert(name.as_str(), value);
         }
@@ -271,15 +271,15 @@ fn matches_kind(kind: Kind, value: &Value, phase: Phase) -> bool {
     if phase == Phase::AsWritten && value.as_str().is_some_and(is_unresolved) {
         return true;
     }
-    let plain = |value: &Value| value.is_string() || value.is_number() || value.is_boolean();
-    let flat = |value: &Value| value.as_object().is_some_and(|object| object.values().all(plain));
+    let is_scalar = |value: &Value| value.is_string() || value.is_number() || value.is_boolean();
+    let is_flat_map = |value: &Value| value.as_object().is_some_and(|object| object.values().all(is_scalar));
     match kind {
-        Kind::Text => plain(value),
+        Kind::Text => is_scalar(value),
         Kind::Number => number(value).is_some(),
         Kind::Bool => boolean(value).is_some(),
         Kind::Time => value.as_str() == Some("") || time(value).is_some(),
-        Kind::Texts => plain(value) || value.as_array().is_some_and(|list| list.iter().all(plain)),
-        Kind::Map => flat(value) || value.as_array().is_some_and(|list| list.iter().all(flat)),
+        Kind::Texts => is_scalar(value) || value.as_array().is_some_and(|list| list.iter().all(is_scalar)),
+        Kind::Map => is_flat_map(value) || value.as_array().is_some_and(|list| list.iter().all(is_flat_map)),
         Kind::Blocks(_) => items(value).all(Value::is_object),
         Kind::BlocksOrTexts(_) => items(value).all(|item| item.is_object() || item.is_string()),
         Kind::Size => value.as_str() == Some("") || size(value).is_some(),
@@ -409,7 +409,7 @@ mod tests {
             "command": "x", "args": ["a", 1, true], "count": "3", "flag": "true", "after": "1m30s",
             "labels": [{"a": "b"}, {"c": 4}], "mount": [{"size": "1"}, {"size": 2}],
         }]);
-        let reader = Reader::of("d", &KEYS, &config).unwrap();
+        let reader = Reader::interpolated("d", &KEYS, &config).unwrap();
         assert_eq!(reader.text("command"), "x");
         assert_eq!(reader.texts("args"), ["a", "1", "true"]);
         assert_eq!(reader.number("count"), Some(3));
@@ -432,6 +432,6 @@ mod tests {
         );
         assert_eq!(reader.map("labels"), BTreeMap::from([("b".into(), "c".into())]));
         assert_eq!(reader.blocks("mount", &INNER).unwrap().len(), 1);
-        assert!(Reader::of("d", &KEYS, &config).is_err());
+        assert!(Reader::interpolated("d", &KEYS, &config).is_err());
     }
 }

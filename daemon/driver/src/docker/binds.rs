@@ -18,15 +18,15 @@ fn items(value: &Value) -> &[Value] {
 
 /// Resolves `..` lexically: `web/../alloc` becomes `alloc`, even if `web` is a link.
 pub(super) fn normalize(path: &Path) -> PathBuf {
-    let mut plain = PathBuf::new();
+    let mut normalized = PathBuf::new();
     for part in path.components() {
         if part == Component::ParentDir {
-            plain.pop();
+            normalized.pop();
         } else {
-            plain.push(part);
+            normalized.push(part);
         }
     }
-    plain
+    normalized
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use nomadd_supervisor::container::{CAPABILITIES, DEFAULT_CAPABILITIES};
 pub use nomadd_taskconfig::capability::read;
 
 /// The keyword for all capabilities.
-const EVERY: &str = "all";
+const ALL_KEYWORD: &str = "all";
 
 /// Returns the default value of `allow_caps`.
 pub fn default_allowed() -> BTreeSet<&'static str> {
@@ -21,17 +21,17 @@ pub fn every() -> BTreeSet<String> {
 /// Returns a container's capabilities, or the reason if the job requests one that is not allowed.
 pub fn choose(allow: &BTreeSet<&'static str>, add: &[String], drop: &[String]) -> Result<BTreeSet<String>, String> {
     let (add, dropped) = (read(add)?, read(drop)?);
-    let everything = drop.iter().any(|name| name.eq_ignore_ascii_case(EVERY));
+    let drops_all = drop.iter().any(|name| name.eq_ignore_ascii_case(ALL_KEYWORD));
     // As in Docker, a capability that is both added and dropped is dropped, unless the drop is `all`.
-    let is_dropped = |name: &&'static str| !everything && dropped.contains(name);
-    let default_value = DEFAULT_CAPABILITIES.into_iter().filter(|name| allow.contains(name) && !dropped.contains(name));
-    let mut chosen: BTreeSet<&str> = default_value.collect();
-    let wanted: BTreeSet<&str> = add.into_iter().filter(|name| !is_dropped(name)).collect();
-    let refused: Vec<&str> = wanted.iter().copied().filter(|name| !allow.contains(name)).collect();
+    let is_dropped = |name: &&'static str| !drops_all && dropped.contains(name);
+    let defaults = DEFAULT_CAPABILITIES.into_iter().filter(|name| allow.contains(name) && !dropped.contains(name));
+    let mut chosen: BTreeSet<&str> = defaults.collect();
+    let requested: BTreeSet<&str> = add.into_iter().filter(|name| !is_dropped(name)).collect();
+    let refused: Vec<&str> = requested.iter().copied().filter(|name| !allow.contains(name)).collect();
     if !refused.is_empty() {
         return Err(format!("requests {}, which the agent's allow_caps does not include", refused.join(", ")));
     }
-    chosen.extend(wanted);
+    chosen.extend(requested);
     Ok(chosen.into_iter().map(str::to_owned).collect())
 }
 
@@ -50,10 +50,8 @@ mod tests {
         let choose =
             |allow: &BTreeSet<&'static str>, add: &[&str], drop: &[&str]| choose(allow, &texts(add), &texts(drop));
         let allow = default_allowed();
-        let default_value = choose(&allow, &[], &[]).unwrap();
-        assert!(
-            default_value.contains("CAP_CHOWN") && !default_value.contains("CAP_NET_RAW") && default_value.len() == 13
-        );
+        let defaults = choose(&allow, &[], &[]).unwrap();
+        assert!(defaults.contains("CAP_CHOWN") && !defaults.contains("CAP_NET_RAW") && defaults.len() == 13);
         assert_eq!(choose(&allow, &["kill"], &["all"]).unwrap(), BTreeSet::from(["CAP_KILL".to_owned()]));
         assert!(!choose(&allow, &[], &["CAP_MKNOD"]).unwrap().contains("CAP_MKNOD"));
         let all = read(&texts(&["ALL"])).unwrap();

@@ -7,33 +7,35 @@ use std::path::{Path, PathBuf};
 use nomadd_supervisor::container::Device;
 
 /// Entries of `/dev` that a container has its own copy of, or that must not be shared with it.
-const OWN: [&str; 11] = ["null", "zero", "full", "random", "urandom", "tty", "console", "ptmx", "pts", "shm", "mqueue"];
+const PER_CONTAINER: [&str; 11] =
+    ["null", "zero", "full", "random", "urandom", "tty", "console", "ptmx", "pts", "shm", "mqueue"];
 
 /// Name prefixes of character devices that bypass file systems: generic SCSI and NVMe interfaces, controllers and raw
 /// flash.
-const RAW: [&str; 9] = ["bsg/", "megaraid", "mpt2ctl", "mpt3ctl", "mtd", "ng", "nvme", "raw/", "ubi"];
+const RAW_DEVICE_PREFIXES: [&str; 9] = ["bsg/", "megaraid", "mpt2ctl", "mpt3ctl", "mtd", "ng", "nvme", "raw/", "ubi"];
 
 /// Entries of `/dev` that belong to the host's processes: terminals, shared memory and open file descriptors.
-const SHARED: [&str; 5] = ["console", "fd", "mqueue", "pts", "shm"];
+const HOST_PROCESS_ENTRIES: [&str; 5] = ["console", "fd", "mqueue", "pts", "shm"];
 
 /// Whether write access to a device gives control of the host's disks, memory or I/O ports. Links are resolved, and a
 /// directory counts if any device in it does.
 pub fn exposes_host(path: &Path) -> bool {
     let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    is_host(&real) || real.is_dir() && all().iter().any(|one| one.host.starts_with(&real) && is_host(&one.host))
+    is_host_sensitive(&real)
+        || real.is_dir() && all().iter().any(|device| device.host.starts_with(&real) && is_host_sensitive(&device.host))
 }
 
-fn is_host(device: &Path) -> bool {
-    let Ok(inside) = device.strip_prefix("/dev") else { return true };
-    if inside.as_os_str().is_empty() || SHARED.iter().any(|shared| inside.starts_with(shared)) {
+fn is_host_sensitive(device: &Path) -> bool {
+    let Ok(relative) = device.strip_prefix("/dev") else { return true };
+    if relative.as_os_str().is_empty() || HOST_PROCESS_ENTRIES.iter().any(|shared| relative.starts_with(shared)) {
         return true;
     }
     let is_disk = fs::symlink_metadata(device).is_ok_and(|found| found.file_type().is_block_device());
-    let name = inside.to_string_lossy();
+    let name = relative.to_string_lossy();
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     // Generic SCSI devices and the host's consoles, but not `sgx_enclave` or `ttyUSB0`.
     let is_numbered = ["sg", "tty"].iter().any(|kind| name.strip_prefix(kind).is_some_and(is_number));
-    let is_raw = RAW.iter().any(|beginning| name.starts_with(beginning));
+    let is_raw = RAW_DEVICE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
     // `vcs*` devices expose the consoles' screen contents.
     is_disk || is_numbered || is_raw || name.starts_with("vcs") || ["mem", "kmem", "port"].contains(&&*name)
 }
@@ -46,8 +48,9 @@ pub fn all() -> Vec<Device> {
         // A directory that has just been removed counts as empty.
         for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
             let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };
-            let is_own = directory.as_os_str() == "/dev" && OWN.iter().any(|name| entry.file_name() == *name);
-            if is_own {
+            let is_per_container =
+                directory.as_os_str() == "/dev" && PER_CONTAINER.iter().any(|name| entry.file_name() == *name);
+            if is_per_container {
                 continue;
             }
             if kind.is_dir() {

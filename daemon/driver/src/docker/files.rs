@@ -40,15 +40,15 @@ impl Names {
         self
     }
 
-    /// Builds `/etc/hosts`. `hostname` maps to `own` unless `base` already has an entry for it.
-    fn hosts(&self, base: &str, hostname: &str, own: &str) -> String {
+    /// Builds `/etc/hosts`. `hostname` maps to `own_address` unless `base` already has an entry for it.
+    fn hosts(&self, base: &str, hostname: &str, own_address: &str) -> String {
         let mut text = base.to_owned();
         if !text.ends_with('\n') && !text.is_empty() {
             text.push('\n');
         }
         if !hostname.is_empty() && address_of(base, hostname).is_none() {
             let short = hostname.split_once('.').map(|(short, _)| format!(" {short}")).unwrap_or_default();
-            text.push_str(&format!("{own} {hostname}{short}\n"));
+            text.push_str(&format!("{own_address} {hostname}{short}\n"));
         }
         for (address, name) in &self.0.hosts {
             text.push_str(&format!("{address} {name}\n"));
@@ -78,26 +78,26 @@ impl Names {
 
     /// Writes the files into `directory` and returns their bind mounts.
     ///
-    /// `given` lists the files of the allocation's network. `address` is the container's address: empty if it has only
+    /// `network_files` come from the allocation's network. `address` is the container's address: empty if it has only
     /// loopback, `None` with host networking.
     pub fn write(
         &self,
         directory: &Path,
-        given: &[(PathBuf, PathBuf)],
+        network_files: &[(PathBuf, PathBuf)],
         hostname: &str,
         address: Option<&str>,
     ) -> io::Result<Vec<Mount>> {
         // A Latin-1 comment must not cost the container the whole file.
-        let of_host = |path: &str| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
-        let own = address.map_or("127.0.1.1", |address| if address.is_empty() { "127.0.0.1" } else { address });
-        let base = match find(given, HOSTS_FILE) {
+        let read_host_file = |path: &str| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
+        let own_address = address.map_or("127.0.1.1", |address| if address.is_empty() { "127.0.0.1" } else { address });
+        let base = match find(network_files, HOSTS_FILE) {
             Some(path) => Some(fs::read_to_string(path)?),
-            None => Some(of_host(HOSTS_FILE)).filter(|text| address.is_none() && !text.is_empty()),
+            None => Some(read_host_file(HOSTS_FILE)).filter(|text| address.is_none() && !text.is_empty()),
         };
-        let hosts = self.hosts(base.as_deref().unwrap_or(HOSTS), hostname, own);
-        let resolver = match find(given, RESOLVER_FILE) {
+        let hosts = self.hosts(base.as_deref().unwrap_or(HOSTS), hostname, own_address);
+        let resolver = match find(network_files, RESOLVER_FILE) {
             Some(path) => fs::read_to_string(path)?,
-            None => of_host(RESOLVER_FILE),
+            None => read_host_file(RESOLVER_FILE),
         };
         let files =
             [("hosts", hosts), ("hostname", format!("{hostname}\n")), ("resolv.conf", self.resolv_conf(&resolver))];
@@ -107,8 +107,8 @@ impl Names {
             fs::write(&path, text)?;
             mounts.push(Mount::bind(path, Path::new("/etc").join(name), Access::ReadWrite));
         }
-        let ours = |target: &Path| mounts.iter().any(|mount| mount.target == target);
-        let others: Vec<_> = given.iter().filter(|(_, target)| !ours(target)).cloned().collect();
+        let is_generated = |target: &Path| mounts.iter().any(|mount| mount.target == target);
+        let others: Vec<_> = network_files.iter().filter(|(_, target)| !is_generated(target)).cloned().collect();
         mounts.extend(others.into_iter().map(|(path, target)| Mount::bind(path, target, Access::ReadOnly)));
         Ok(mounts)
     }
@@ -116,16 +116,16 @@ impl Names {
 
 /// Returns the address at which a container reaches the host: loopback with host networking, otherwise the network's
 /// gateway. Returns `None` if the gateway is another machine, as with macvlan.
-pub fn gateway(given: &[(PathBuf, PathBuf)], host_network: bool) -> Option<IpAddr> {
+pub fn gateway(network_files: &[(PathBuf, PathBuf)], host_network: bool) -> Option<IpAddr> {
     if host_network {
         return Some(Ipv4Addr::LOCALHOST.into());
     }
-    let gateway = address_of(&fs::read_to_string(find(given, HOSTS_FILE)?).ok()?, GATEWAY)?;
-    is_of_this_host(gateway).then_some(gateway)
+    let gateway = address_of(&fs::read_to_string(find(network_files, HOSTS_FILE)?).ok()?, GATEWAY)?;
+    is_local_address(gateway).then_some(gateway)
 }
 
 /// Whether `address` is local: the route to a local address has that address as its source. No packet is sent.
-fn is_of_this_host(address: IpAddr) -> bool {
+fn is_local_address(address: IpAddr) -> bool {
     let any: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let source = || {
         let socket = UdpSocket::bind((any, 0))?;
@@ -135,9 +135,9 @@ fn is_of_this_host(address: IpAddr) -> bool {
     source().is_ok_and(|source| source.ip() == address)
 }
 
-/// Returns the host file that is bound at the path `inside`.
-fn find<'a>(given: &'a [(PathBuf, PathBuf)], inside: &str) -> Option<&'a Path> {
-    given.iter().find(|(_, target)| target == Path::new(inside)).map(|(path, _)| path.as_path())
+/// Returns the host file that is bound at the path `container_path`.
+fn find<'a>(network_files: &'a [(PathBuf, PathBuf)], container_path: &str) -> Option<&'a Path> {
+    network_files.iter().find(|(_, target)| target == Path::new(container_path)).map(|(path, _)| path.as_path())
 }
 
 /// Looks up a name in the text of a hosts file.
@@ -158,7 +158,8 @@ mod tests {
 
     fn names(mut config: Value, gateway: Option<IpAddr>) -> Result<Names, String> {
         config["image"] = json!("x");
-        Names::read(&Reader::of("docker", &KEYS, &config).unwrap(), gateway).map_err(|error| error.to_string())
+        Names::read(&Reader::interpolated("docker", &KEYS, &config).unwrap(), gateway)
+            .map_err(|error| error.to_string())
     }
 
     #[test]
@@ -191,23 +192,23 @@ mod tests {
     fn names_of_the_network_and_of_the_host_are_known_in_the_container() {
         let temp_dir = std::env::temp_dir().join(format!("nomadd-hosts-{}", std::process::id()));
         fs::create_dir_all(&temp_dir).unwrap();
-        let given = [(temp_dir.join("given"), PathBuf::from(HOSTS_FILE))];
+        let network_files = [(temp_dir.join("given"), PathBuf::from(HOSTS_FILE))];
         // The gateway must be a local address, as a bridge's is.
-        fs::write(&given[0].0, "127.0.0.1 _gateway\n172.26.64.2 web\n").unwrap();
-        let written = |given: &[(PathBuf, PathBuf)], host_network| {
+        fs::write(&network_files[0].0, "127.0.0.1 _gateway\n172.26.64.2 web\n").unwrap();
+        let written = |network_files: &[(PathBuf, PathBuf)], host_network| {
             let config = json!({"extra_hosts": ["host.docker.internal:host-gateway"]});
-            let names = names(config, gateway(given, host_network)).unwrap();
-            names.write(&temp_dir, given, "web", (!host_network).then_some("172.26.64.2")).unwrap();
+            let names = names(config, gateway(network_files, host_network)).unwrap();
+            names.write(&temp_dir, network_files, "web", (!host_network).then_some("172.26.64.2")).unwrap();
             fs::read_to_string(temp_dir.join("hosts")).unwrap()
         };
         let expected = "127.0.0.1 _gateway\n172.26.64.2 web\n127.0.0.1 host.docker.internal\n";
-        assert_eq!(written(&given, false), expected);
+        assert_eq!(written(&network_files, false), expected);
         // A network that was created only for port mapping has no entry for the hostname. RabbitMQ and others do not
         // start without one.
-        fs::write(&given[0].0, "127.0.0.1 _gateway\n").unwrap();
-        assert_eq!(written(&given, false), expected);
-        fs::write(&given[0].0, "192.0.2.1 _gateway\n").unwrap();
-        assert_eq!(gateway(&given, false), None, "another machine is not the host");
+        fs::write(&network_files[0].0, "127.0.0.1 _gateway\n").unwrap();
+        assert_eq!(written(&network_files, false), expected);
+        fs::write(&network_files[0].0, "192.0.2.1 _gateway\n").unwrap();
+        assert_eq!(gateway(&network_files, false), None, "another machine is not the host");
         let of_host = fs::read_to_string(HOSTS_FILE).unwrap_or_default();
         assert!(written(&[], true).starts_with(&of_host));
         fs::remove_dir_all(temp_dir).unwrap();

@@ -36,8 +36,8 @@ const OUTPUT_GRACE: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckConfig {
     command: Vec<String>,
-    pause: Duration,
-    first_pause: Duration,
+    check_interval: Duration,
+    start_check_interval: Duration,
     limit: Duration,
     start_period: Duration,
     retries: u32,
@@ -45,21 +45,22 @@ pub struct CheckConfig {
 
 impl CheckConfig {
     /// Converts an image's health check; returns `None` if it is disabled.
-    pub fn of(check: &Healthcheck) -> Option<Self> {
+    pub fn from_image(check: &Healthcheck) -> Option<Self> {
         let Healthcheck { test, interval, timeout, start_period, start_interval, retries } = check;
         let command = match test.split_first() {
             Some((kind, command)) if kind == "CMD" && !command.is_empty() => command.to_vec(),
             Some((kind, [line])) if kind == "CMD-SHELL" => vec!["/bin/sh".to_owned(), "-c".to_owned(), line.clone()],
             _ => return None,
         };
-        let span = |nanos: &i64| u64::try_from(*nanos).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos);
-        let pause = span(interval).unwrap_or(DEFAULT_INTERVAL).max(MIN_INTERVAL);
+        let positive_duration =
+            |nanos: &i64| u64::try_from(*nanos).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos);
+        let check_interval = positive_duration(interval).unwrap_or(DEFAULT_INTERVAL).max(MIN_INTERVAL);
         Some(Self {
             command,
-            pause,
-            first_pause: span(start_interval).unwrap_or(DEFAULT_START_INTERVAL).max(MIN_INTERVAL),
-            limit: span(timeout).unwrap_or(DEFAULT_INTERVAL),
-            start_period: span(start_period).unwrap_or_default(),
+            check_interval,
+            start_check_interval: positive_duration(start_interval).unwrap_or(DEFAULT_START_INTERVAL).max(MIN_INTERVAL),
+            limit: positive_duration(timeout).unwrap_or(DEFAULT_INTERVAL),
+            start_period: positive_duration(start_period).unwrap_or_default(),
             retries: u32::try_from(*retries).ok().filter(|retries| *retries > 0).unwrap_or(DEFAULT_RETRIES),
         })
     }
@@ -88,9 +89,9 @@ impl HealthTracker {
     }
 
     /// Returns the delay before the next check.
-    fn pause(&self, rules: &CheckConfig, age: Duration) -> Duration {
-        let begins = self.health == Health::Starting && age < rules.start_period;
-        if begins { rules.first_pause } else { rules.pause }
+    fn check_interval(&self, rules: &CheckConfig, age: Duration) -> Duration {
+        let is_in_start_period = self.health == Health::Starting && age < rules.start_period;
+        if is_in_start_period { rules.start_check_interval } else { rules.check_interval }
     }
 
     /// Records a check result and returns the event message, if one is due.
@@ -110,9 +111,10 @@ impl HealthTracker {
                 reason
             }
         };
-        let (last, at) = self.reported;
-        let is_quiet = at.is_some_and(|at| age.saturating_sub(at) < MIN_EVENT_INTERVAL);
-        if self.health == last || self.health == Health::Starting || is_quiet {
+        let (last, reported_at) = self.reported;
+        let is_rate_limited =
+            reported_at.is_some_and(|reported_at| age.saturating_sub(reported_at) < MIN_EVENT_INTERVAL);
+        if self.health == last || self.health == Health::Starting || is_rate_limited {
             return None;
         }
         self.reported = (self.health, Some(age));
@@ -135,7 +137,7 @@ pub async fn watch(
     env: impl FnOnce() -> BTreeMap<String, String>,
     mut emit: impl FnMut(DriverEvent),
 ) {
-    let Some(rules) = lifecycle.healthcheck.as_ref().and_then(CheckConfig::of) else { return pending().await };
+    let Some(rules) = lifecycle.healthcheck.as_ref().and_then(CheckConfig::from_image) else { return pending().await };
     let request = ExecRequest {
         argv: rules.command.clone(),
         terminal: None,
@@ -147,7 +149,7 @@ pub async fn watch(
     let started_at = Instant::now();
     let mut tracker = HealthTracker::new();
     loop {
-        sleep(tracker.pause(&rules, started_at.elapsed())).await;
+        sleep(tracker.check_interval(&rules, started_at.elapsed())).await;
         let result = run_check(handle, &request, rules.limit).await;
         if let Some(message) = tracker.take(&rules, started_at.elapsed(), result) {
             emit(DriverEvent { message, image: lifecycle.image.clone() });
@@ -161,29 +163,29 @@ async fn run_check(handle: &Handle, request: &ExecRequest, limit: Duration) -> R
     let ExecSession { stdin, stdout, stderr, control } = session;
     drop(stdin);
     let (mut out, mut err) = (Vec::new(), Vec::new());
-    let ended = {
+    let status = {
         let mut reading =
             std::pin::pin!(async { tokio::join!(read_capped(stdout, &mut out), read_capped(stderr, &mut err)) });
         let waiting = async {
             let mut is_read = false;
-            let ended = loop {
+            let status = loop {
                 tokio::select! {
-                    ended = control.wait() => break ended,
+                    status = control.wait() => break status,
                     _ = &mut reading, if !is_read => is_read = true,
                 }
             };
             if !is_read {
                 drop(timeout(OUTPUT_GRACE, &mut reading).await);
             }
-            ended
+            status
         };
         timeout(limit, waiting).await
     };
     let text = String::from_utf8_lossy(if out.is_empty() { &err } else { &out }).trim().replace(['\n', '\r'], " ");
-    match ended {
-        Ok(ended) if ended.exit_code == 0 => Ok(()),
-        Ok(ended) if text.is_empty() => Err(format!("exit code {}", ended.exit_code)),
-        Ok(ended) => Err(format!("exit code {}: {text}", ended.exit_code)),
+    match status {
+        Ok(status) if status.exit_code == 0 => Ok(()),
+        Ok(status) if text.is_empty() => Err(format!("exit code {}", status.exit_code)),
+        Ok(status) => Err(format!("exit code {}: {text}", status.exit_code)),
         Err(_) => {
             // The signal reaches the whole process group. Dropping the session kills the rest.
             drop(control.signal(SIGTERM));
@@ -194,10 +196,10 @@ async fn run_check(handle: &Handle, request: &ExecRequest, limit: Duration) -> R
 }
 
 /// Reads to the end, keeping only the first `MAX_OUTPUT_BYTES`.
-async fn read_capped(mut from: Output, kept: &mut Vec<u8>) {
+async fn read_capped(mut from: Output, captured: &mut Vec<u8>) {
     let mut buffer = [0; 1024];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
-        kept.extend_from_slice(&buffer[..count.min(MAX_OUTPUT_BYTES - kept.len())]);
+        captured.extend_from_slice(&buffer[..count.min(MAX_OUTPUT_BYTES - captured.len())]);
     }
 }
 
@@ -209,7 +211,13 @@ mod tests {
 
     fn rules(test: &[&str], start_period: i64) -> Option<CheckConfig> {
         let test = test.iter().map(|word| (*word).to_owned()).collect();
-        CheckConfig::of(&Healthcheck { test, interval: SECOND, start_period, retries: 2, ..Healthcheck::default() })
+        CheckConfig::from_image(&Healthcheck {
+            test,
+            interval: SECOND,
+            start_period,
+            retries: 2,
+            ..Healthcheck::default()
+        })
     }
 
     #[test]
@@ -219,21 +227,22 @@ mod tests {
         assert_eq!(rules(&["CMD-SHELL", "a || b"]).as_deref(), Some("/bin/sh -c a || b"));
         assert_eq!((rules(&["NONE"]), rules(&[]), rules(&["CMD"])), (None, None, None));
         let default_value =
-            CheckConfig::of(&Healthcheck { test: vec!["CMD".into(), "x".into()], ..Healthcheck::default() }).unwrap();
+            CheckConfig::from_image(&Healthcheck { test: vec!["CMD".into(), "x".into()], ..Healthcheck::default() })
+                .unwrap();
         assert_eq!(
-            (default_value.pause, default_value.limit, default_value.retries),
+            (default_value.check_interval, default_value.limit, default_value.retries),
             (DEFAULT_INTERVAL, DEFAULT_INTERVAL, 3)
         );
-        let hasty = Healthcheck { test: vec!["CMD".into(), "x".into()], interval: 1, ..Healthcheck::default() };
-        assert_eq!(CheckConfig::of(&hasty).unwrap().pause, MIN_INTERVAL);
+        let too_frequent = Healthcheck { test: vec!["CMD".into(), "x".into()], interval: 1, ..Healthcheck::default() };
+        assert_eq!(CheckConfig::from_image(&too_frequent).unwrap().check_interval, MIN_INTERVAL);
     }
 
     #[test]
     fn consecutive_failures_and_the_recovery_are_each_reported_once() {
         let rules = rules(&["CMD", "x"], 10 * SECOND).unwrap();
         let mut tracker = HealthTracker::new();
-        let mut take = |age, well: bool| {
-            tracker.take(&rules, Duration::from_secs(age), if well { Ok(()) } else { Err("exit code 1".to_owned()) })
+        let mut take = |age, passed: bool| {
+            tracker.take(&rules, Duration::from_secs(age), if passed { Ok(()) } else { Err("exit code 1".to_owned()) })
         };
         // Failures in the start period are ignored, and a single later failure is below the threshold.
         assert_eq!([take(1, false), take(5, false), take(9, false), take(11, false)], [None, None, None, None]);
@@ -250,9 +259,9 @@ mod tests {
     fn checks_run_more_often_during_the_start_period() {
         let rules = rules(&["CMD", "x"], 60 * SECOND).unwrap();
         let mut tracker = HealthTracker::new();
-        assert_eq!(tracker.pause(&rules, Duration::ZERO), DEFAULT_START_INTERVAL);
-        assert_eq!(tracker.pause(&rules, Duration::from_secs(61)), rules.pause);
+        assert_eq!(tracker.check_interval(&rules, Duration::ZERO), DEFAULT_START_INTERVAL);
+        assert_eq!(tracker.check_interval(&rules, Duration::from_secs(61)), rules.check_interval);
         assert_eq!(tracker.take(&rules, Duration::from_secs(5), Ok(())), None);
-        assert_eq!(tracker.pause(&rules, Duration::from_secs(6)), rules.pause);
+        assert_eq!(tracker.check_interval(&rules, Duration::from_secs(6)), rules.check_interval);
     }
 }

@@ -32,9 +32,9 @@ pub struct ImageLifecycle {
     pub env: Vec<String>,
 }
 
-/// Adds the `NAME=VALUE` entries of `below` whose names are not yet in `env`.
-pub fn fill(env: &mut BTreeMap<String, String>, below: &[String]) {
-    for (name, value) in below.iter().filter_map(|text| text.split_once('=')) {
+/// Adds the `NAME=VALUE` entries of `defaults` whose names are not yet in `env`.
+pub fn fill(env: &mut BTreeMap<String, String>, defaults: &[String]) {
+    for (name, value) in defaults.iter().filter_map(|text| text.split_once('=')) {
         env.entry(name.to_owned()).or_insert_with(|| value.to_owned());
     }
 }
@@ -85,12 +85,12 @@ impl Process for ContainerProcess {
 
     async fn stop(&self, signal: i32, timeout: Duration) -> Result<(), SignalError> {
         // An in-place update may have set another `kill_signal`, so only the default signal is replaced.
-        let own = if signal == libc::SIGTERM {
+        let image_signal = if signal == libc::SIGTERM {
             ImageLifecycle::read(&self.container_directory).await.stop_signal
         } else {
             None
         };
-        self.inner.stop(own.unwrap_or(signal), timeout).await
+        self.inner.stop(image_signal.unwrap_or(signal), timeout).await
     }
 
     async fn kill(&self) -> Result<(), SignalError> {

@@ -53,23 +53,23 @@ impl MountSources<'_> {
         let HostPath { text, create, recursive, sharing: _ } = path;
         // `join` leaves an absolute path unchanged.
         let path = self.task_directory.join(text);
-        let make = *create;
-        let plain = super::binds::normalize(&path);
+        let create_missing = *create;
+        let normalized = super::binds::normalize(&path);
         // Tasks can plant symbolic links in their own directories, so the kernel confines this lookup.
-        if self.is_own(&plain) {
+        if self.is_task_writable(&normalized) {
             let reject =
                 |error| format!("has the source {text:?}, which cannot be used below the task's directory: {error}");
-            let inner = plain.strip_prefix(self.allocation).unwrap_or(&plain);
-            let found = find_within(self.allocation, inner, make).map_err(reject)?;
-            return match self.is_own(&self.allocation.join(&found)) {
+            let inner = normalized.strip_prefix(self.allocation).unwrap_or(&normalized);
+            let found = resolve_beneath(self.allocation, inner, create_missing).map_err(reject)?;
+            return match self.is_task_writable(&self.allocation.join(&found)) {
                 true => Ok(Source::BindBeneath { directory: self.allocation.to_owned(), path: found }),
                 false => Err(format!("has the source {text:?}, a symbolic link that leaves the task's directories")),
             };
         }
         self.allow(&format!("the host path {text:?}"))?;
-        if make && !path.exists() {
-            let made = std::fs::DirBuilder::new().recursive(true).mode(0o755).create(&path);
-            made.map_err(|error| format!("names {text:?}, which cannot be created: {error}"))?;
+        if create_missing && !path.exists() {
+            let created = std::fs::DirBuilder::new().recursive(true).mode(0o755).create(&path);
+            created.map_err(|error| format!("names {text:?}, which cannot be created: {error}"))?;
         }
         std::fs::metadata(&path).map_err(|error| format!("names the host path {text:?}: {error}"))?;
         Ok(Source::Bind { path, recursion: if *recursive { Recursion::Below } else { Recursion::Only } })
@@ -77,10 +77,11 @@ impl MountSources<'_> {
 
     /// Whether a path is inside a directory that the task can write to anyway. Their parents are excluded: write access
     /// there would let a task replace the agent's files with links.
-    fn is_own(&self, path: &Path) -> bool {
-        let plain = |inner: &Path| inner.components().all(|part| matches!(part, Component::Normal(_)));
-        let own = path.strip_prefix(self.task_directory).is_ok_and(|inner| inner != Path::new("") && plain(inner));
-        own || path.strip_prefix(self.alloc_directory).is_ok_and(plain)
+    fn is_task_writable(&self, path: &Path) -> bool {
+        let is_normal = |inner: &Path| inner.components().all(|part| matches!(part, Component::Normal(_)));
+        let is_in_task_directory =
+            path.strip_prefix(self.task_directory).is_ok_and(|inner| inner != Path::new("") && is_normal(inner));
+        is_in_task_directory || path.strip_prefix(self.alloc_directory).is_ok_and(is_normal)
     }
 
     /// Fails with advice unless host paths and named volumes are enabled.
@@ -95,8 +96,8 @@ impl MountSources<'_> {
     }
 }
 
-/// Resolves `inner` beneath `root` to a relative path without links. With `make`, missing directories are created.
-fn find_within(root: &Path, inner: &Path, make: bool) -> io::Result<PathBuf> {
+/// Resolves `inner` beneath `root` to a relative path without links. `create_missing` creates directories.
+fn resolve_beneath(root: &Path, inner: &Path, create_missing: bool) -> io::Result<PathBuf> {
     let check = || -> io::Result<PathBuf> {
         let root = rustix::fs::openat(CWD, root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         let found = super::locate(&root, inner, OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::BENEATH)?;
@@ -105,8 +106,8 @@ fn find_within(root: &Path, inner: &Path, make: bool) -> io::Result<PathBuf> {
         found.strip_prefix(real(&root)?).map(Path::to_owned).map_err(io::Error::other)
     };
     match check() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound && make => {
-            make_within(root, inner)?;
+        Err(error) if error.kind() == io::ErrorKind::NotFound && create_missing => {
+            create_beneath(root, inner)?;
             check()
         }
         other => other,
@@ -114,15 +115,15 @@ fn find_within(root: &Path, inner: &Path, make: bool) -> io::Result<PathBuf> {
 }
 
 /// Creates directories beneath `root` one component at a time, without following links.
-fn make_within(root: &Path, inner: &Path) -> io::Result<()> {
+fn create_beneath(root: &Path, inner: &Path) -> io::Result<()> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut at = rustix::fs::openat(CWD, root, flags, Mode::empty())?;
+    let mut parent_fd = rustix::fs::openat(CWD, root, flags, Mode::empty())?;
     for part in inner.components() {
-        match rustix::fs::mkdirat(&at, part.as_os_str(), Mode::from(0o777)) {
+        match rustix::fs::mkdirat(&parent_fd, part.as_os_str(), Mode::from(0o777)) {
             Ok(()) | Err(rustix::io::Errno::EXIST) => {}
             Err(error) => return Err(error.into()),
         }
-        at = rustix::fs::openat(&at, part.as_os_str(), flags, Mode::empty())?;
+        parent_fd = rustix::fs::openat(&parent_fd, part.as_os_str(), flags, Mode::empty())?;
     }
     Ok(())
 }
@@ -156,16 +157,16 @@ mod tests {
         }
         let mut config = config;
         config["image"] = json!("x");
-        let places = MountSources { allocation: &directory, task_directory: &task, alloc_directory: &shared, volumes };
-        let read = Reader::of("docker", &keys::KEYS, &config).unwrap();
+        let sources = MountSources { allocation: &directory, task_directory: &task, alloc_directory: &shared, volumes };
+        let read = Reader::interpolated("docker", &keys::KEYS, &config).unwrap();
         let read = mounts::read(&read).map_err(|error| error.to_string())?;
-        read.into_iter().map(|(_, wanted)| find(wanted, &places)).collect()
+        read.into_iter().map(|(_, wanted)| find(wanted, &sources)).collect()
     }
 
     /// Resolves the source of a mount as the driver would.
-    fn find(wanted: MountConfig, places: &MountSources<'_>) -> Result<ResolvedMount, String> {
+    fn find(wanted: MountConfig, sources: &MountSources<'_>) -> Result<ResolvedMount, String> {
         Ok(match &wanted.source {
-            MountSource::Path(path) => ResolvedMount::Found(mount(&wanted, places.find(path)?)),
+            MountSource::Path(path) => ResolvedMount::Found(mount(&wanted, sources.find(path)?)),
             MountSource::Tmpfs(options) => ResolvedMount::Found(mount(&wanted, tmpfs(*options))),
             MountSource::Volume { name, copy } => {
                 let Mount { target, access, .. } = mount(&wanted, Source::Proc);

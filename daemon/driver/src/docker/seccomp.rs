@@ -89,7 +89,7 @@ pub struct ProfileTarget<'a> {
 
 /// Loads a profile from an absolute host path, or a path relative to the task's directories. Errors never quote the
 /// file, because a job can name any file on the host.
-pub fn load(path: &str, task_directory: &Path, given: ProfileTarget<'_>) -> Result<Seccomp, String> {
+pub fn load(path: &str, task_directory: &Path, target: ProfileTarget<'_>) -> Result<Seccomp, String> {
     let open = || match Path::new(path).is_absolute() {
         true => File::options().read(true).custom_flags(libc::O_PATH).open(path).and_then(super::reopen_regular_file),
         false => super::open_file(task_directory, path),
@@ -102,13 +102,13 @@ pub fn load(path: &str, task_directory: &Path, given: ProfileTarget<'_>) -> Resu
         return Err(reject(&"it is empty"));
     }
     let text = nomadd_fs::read_text_from(file, path, MAX_PROFILE_BYTES).map_err(|error| reject(&error.kind))?;
-    read(text.as_bytes(), given).map_err(|reason| reject(&reason))
+    read(text.as_bytes(), target).map_err(|reason| reject(&reason))
 }
 
-fn read(text: &[u8], given: ProfileTarget<'_>) -> Result<Seccomp, String> {
+fn read(text: &[u8], target: ProfileTarget<'_>) -> Result<Seccomp, String> {
     let profile: Profile = serde_json::from_slice(text).map_err(|error| {
-        let place = format!("line {}, column {}", error.line(), error.column());
-        format!("it is not a seccomp profile in Docker's format ({place})")
+        let position = format!("line {}, column {}", error.line(), error.column());
+        format!("it is not a seccomp profile in Docker's format ({position})")
     })?;
     let Profile { default_action, default_errno_ret, listener_path, syscalls } = profile;
     if !listener_path.is_empty() {
@@ -117,11 +117,11 @@ fn read(text: &[u8], given: ProfileTarget<'_>) -> Result<Seccomp, String> {
     let default = action(&default_action, default_errno_ret)?;
     let mut rules = Vec::new();
     for calls in syscalls.unwrap_or_default() {
-        let SyscallRule { names, name, action: word, errno_ret, args, includes, excludes } = calls;
-        let result = action(&word, errno_ret)?;
+        let SyscallRule { names, name, action: action_name, errno_ret, args, includes, excludes } = calls;
+        let result = action(&action_name, errno_ret)?;
         let (includes, excludes) = (includes.unwrap_or_default(), excludes.unwrap_or_default());
         // Like Docker, skip rules whose action equals the default.
-        if result == default || !includes.includes(given) || excludes.excludes(given) {
+        if result == default || !includes.includes(target) || excludes.excludes(target) {
             continue;
         }
         let conditions = args.unwrap_or_default().iter().map(Argument::condition).collect::<Result<Vec<_>, _>>()?;
@@ -135,7 +135,7 @@ fn read(text: &[u8], given: ProfileTarget<'_>) -> Result<Seccomp, String> {
                 if is_known(&name) || result == libc::SECCOMP_RET_ALLOW {
                     continue;
                 }
-                return Err(format!("it denies the unknown system call {:?}", short(&name)));
+                return Err(format!("it denies the unknown system call {:?}", truncated(&name)));
             };
             match repeats {
                 // As in Docker, several conditions on one argument become separate rules.
@@ -147,14 +147,14 @@ fn read(text: &[u8], given: ProfileTarget<'_>) -> Result<Seccomp, String> {
     Ok(Seccomp::Program(Filter { default, rules }.program()?))
 }
 
-fn short(text: &str) -> String {
+fn truncated(text: &str) -> String {
     text.chars().take(40).collect()
 }
 
 /// Converts an `SCMP_ACT_*` name to the filter's return value.
-fn action(word: &str, errno: Option<u16>) -> Result<u32, String> {
+fn action(action_name: &str, errno: Option<u16>) -> Result<u32, String> {
     let data = |default_value: i32| u32::from(errno.unwrap_or(default_value as u16));
-    Ok(match word {
+    Ok(match action_name {
         "SCMP_ACT_ALLOW" => libc::SECCOMP_RET_ALLOW,
         "SCMP_ACT_ERRNO" => libc::SECCOMP_RET_ERRNO | data(libc::EPERM),
         "SCMP_ACT_KILL" | "SCMP_ACT_KILL_THREAD" => libc::SECCOMP_RET_KILL_THREAD,
@@ -162,7 +162,7 @@ fn action(word: &str, errno: Option<u16>) -> Result<u32, String> {
         "SCMP_ACT_TRAP" => libc::SECCOMP_RET_TRAP,
         "SCMP_ACT_TRACE" => libc::SECCOMP_RET_TRACE | data(libc::EPERM),
         "SCMP_ACT_LOG" => libc::SECCOMP_RET_LOG,
-        other => return Err(format!("it has the unsupported action {:?}", short(other))),
+        other => return Err(format!("it has the unsupported action {:?}", truncated(other))),
     })
 }
 
@@ -192,25 +192,25 @@ impl Argument {
             "SCMP_CMP_GE" => (Comparison::AtLeast, u64::MAX, *value),
             "SCMP_CMP_GT" => (Comparison::Above, u64::MAX, *value),
             "SCMP_CMP_MASKED_EQ" => (Comparison::Is, *value, *value_two),
-            other => return Err(format!("it has the unknown operator {:?}", short(other))),
+            other => return Err(format!("it has the unknown operator {:?}", truncated(other))),
         };
         Ok(Condition { argument: *index, comparison, mask, value })
     }
 }
 
 impl Scope {
-    fn includes(&self, given: ProfileTarget<'_>) -> bool {
+    fn includes(&self, target: ProfileTarget<'_>) -> bool {
         let Self { caps, arches, min_kernel } = self;
-        caps.iter().flatten().all(|name| given.capabilities.contains(name))
+        caps.iter().flatten().all(|name| target.capabilities.contains(name))
             && arches.as_ref().is_none_or(|names| names.is_empty() || names.iter().any(|name| name == ARCHITECTURE))
-            && min_kernel.as_ref().is_none_or(|least| version(given.kernel) >= version(least))
+            && min_kernel.as_ref().is_none_or(|minimum| version(target.kernel) >= version(minimum))
     }
 
-    fn excludes(&self, given: ProfileTarget<'_>) -> bool {
+    fn excludes(&self, target: ProfileTarget<'_>) -> bool {
         let Self { caps, arches, min_kernel } = self;
-        caps.iter().flatten().any(|name| given.capabilities.contains(name))
+        caps.iter().flatten().any(|name| target.capabilities.contains(name))
             || arches.iter().flatten().any(|name| name == ARCHITECTURE)
-            || min_kernel.as_ref().is_some_and(|least| version(given.kernel) >= version(least))
+            || min_kernel.as_ref().is_some_and(|minimum| version(target.kernel) >= version(minimum))
     }
 }
 
@@ -285,14 +285,14 @@ mod tests {
             assert!(error.contains(reason) && !error.contains("word"), "{error}");
         }
         let capabilities = BTreeSet::new();
-        let given = ProfileTarget { capabilities: &capabilities, kernel: "6.1" };
+        let target = ProfileTarget { capabilities: &capabilities, kernel: "6.1" };
         for (path, reason) in [
             ("/dev/zero", "it is not a regular file"),
             ("/proc/version", "it is empty"),
             ("/no/such", "No such file"),
             ("../../etc/x", "cannot be used"),
         ] {
-            let error = load(path, Path::new("/tmp"), given).unwrap_err();
+            let error = load(path, Path::new("/tmp"), target).unwrap_err();
             assert!(error.contains(reason), "{error}");
         }
     }

@@ -155,7 +155,7 @@ const IGNORED_KEYS: [&str; 7] = [
 impl DockerConfig {
     /// Parses the block and returns the settings with any warnings.
     pub fn read(driver: &str, settings: &Value) -> Result<(Self, Vec<String>), ConfigError> {
-        let read = Reader::of(driver, &KEYS, settings)?;
+        let read = Reader::interpolated(driver, &KEYS, settings)?;
         let mut config = Self::default();
         let mut warnings = Vec::new();
         for key in IGNORED_KEYS.iter().filter(|key| read.has(key)) {
@@ -230,10 +230,10 @@ impl DockerConfig {
         config.extra_labels = read.texts("extra_labels");
         config.insecure_registries = read.texts("insecure_registries");
         if read.has("registry_mirrors") {
-            let wrong = "must contain URLs like \"https://mirror.example\" for Docker Hub, or \
+            let invalid_reason = "must contain URLs like \"https://mirror.example\" for Docker Hub, or \
                  \"ghcr.io=https://mirror.example\"";
             let all: Option<Vec<_>> = read.texts("registry_mirrors").iter().map(|text| mirror(text)).collect();
-            config.registry_mirrors = Some(all.ok_or_else(|| read.error("registry_mirrors", wrong))?);
+            config.registry_mirrors = Some(all.ok_or_else(|| read.error("registry_mirrors", invalid_reason))?);
         }
         if read.has("certs_dirs") {
             config.certs_dirs = read.texts("certs_dirs").into_iter().map(PathBuf::from).collect();
@@ -308,7 +308,7 @@ impl DockerConfig {
             .registry_mirrors
             .clone()
             .unwrap_or_else(|| docker_mirrors(&read_docker_file(Path::new(DOCKER_SETTINGS))));
-        let mirrors = all.into_iter().filter(|(of, _)| of == registry).map(|(_, url)| url).collect();
+        let mirrors = all.into_iter().filter(|(mirrored, _)| mirrored == registry).map(|(_, url)| url).collect();
         RegistryAccess { insecure: self.insecure_registries.clone(), certs_dirs: self.certs_dirs.clone(), mirrors }
     }
 }

@@ -69,7 +69,7 @@ impl SpecInputs<'_> {
             .filter(|user| !user.is_empty())
             .or(podman::keep_id_user(config)?)
             .unwrap_or_else(|| self.image.user.clone());
-        let found = user::find(self.root, &wanted, &config.texts("group_add"))
+        let resolved_user = user::find(self.root, &wanted, &config.texts("group_add"))
             .map_err(|reason| PrepareError::User { user: wanted.clone(), reason })?;
 
         let mut container = ContainerSpec::new(self.root);
@@ -94,39 +94,44 @@ impl SpecInputs<'_> {
         }
         container.root_access = if config.is_true("readonly_rootfs") { Access::ReadOnly } else { Access::ReadWrite };
         container.init = if config.is_true("init") { Init::Small } else { Init::Task };
-        container.user = ContainerUser { uid: found.uid, gid: found.gid, groups: found.groups, is_own: false };
+        container.user = ContainerUser {
+            uid: resolved_user.uid,
+            gid: resolved_user.gid,
+            groups: resolved_user.groups,
+            is_dynamic: false,
+        };
 
         let allocation = alloc_directory.parent().unwrap_or(&alloc_directory);
-        let mut own = task_mounts(allocation, &task_directory, &alloc_directory);
+        let mut all_mounts = task_mounts(allocation, &task_directory, &alloc_directory);
         let container_directory = self.root.parent().unwrap_or(self.root);
         let names =
             Names::read(config, files::gateway(&network.files, host_network))?.or_servers(&self.settings.dns_servers);
         let address = (!host_network).then_some(network.address.as_str());
         let files = names.write(container_directory, &network.files, &hostname, address);
         let files = files.map_err(|error| self.host_error("write /etc/hosts for", &error))?;
-        let places = MountSources {
+        let sources = MountSources {
             allocation,
             task_directory: &task_directory,
             alloc_directory: &alloc_directory,
             volumes: self.settings.volumes,
         };
-        let mut asked = Vec::new();
+        let mut requested_mounts = Vec::new();
         for (number, (key, wanted)) in read_mounts(config)?.into_iter().enumerate() {
-            asked.push(self.mount(key, &wanted, &places, (&id.cgroup_name(), number))?);
+            requested_mounts.push(self.mount(key, &wanted, &sources, (&id.cgroup_name(), number))?);
         }
-        asked.extend(volume_mounts(volumes)?);
+        requested_mounts.extend(volume_mounts(volumes)?);
         // As in Docker, the generated files cover those of a mounted /etc, unless that is read-only and may lack the
         // mount points.
-        if !asked.iter().any(|mount| mount.target == Path::new("/etc") && mount.access == Access::ReadOnly) {
-            own.extend(files);
+        if !requested_mounts.iter().any(|mount| mount.target == Path::new("/etc") && mount.access == Access::ReadOnly) {
+            all_mounts.extend(files);
         }
-        own.extend(asked);
-        self.image_volumes(&container, &mut own, container_directory)?;
-        outermost_first(&mut own);
-        container.mounts.extend(own);
+        all_mounts.extend(requested_mounts);
+        self.image_volumes(&container, &mut all_mounts, container_directory)?;
+        outermost_first(&mut all_mounts);
+        container.mounts.extend(all_mounts);
 
-        let below = self.variables(found.home.as_deref(), &hostname);
-        lifecycle::fill(&mut env, &below);
+        let default_env = self.variables(resolved_user.home.as_deref(), &hostname);
+        lifecycle::fill(&mut env, &default_env);
         let argv = self.command()?;
         let working_directory = self.working_directory();
         let program = program(&argv, &working_directory);
@@ -134,7 +139,7 @@ impl SpecInputs<'_> {
         self.cpu_limit(&mut limits)?;
         self.log(&mut log)?;
         self.write_labels(container_directory, &labels)?;
-        let lifecycle = self.lifecycle(signal_source, below)?;
+        let lifecycle = self.lifecycle(signal_source, default_env)?;
         lifecycle.write(container_directory).map_err(|error| self.host_error("save the health check of", &error))?;
         Ok(ProcessSpec {
             id,
@@ -162,7 +167,7 @@ impl SpecInputs<'_> {
     /// Collects the image settings that apply while the container runs.
     fn lifecycle(&self, signal_source: SignalSource, env: Vec<String>) -> Result<ImageLifecycle, PrepareError> {
         let (config, image) = (self.config, self.image);
-        let own =
+        let image_signal =
             Some(image.stop_signal.as_str()).filter(|name| !name.is_empty() && signal_source == SignalSource::Driver);
         let number = |name: &str| {
             signals::number(name).ok_or_else(|| PrepareError::Image {
@@ -178,7 +183,7 @@ impl SpecInputs<'_> {
         }
         Ok(ImageLifecycle {
             image: config.text("image"),
-            stop_signal: own.map(number).transpose()?,
+            stop_signal: image_signal.map(number).transpose()?,
             healthcheck: image.healthcheck.clone().filter(|_| !disabled),
             env,
         })
@@ -200,15 +205,15 @@ impl SpecInputs<'_> {
     fn command(&self) -> Result<Vec<OsString>, PrepareError> {
         let (config, image) = (self.config, self.image);
         let (command, args) = (config.text("command"), config.texts("args"));
-        let mut own: Vec<String> = if command.is_empty() { Vec::new() } else { vec![command] };
-        own.extend(args);
+        let mut task_argv: Vec<String> = if command.is_empty() { Vec::new() } else { vec![command] };
+        task_argv.extend(args);
         let entrypoint = config.texts("entrypoint");
-        let argv = match (&entrypoint[..], own.is_empty()) {
+        let argv = match (&entrypoint[..], task_argv.is_empty()) {
             ([], true) => [image.entrypoint.clone(), image.cmd.clone()].concat(),
-            ([], false) => [image.entrypoint.clone(), own].concat(),
+            ([], false) => [image.entrypoint.clone(), task_argv].concat(),
             // `entrypoint = [""]` clears the image's entrypoint.
-            ([only], _) if only.is_empty() => own,
-            _ => [entrypoint, own].concat(),
+            ([only], _) if only.is_empty() => task_argv,
+            _ => [entrypoint, task_argv].concat(),
         };
         if argv.first().is_none_or(String::is_empty) {
             return Err(config.error("command", "must be set: the image has no ENTRYPOINT or CMD").into());
@@ -217,16 +222,17 @@ impl SpecInputs<'_> {
     }
 
     fn working_directory(&self) -> PathBuf {
-        let own = [self.config.text("work_dir"), self.config.text("working_dir"), self.image.working_dir.clone()];
-        let wanted = own.into_iter().find(|path| !path.is_empty()).unwrap_or_default();
+        let candidates =
+            [self.config.text("work_dir"), self.config.text("working_dir"), self.image.working_dir.clone()];
+        let wanted = candidates.into_iter().find(|path| !path.is_empty()).unwrap_or_default();
         Path::new("/").join(wanted)
     }
 
     /// Returns the defaults that the task's variables override: the image's, then `PATH`, `HOME` and `HOSTNAME`.
     fn variables(&self, home: Option<&str>, hostname: &str) -> Vec<String> {
-        let default_value = [("PATH", PATH), ("HOME", home.unwrap_or("/")), ("HOSTNAME", hostname)];
-        let default_value = default_value.map(|(name, value)| format!("{name}={value}"));
-        lifecycle::distinct(self.image.env.iter().cloned().chain(default_value))
+        let defaults = [("PATH", PATH), ("HOME", home.unwrap_or("/")), ("HOSTNAME", hostname)];
+        let defaults = defaults.map(|(name, value)| format!("{name}={value}"));
+        lifecycle::distinct(self.image.env.iter().cloned().chain(defaults))
     }
 
     fn namespaces(&self, container: &mut ContainerSpec, prepared: Option<PathBuf>) -> Result<(), PrepareError> {
@@ -272,22 +278,22 @@ impl SpecInputs<'_> {
                 return Err(config.error("ports", &reason).into());
             }
         }
-        for (label, inside) in config.map("port_map") {
-            let Some(outside) = port("NOMAD_HOST_PORT", &label) else {
+        for (label, container_port) in config.map("port_map") {
+            let Some(host_port) = port("NOMAD_HOST_PORT", &label) else {
                 let reason = format!("names {label:?}, but neither the task's nor the group's network has such a port");
                 return Err(config.error("port_map", &reason).into());
             };
-            if host_network && outside != inside {
+            if host_network && host_port != container_port {
                 let reason = format!(
-                    "maps {label:?} to {inside}, but in the host's network the port is {outside}: use network {{ \
-                     mode = \"bridge\" }} with to = {inside} in the group"
+                    "maps {label:?} to {container_port}, but in the host's network the port is {host_port}: use network {{ \
+                     mode = \"bridge\" }} with to = {container_port} in the group"
                 );
                 return Err(config.error("port_map", &reason).into());
             }
-            let mapped = port("NOMAD_PORT", &label).filter(|mapped| *mapped != inside);
+            let mapped = port("NOMAD_PORT", &label).filter(|mapped| *mapped != container_port);
             if let Some(mapped) = mapped.filter(|_| !host_network) {
                 let reason = format!(
-                    "maps {label:?} to {inside}, but the group's network maps it to {mapped}: set to = {inside} in the \
+                    "maps {label:?} to {container_port}, but the group's network maps it to {mapped}: set to = {container_port} in the \
                      group's port {label:?}"
                 );
                 return Err(config.error("port_map", &reason).into());
@@ -296,16 +302,21 @@ impl SpecInputs<'_> {
         Ok(())
     }
 
-    fn hostname(&self, given: Option<String>, host_network: bool, job: &str) -> Result<String, PrepareError> {
+    fn hostname(
+        &self,
+        network_hostname: Option<String>,
+        host_network: bool,
+        job: &str,
+    ) -> Result<String, PrepareError> {
         let wanted = options::hostname(self.config)?;
         let of_host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let plain = |letter| if options::is_hostname_char(letter) { letter } else { '-' };
-        let of_job = || job.chars().map(plain).take(63).collect::<String>();
-        Ok(match (wanted.is_empty(), given) {
+        let sanitize = |letter| if options::is_hostname_char(letter) { letter } else { '-' };
+        let from_job_name = || job.chars().map(sanitize).take(63).collect::<String>();
+        Ok(match (wanted.is_empty(), network_hostname) {
             (false, _) => wanted,
-            (true, Some(given)) => given,
+            (true, Some(network_hostname)) => network_hostname,
             (true, None) if host_network => of_host(),
-            (true, None) => of_job(),
+            (true, None) => from_job_name(),
         })
     }
 
@@ -320,9 +331,9 @@ impl SpecInputs<'_> {
         container.capabilities = chosen.map_err(|reason| config.error("cap_add", &reason))?;
         // In Docker's default network any user can bind any port, and images rely on that: haproxy serves port 80
         // without root.
-        let is_in_place_of_dockers =
+        let replaces_docker_bridge =
             container.namespaces.network == Network::Host && options::network_mode(config)? == NetworkMode::Default;
-        if is_in_place_of_dockers && container.capabilities.contains(NET_BIND_SERVICE) {
+        if replaces_docker_bridge && container.capabilities.contains(NET_BIND_SERVICE) {
             container.ambient.insert(NET_BIND_SERVICE.to_owned());
         }
         let mut filter = Seccomp::Default;
@@ -348,8 +359,8 @@ impl SpecInputs<'_> {
             Some("unconfined") => Seccomp::Off,
             Some(path) => {
                 let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
-                let given = seccomp::ProfileTarget { capabilities: &container.capabilities, kernel: &kernel };
-                let read = seccomp::load(path, task_directory, given);
+                let target = seccomp::ProfileTarget { capabilities: &container.capabilities, kernel: &kernel };
+                let read = seccomp::load(path, task_directory, target);
                 read.map_err(|reason| config.error("security_opt", &reason))?
             }
         };
@@ -358,14 +369,15 @@ impl SpecInputs<'_> {
 
     /// Returns the sysctls, rejecting those of namespaces that the container shares with the host.
     fn sysctl(&self, container: &ContainerSpec) -> Result<BTreeMap<String, String>, PrepareError> {
-        let is_own = |of| match of {
+        let is_private = |namespace| match namespace {
             SysctlNamespace::Network => container.namespaces.network != Network::Host,
             SysctlNamespace::Ipc => container.namespaces.ipc == Share::Own,
         };
-        let wanted = options::sysctl(self.config)?.into_iter().map(|(name, (value, of))| match is_own(of) {
-            true => Ok((name, value)),
-            false => Err(options::of_host(self.config, &name).into()),
-        });
+        let wanted =
+            options::sysctl(self.config)?.into_iter().map(|(name, (value, namespace))| match is_private(namespace) {
+                true => Ok((name, value)),
+                false => Err(options::host_sysctl_error(self.config, &name).into()),
+            });
         wanted.collect()
     }
 
@@ -405,19 +417,20 @@ impl SpecInputs<'_> {
                 self.config.error("devices", &reason)
             })?;
         }
-        if let Some(whole) = devices.iter().find(|device| devices::exposes_host(&device.host))
+        if let Some(exposing) = devices.iter().find(|device| devices::exposes_host(&device.host))
             && !self.settings.allow_privileged
         {
             let reason = format!(
                 "names {:?}, which exposes the host's files, memory or terminals; to allow that, set \
                  allow_privileged = true in the agent's plugin \"docker\" block",
-                whole.host
+                exposing.host
             );
             return Err(self.config.error("devices", &reason).into());
         }
         if self.config.is_true("privileged") {
             let others = devices::all().into_iter();
-            let others: Vec<_> = others.filter(|all| !devices.iter().any(|own| own.target == all.target)).collect();
+            let others: Vec<_> =
+                others.filter(|all| !devices.iter().any(|configured| configured.target == all.target)).collect();
             devices.extend(others);
         }
         Ok(devices)
@@ -428,7 +441,7 @@ impl SpecInputs<'_> {
         &self,
         key: &str,
         wanted: &MountConfig,
-        places: &MountSources<'_>,
+        sources: &MountSources<'_>,
         (id, number): (&str, usize),
     ) -> Result<Mount, PrepareError> {
         let reject = |reason: String| self.config.error(key, &reason);
@@ -439,9 +452,9 @@ impl SpecInputs<'_> {
         };
         let source = match &wanted.source {
             MountSource::Tmpfs(options) => mounts::tmpfs(*options),
-            MountSource::Path(path) => places.find(path).map_err(reject)?,
+            MountSource::Path(path) => sources.find(path).map_err(reject)?,
             MountSource::Volume { name: Some(name), copy } => {
-                places.allow(&format!("the volume {name:?}")).map_err(reject)?;
+                sources.allow(&format!("the volume {name:?}")).map_err(reject)?;
                 bind(volume::open(self.store, name, self.root, from(*copy), self.helper))?
             }
             MountSource::Volume { name: None, copy } => {
@@ -449,7 +462,7 @@ impl SpecInputs<'_> {
                 bind(volume::anonymous(&path, self.root, from(*copy), self.helper).map(|()| path))?
             }
             MountSource::Filesystem { filesystem, copy } => {
-                places.allow(&format!("the file system {:?}", filesystem.device)).map_err(reject)?;
+                sources.allow(&format!("the file system {:?}", filesystem.device)).map_err(reject)?;
                 let from = from(*copy && !wanted.readonly);
                 let mounted = remote::mount(self.store, id, number, filesystem);
                 bind(
@@ -473,7 +486,7 @@ impl SpecInputs<'_> {
     fn image_volumes(
         &self,
         container: &ContainerSpec,
-        more: &mut Vec<Mount>,
+        extra_mounts: &mut Vec<Mount>,
         container_directory: &Path,
     ) -> Result<(), PrepareError> {
         if container.root_access == Access::ReadWrite && container.privileged == Privileged::No {
@@ -481,24 +494,30 @@ impl SpecInputs<'_> {
         }
         for (number, target) in self.image.volumes.iter().enumerate().take(64) {
             let target = Path::new("/").join(target);
-            let taken = container.mounts.iter().chain(more.iter()).any(|mount| mount.target == target);
+            let taken = container.mounts.iter().chain(extra_mounts.iter()).any(|mount| mount.target == target);
             if taken || !is_normal_absolute(&target) {
                 continue;
             }
             let path = container_directory.join(format!("volume.{number}"));
-            let made = volume::anonymous(&path, self.root, Some(&target), self.helper);
-            made.map_err(|error| self.host_error("create a VOLUME of", &error))?;
+            let created = volume::anonymous(&path, self.root, Some(&target), self.helper);
+            created.map_err(|error| self.host_error("create a VOLUME of", &error))?;
             let source = Source::Bind { path, recursion: Recursion::Only };
             let propagation = Propagation::Private;
-            more.push(Mount { target, source, access: Access::ReadWrite, propagation, flags: Default::default() });
+            extra_mounts.push(Mount {
+                target,
+                source,
+                access: Access::ReadWrite,
+                propagation,
+                flags: Default::default(),
+            });
         }
         Ok(())
     }
 
     fn ulimit(&self) -> Result<Vec<Rlimit>, PrepareError> {
         let limits = resources::ulimit(self.config)?;
-        let may = self.settings.allow_caps.contains("CAP_SYS_NICE") || self.config.is_true("privileged");
-        if !may && limits.iter().any(resources::raises_priority) {
+        let may_raise_priority = self.settings.allow_caps.contains("CAP_SYS_NICE") || self.config.is_true("privileged");
+        if !may_raise_priority && limits.iter().any(resources::raises_priority) {
             let reason =
                 format!("{}, but the agent's allow_caps does not include CAP_SYS_NICE", resources::RAISES_PRIORITY);
             return Err(self.config.error("ulimit", &reason).into());
@@ -514,7 +533,7 @@ impl SpecInputs<'_> {
         if let Some(reserved) = options::positive(config, "memory_reservation")? {
             // This lowers the task's reservation and leaves the hard limit unchanged.
             limits.memory_max_bytes = Some(limits.hard_memory().unwrap_or(0));
-            limits.memory_bytes = Some(limits.memory_bytes.map_or(reserved, |asked| asked.min(reserved)));
+            limits.memory_bytes = Some(limits.memory_bytes.map_or(reserved, |requested| requested.min(reserved)));
         }
         if let Some(cores) = options::cores(config)? {
             if limits.cores.is_some() {

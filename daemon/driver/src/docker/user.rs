@@ -30,8 +30,8 @@ pub fn open_in(root: &Path, path: &str) -> io::Result<File> {
     super::reopen_regular_file(File::from(super::locate(&root, Path::new(path), flags, ResolveFlags::IN_ROOT)?))
 }
 
-/// Resolves `USER` or `USER:GROUP`, by name or ID, and the supplementary groups in `more`. An empty user is root.
-pub fn find(root: &Path, wanted: &str, more: &[String]) -> Result<User, String> {
+/// Resolves `USER` or `USER:GROUP`, by name or ID, and the supplementary `extra_groups`. An empty user is root.
+pub fn find(root: &Path, user_spec: &str, extra_groups: &[String]) -> Result<User, String> {
     let read = |path: &str| {
         let mut bytes = Vec::new();
         match open_in(root, path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)) {
@@ -41,13 +41,13 @@ pub fn find(root: &Path, wanted: &str, more: &[String]) -> Result<User, String> 
             Err(_) => String::new(),
         }
     };
-    resolve(&read("etc/passwd"), &read("etc/group"), wanted, more)
+    resolve(&read("etc/passwd"), &read("etc/group"), user_spec, extra_groups)
 }
 
-fn resolve(passwd: &str, group: &str, wanted: &str, more: &[String]) -> Result<User, String> {
-    let (user, of_group) = match wanted.split_once(':') {
+fn resolve(passwd: &str, group: &str, user_spec: &str, extra_groups: &[String]) -> Result<User, String> {
+    let (user, primary_group) = match user_spec.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
-        None => (wanted, None),
+        None => (user_spec, None),
     };
     let user = if user.is_empty() { "0" } else { user };
     let users = || passwd.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|fields| fields.len() >= 6);
@@ -67,14 +67,14 @@ fn resolve(passwd: &str, group: &str, wanted: &str, more: &[String]) -> Result<U
             return Err(format!("the image has no user {user:?} (etc/passwd); use one it has, or a number"));
         }
     };
-    let of_name = |name: &str| {
+    let resolve_group = |name: &str| {
         let entry = groups().find(|fields| fields[0] == name).and_then(|fields| number(fields[2]));
         entry
             .or_else(|| number(name))
             .ok_or_else(|| format!("the image has no group {name:?} (etc/group); use one it has, or a number"))
     };
-    match of_group {
-        Some(name) => found.gid = of_name(name)?,
+    match primary_group {
+        Some(name) => found.gid = resolve_group(name)?,
         None => {
             let name = entry.as_ref().map(|fields| fields[0].to_owned());
             let is_member = |fields: &Vec<&str>| {
@@ -84,8 +84,8 @@ fn resolve(passwd: &str, group: &str, wanted: &str, more: &[String]) -> Result<U
             found.groups = groups().filter(is_member).filter_map(|fields| number(fields[2])).take(256).collect();
         }
     }
-    for name in more {
-        found.groups.push(of_name(name)?);
+    for name in extra_groups {
+        found.groups.push(resolve_group(name)?);
     }
     found.groups.sort_unstable();
     found.groups.dedup();
@@ -100,10 +100,10 @@ mod tests {
         "root:x:0:0:root:/root:/bin/sh\nweb:x:33:34:web:/srv:/bin/sh\n7:x:1000:1000::/seven:/bin/sh\nbad:x:y:0::/:/\n";
     const GROUP: &str = "root:x:0:\nweb:x:34:\nlogs:x:50:web,root\ntape:x:26:\n";
 
-    fn check(wanted: &str, more: &[&str], uid: u32, gid: u32, groups: &[u32]) {
-        let more: Vec<String> = more.iter().map(|name| (*name).to_owned()).collect();
-        let user = resolve(PASSWD, GROUP, wanted, &more).unwrap();
-        assert_eq!((user.uid, user.gid, user.groups.as_slice()), (uid, gid, groups), "{wanted}");
+    fn check(user_spec: &str, extra_groups: &[&str], uid: u32, gid: u32, groups: &[u32]) {
+        let extra_groups: Vec<String> = extra_groups.iter().map(|name| (*name).to_owned()).collect();
+        let user = resolve(PASSWD, GROUP, user_spec, &extra_groups).unwrap();
+        assert_eq!((user.uid, user.gid, user.groups.as_slice()), (uid, gid, groups), "{user_spec}");
     }
 
     #[test]
@@ -120,13 +120,13 @@ mod tests {
 
     #[test]
     fn unknown_users_and_groups_are_named() {
-        for (wanted, reason) in [
+        for (user_spec, reason) in [
             ("nobody", "the image has no user \"nobody\""),
             ("web:nogroup", "the image has no group \"nogroup\""),
             ("bad", "has the invalid ID \"y\""),
             ("4294967295", "the image has no user"),
         ] {
-            let error = resolve(PASSWD, GROUP, wanted, &[]).unwrap_err();
+            let error = resolve(PASSWD, GROUP, user_spec, &[]).unwrap_err();
             assert!(error.contains(reason), "{error}");
         }
     }

@@ -26,11 +26,11 @@ pub fn open(store: &Store, name: &str, root: &Path, copy: Option<&Path>, helper:
     if path.is_dir() {
         return Ok(path);
     }
-    if let Some(before) = docker_volume_data(&docker_volumes_directory(&json(Path::new(DOCKER_SETTINGS))), name) {
+    if let Some(docker_data) = docker_volume_data(&docker_volumes_directory(&json(Path::new(DOCKER_SETTINGS))), name) {
         return Err(io::Error::other(format!(
             "the data of volume {name:?} is still in Docker's directory {} and belongs in {}: move or mount it \
              there while nothing uses it, or create an empty directory there to start without it",
-            before.display(),
+            docker_data.display(),
             path.display()
         )));
     }
@@ -38,8 +38,8 @@ pub fn open(store: &Store, name: &str, root: &Path, copy: Option<&Path>, helper:
     let new = store.volume(&format!(".{name}.new"));
     nomadd_oci::store::remove_tree(&new)?;
     fs::DirBuilder::new().mode(0o755).create(&new)?;
-    if let Some(inside) = copy.and_then(|target| target.strip_prefix("/").ok()) {
-        fill(&new, root, inside, helper)?;
+    if let Some(image_path) = copy.and_then(|target| target.strip_prefix("/").ok()) {
+        fill(&new, root, image_path, helper)?;
     }
     if fs::read_dir(&new)?.next().is_some() {
         // A volume is filled only once, so unsynced files would stay empty after a power failure.
@@ -88,15 +88,15 @@ pub fn fill_if_empty(path: &Path, root: &Path, copy: Option<&Path>, helper: &Pat
     fill(path, root, target.strip_prefix("/").unwrap_or(target), helper)
 }
 
-fn fill(new: &Path, root: &Path, inside: &Path, helper: &Path) -> io::Result<()> {
+fn fill(new: &Path, root: &Path, image_path: &Path, helper: &Path) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::openat(CWD, root, flags, Mode::empty())?;
-    let Ok(from) = super::locate(&root, inside, flags, ResolveFlags::IN_ROOT) else { return Ok(()) };
+    let Ok(from) = super::locate(&root, image_path, flags, ResolveFlags::IN_ROOT) else { return Ok(()) };
     // Passing the resolved path is safe, because nothing else writes to the root file system before the container
     // starts.
     let from = fs::read_link(format!("/proc/self/fd/{}", from.as_raw_fd()))?;
-    let order = serde_json::to_string(&wire::Copy { layers: vec![from], to: new.to_owned() })?;
-    let output = nomadd_oci::locate::command(helper).arg("copy").arg(order).stdin(Stdio::null()).output()?;
+    let request = serde_json::to_string(&wire::Copy { layers: vec![from], to: new.to_owned() })?;
+    let output = nomadd_oci::locate::command(helper).arg("copy").arg(request).stdin(Stdio::null()).output()?;
     match output.status.success() {
         true => Ok(()),
         false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
@@ -129,7 +129,7 @@ mod tests {
         let volumes = std::env::temp_dir().join(format!("nomadd-dockers-{}", std::process::id()));
         let files = volumes.join("db/_data");
         fs::create_dir_all(&files).unwrap();
-        assert_eq!(docker_volume_data(&volumes, "db"), None, "there is nothing in it");
+        assert_eq!(docker_volume_data(&volumes, "db"), None, "an empty volume has no data");
         fs::write(files.join("PG_VERSION"), "16").unwrap();
         assert_eq!([docker_volume_data(&volumes, "db"), docker_volume_data(&volumes, "web")], [Some(files), None]);
         fs::create_dir_all(volumes.join("mounted/_data")).unwrap();

@@ -171,7 +171,7 @@ impl<R: Read> Archive<R> {
             .sum();
         let header = Header::from_byte_slice(&block);
         match header.cksum() {
-            Ok(noted) if noted == sum => Ok(Some(header.clone())),
+            Ok(recorded) if recorded == sum => Ok(Some(header.clone())),
             _ => Err(TarError::Malformed("a header checksum is wrong")),
         }
     }
@@ -195,9 +195,9 @@ impl<R: Read> Archive<R> {
         let size = extra.size.unwrap_or(size);
         let has_content = kind == Kind::File;
         // A hard link may record a size, but no content follows it.
-        let follows = if has_content { size } else { 0 };
-        self.left = follows;
-        self.padding = follows.next_multiple_of(BLOCK) - follows;
+        let content_size = if has_content { size } else { 0 };
+        self.left = content_size;
+        self.padding = content_size.next_multiple_of(BLOCK) - content_size;
         // Some writers leave the owner blank. The checksum has already shown that the header is intact.
         let number = |value: io::Result<u64>| {
             u32::try_from(value.unwrap_or(0)).map_err(|_| TarError::Malformed("a user or group ID is too large"))
@@ -216,7 +216,7 @@ impl<R: Read> Archive<R> {
             gid: extra.gid.map_or_else(|| number(header.gid()), Ok)?,
             seconds,
             nanoseconds,
-            size: follows,
+            size: content_size,
             major: device(header.device_major()),
             minor: device(header.device_minor()),
             attributes: extra.attributes,
@@ -272,9 +272,9 @@ impl<R: Read> Read for Content<'_, R> {
 
 /// Applies a pax header to the next entry. Records are delimited by length, because values can contain newlines.
 fn pax(mut text: &[u8], extra: &mut Extra) -> Result<(), TarError> {
-    let wrong = TarError::Malformed("a pax header cannot be read");
+    let malformed = TarError::Malformed("a pax header cannot be read");
     while !text.is_empty() {
-        let Some((key, value, rest)) = record(text) else { return Err(wrong) };
+        let Some((key, value, rest)) = record(text) else { return Err(malformed) };
         text = rest;
         let number = || std::str::from_utf8(value).ok().and_then(|text| text.parse::<u64>().ok());
         let needed = || number().ok_or(TarError::Malformed("a pax header has an invalid number"));
@@ -300,10 +300,10 @@ fn pax(mut text: &[u8], extra: &mut Extra) -> Result<(), TarError> {
 
 /// Splits off one `LENGTH KEY=VALUE\n` record, and returns the key, the value and the rest.
 fn record(text: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
-    let blank = text.iter().position(|byte| *byte == b' ')?;
-    let length: usize = std::str::from_utf8(&text[..blank]).ok()?.parse().ok()?;
+    let space_index = text.iter().position(|byte| *byte == b' ')?;
+    let length: usize = std::str::from_utf8(&text[..space_index]).ok()?.parse().ok()?;
     let (record, rest) = text.split_at_checked(length)?;
-    let inner = record.get(blank + 1..)?.strip_suffix(b"\n")?;
+    let inner = record.get(space_index + 1..)?.strip_suffix(b"\n")?;
     let equals = inner.iter().position(|byte| *byte == b'=')?;
     Some((&inner[..equals], &inner[equals + 1..], rest))
 }

@@ -74,7 +74,7 @@ fn run() -> Result<(), Failure> {
         wait_for_end_of_input();
         drop(sender.send(Message::Cancelled));
     });
-    let downloaded = follow(&messages, timeout(config, source.getter));
+    let downloaded = forward_progress(&messages, timeout(config, source.getter));
     // Nothing may write to the staging directory while it is inspected.
     drop(child);
     downloaded?;
@@ -132,7 +132,7 @@ fn disk_failure(error: &io::Error) -> Failure {
 }
 
 /// Passes progress on until the child has finished.
-fn follow(messages: &Receiver<Message>, timeout: Option<(Duration, &str)>) -> Result<(), Failure> {
+fn forward_progress(messages: &Receiver<Message>, timeout: Option<(Duration, &str)>) -> Result<(), Failure> {
     let started = Instant::now();
     let (limit, key) = timeout.unwrap_or((Duration::MAX, ""));
     loop {

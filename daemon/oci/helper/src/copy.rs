@@ -38,9 +38,9 @@ pub fn main(argument: &str) -> ExitCode {
     }
 }
 
-fn open(at: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> io::Result<OwnedFd> {
+fn open(parent_fd: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    Ok(rustix::fs::openat(at, name, flags, Mode::empty())?)
+    Ok(rustix::fs::openat(parent_fd, name, flags, Mode::empty())?)
 }
 
 /// Copies one layer.
@@ -57,7 +57,7 @@ struct LayerCopier<'a> {
 impl<'a> LayerCopier<'a> {
     fn new(top: &'a OwnedFd) -> io::Result<Self> {
         let Limits { layer_bytes, min_free_bytes, .. } = Limits::default();
-        let space = Space::of(top.try_clone()?.into(), min_free_bytes);
+        let space = Space::new(top.try_clone()?.into(), min_free_bytes);
         Ok(Self { top, space, bytes_left: layer_bytes, linked: BTreeMap::new() })
     }
 
@@ -75,40 +75,41 @@ impl<'a> LayerCopier<'a> {
             }
         }
         for name in names {
-            let inner = rustix::fs::statat(from, &name, AtFlags::SYMLINK_NOFOLLOW)?;
-            let kind = FileType::from_raw_mode(inner.st_mode);
-            let there = rustix::fs::statat(to, &name, AtFlags::SYMLINK_NOFOLLOW).ok();
-            let is_directory = there.is_some_and(|there| FileType::from_raw_mode(there.st_mode) == FileType::Directory);
-            if there.is_some() && !(is_directory && kind == FileType::Directory) {
+            let entry_stat = rustix::fs::statat(from, &name, AtFlags::SYMLINK_NOFOLLOW)?;
+            let kind = FileType::from_raw_mode(entry_stat.st_mode);
+            let existing = rustix::fs::statat(to, &name, AtFlags::SYMLINK_NOFOLLOW).ok();
+            let is_directory =
+                existing.is_some_and(|existing| FileType::from_raw_mode(existing.st_mode) == FileType::Directory);
+            if existing.is_some() && !(is_directory && kind == FileType::Directory) {
                 remove(to, &name, is_directory)?;
             }
             self.space.take(space::ENTRY)?;
-            let inside = path.join(OsStr::from_bytes(name.as_bytes()));
+            let relative = path.join(OsStr::from_bytes(name.as_bytes()));
             match kind {
-                FileType::CharacterDevice if inner.st_rdev == 0 => {}
+                FileType::CharacterDevice if entry_stat.st_rdev == 0 => {}
                 FileType::Directory => {
                     if !is_directory {
                         rustix::fs::mkdirat(to, &name, Mode::from(0o700))?;
                     }
-                    self.merge(&open(from, &name)?, &open(to, &name)?, &inside)?;
+                    self.merge(&open(from, &name)?, &open(to, &name)?, &relative)?;
                 }
-                FileType::RegularFile => match self.linked.get(&(inner.st_dev, inner.st_ino)) {
+                FileType::RegularFile => match self.linked.get(&(entry_stat.st_dev, entry_stat.st_ino)) {
                     Some(first) => self.link(first, to, &name)?,
                     None => {
-                        self.file(from, to, &name, &inner)?;
-                        if inner.st_nlink > 1 {
-                            self.linked.insert((inner.st_dev, inner.st_ino), inside);
+                        self.file(from, to, &name, &entry_stat)?;
+                        if entry_stat.st_nlink > 1 {
+                            self.linked.insert((entry_stat.st_dev, entry_stat.st_ino), relative);
                         }
                     }
                 },
                 FileType::Symlink => {
                     let target = rustix::fs::readlinkat(from, &name, Vec::new())?;
                     rustix::fs::symlinkat(target, to, &name)?;
-                    apply_metadata_at(to, &name, &inner)?;
+                    apply_metadata_at(to, &name, &entry_stat)?;
                 }
                 kind => {
-                    rustix::fs::mknodat(to, &name, kind, Mode::from_raw_mode(inner.st_mode), inner.st_rdev)?;
-                    apply_metadata_at(to, &name, &inner)?;
+                    rustix::fs::mknodat(to, &name, kind, Mode::from_raw_mode(entry_stat.st_mode), entry_stat.st_rdev)?;
+                    apply_metadata_at(to, &name, &entry_stat)?;
                 }
             }
         }
@@ -186,10 +187,10 @@ fn empty(directory: &OwnedFd) -> io::Result<()> {
     Ok(())
 }
 
-fn remove(at: &OwnedFd, name: &std::ffi::CStr, is_directory: bool) -> io::Result<()> {
+fn remove(parent_fd: &OwnedFd, name: &std::ffi::CStr, is_directory: bool) -> io::Result<()> {
     if is_directory {
-        empty(&open(at, name)?)?;
-        return Ok(rustix::fs::unlinkat(at, name, AtFlags::REMOVEDIR)?);
+        empty(&open(parent_fd, name)?)?;
+        return Ok(rustix::fs::unlinkat(parent_fd, name, AtFlags::REMOVEDIR)?);
     }
-    Ok(rustix::fs::unlinkat(at, name, AtFlags::empty())?)
+    Ok(rustix::fs::unlinkat(parent_fd, name, AtFlags::empty())?)
 }

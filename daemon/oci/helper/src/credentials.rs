@@ -102,9 +102,9 @@ fn from_file(path: &Path, registry: &str) -> Result<Option<RegistryAuth>, String
     let fail = |reason: &dyn std::fmt::Display| format!("{}: {reason}", path.display());
     let text = nomadd_fs::read_text(path, MAX_INPUT_BYTES).map_err(|error| fail(&error.kind))?;
     // A serde error may quote the input, which holds secrets, so only the position is reported.
-    let of_place =
+    let position_error =
         |error: serde_json::Error| fail(&format!("line {} is not valid in Docker's config.json format", error.line()));
-    let config: ConfigFile = serde_json::from_str(&text).map_err(of_place)?;
+    let config: ConfigFile = serde_json::from_str(&text).map_err(position_error)?;
     let keys = keys(registry);
     if let Some((key, helper)) = keys.iter().find_map(|key| config.cred_helpers.get_key_value(key)) {
         return from_helper(helper, key);
@@ -121,10 +121,10 @@ fn from_file(path: &Path, registry: &str) -> Result<Option<RegistryAuth>, String
             return Ok(Some(RegistryAuth::Basic(username.clone(), Secret(password.clone()))));
         }
         if !auth.is_empty() {
-            let both = STANDARD.decode(auth).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-            let both = both.as_deref().and_then(|text| text.split_once(':'));
+            let decoded = STANDARD.decode(auth).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+            let decoded = decoded.as_deref().and_then(|text| text.split_once(':'));
             let (user, password) =
-                both.ok_or_else(|| fail(&"an auth value is not the base64 encoding of USER:PASSWORD"))?;
+                decoded.ok_or_else(|| fail(&"an auth value is not the base64 encoding of USER:PASSWORD"))?;
             return Ok(Some(RegistryAuth::Basic(user.to_owned(), Secret(password.trim_end_matches('\0').to_owned()))));
         }
     }
@@ -157,8 +157,8 @@ fn from_helper(name: &str, registry: &str) -> Result<Option<RegistryAuth>, Strin
         return Ok(None);
     }
     if !status.success() {
-        let words: String = text.trim().chars().take(200).collect();
-        return Err(fail(&format!("{status} {words}")));
+        let excerpt: String = text.trim().chars().take(200).collect();
+        return Err(fail(&format!("{status} {excerpt}")));
     }
     let HelperResponse { username, secret: Secret(secret) } =
         serde_json::from_str(&text).map_err(|_| fail(&"its output has no Username and Secret"))?;

@@ -78,11 +78,11 @@ impl<'a> LayerWriter<'a> {
             let received = self.received;
             return Err(Failure::recoverable(format!("it ends after {received} of {size} bytes")));
         }
-        let is: [u8; 32] = self.hash.finalize_reset().into();
-        let is = Digest::from(is);
-        if is != self.digest {
+        let actual: [u8; 32] = self.hash.finalize_reset().into();
+        let actual = Digest::from(actual);
+        if actual != self.digest {
             return Err(Failure::unrecoverable(format!(
-                "its content has the digest {is}: the registry or a proxy sent corrupt or altered data"
+                "its content has the digest {actual}: the registry or a proxy sent corrupt or altered data"
             )));
         }
         if let Some(mut pipe) = self.pipe.take() {
@@ -135,13 +135,13 @@ fn unexpected_exit(status: ExitStatus) -> Failure {
 }
 
 fn start(directory: &Path, limits: Limits) -> std::io::Result<(Child, Option<ChildStdin>)> {
-    let order = serde_json::to_string(&Unpack { directory: directory.to_owned(), limits })?;
+    let request = serde_json::to_string(&Unpack { directory: directory.to_owned(), limits })?;
     let mut command = Command::new("/proc/self/exe");
     // Set `argv[0]`, because an installed agent is a multi-call binary.
     command
         .arg0("nomadd-image")
         .arg("unpack")
-        .arg(order)
+        .arg(request)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .env_clear()

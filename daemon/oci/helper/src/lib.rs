@@ -28,9 +28,9 @@ const USAGE: &str = "nomadd-image is a helper of nomadd: it fetches and unpacks 
 /// Runs the subcommand given in the process's arguments.
 pub fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1);
-    let word = arguments.next().unwrap_or_default();
+    let subcommand = arguments.next().unwrap_or_default();
     let argument = arguments.next().and_then(|argument| argument.into_string().ok()).unwrap_or_default();
-    match word.to_str() {
+    match subcommand.to_str() {
         Some("pull") => pull::main(),
         Some("load") => load::main(&argument),
         Some("unpack") => unpack::main(&argument),

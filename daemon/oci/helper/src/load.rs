@@ -47,7 +47,7 @@ fn run(argument: &str) -> Result<Digest, Failure> {
     let store = Store::at(store);
     let reference = Reference::parse(&reference).map_err(|error| Failure::unrecoverable(error.to_string()))?;
     let file = File::from(io::stdin().as_fd().try_clone_to_owned().map_err(Failure::host)?);
-    let _hold = store.lock_shared().map_err(Failure::host)?;
+    let _store_lock = store.lock_shared().map_err(Failure::host)?;
     let file = decompress(file, &store, &limits)?;
     let files = index(&file)?;
     let load = Load { store: &store, reference: &reference, platform: &platform, limits, file: &file, files };
@@ -85,12 +85,12 @@ fn decompress(mut file: File, store: &Store, limits: &Limits) -> Result<File, Fa
     };
     let path = store.root().join("tmp").join(format!("archive.{}", std::process::id()));
     let mut options = File::options();
-    let mut beside = options.read(true).write(true).create_new(true).open(&path).map_err(Failure::host)?;
-    let mut space = Space::of(beside.try_clone().map_err(Failure::host)?, limits.min_free_bytes);
+    let mut decompressed = options.read(true).write(true).create_new(true).open(&path).map_err(Failure::host)?;
+    let mut space = Space::new(decompressed.try_clone().map_err(Failure::host)?, limits.min_free_bytes);
     // Only the open descriptor is needed.
     std::fs::remove_file(&path).map_err(Failure::host)?;
     let max = limits.layer_bytes;
-    let written = space.check().and_then(|()| space.copy(&mut compressed.take(max + 1), &mut beside));
+    let written = space.check().and_then(|()| space.copy(&mut compressed.take(max + 1), &mut decompressed));
     let written = written.map_err(|error| match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => space::full(),
         _ => Failure::unrecoverable(format!("it is damaged or truncated: {error}")),
@@ -98,7 +98,7 @@ fn decompress(mut file: File, store: &Store, limits: &Limits) -> Result<File, Fa
     if written > max {
         return Err(Failure::unrecoverable(format!("it is larger than {} MB unpacked", max >> 20)));
     }
-    Ok(beside)
+    Ok(decompressed)
 }
 
 /// The location of a file in the archive.
@@ -114,7 +114,7 @@ fn index(file: &File) -> Result<BTreeMap<String, Location>, Failure> {
     while let Some(entry) = archive.next()? {
         let name = String::from_utf8(entry.path).ok().and_then(|name| join("", &name));
         let Some(name) = name else { continue };
-        let at = match entry.kind {
+        let location = match entry.kind {
             Kind::File => Location::Content { offset: archive.position(), size: entry.size },
             Kind::Symlink | Kind::HardLink => {
                 let directory = match entry.kind {
@@ -129,7 +129,7 @@ fn index(file: &File) -> Result<BTreeMap<String, Location>, Failure> {
             }
             _ => continue,
         };
-        files.insert(name, at);
+        files.insert(name, location);
         if files.len() > MAX_FILES {
             return Err(Failure::unrecoverable(format!(
                 "it has more than {MAX_FILES} files, so it is not an image archive"
@@ -195,12 +195,12 @@ impl Load<'_> {
             |error: serde_json::Error| Failure::unrecoverable(format!("its manifest.json cannot be read: {error}"));
         let images: Vec<DockerManifestEntry> = serde_json::from_slice(&text).map_err(malformed)?;
         let tags = |image: &DockerManifestEntry| image.repo_tags.clone().unwrap_or_default();
-        let is_it = |image: &&DockerManifestEntry| {
+        let is_requested = |image: &&DockerManifestEntry| {
             tags(image).iter().any(|tag| Reference::parse(tag).is_ok_and(|tag| tag == *self.reference))
         };
         // `docker save` does not record the digests of images.
         let is_pinned = self.reference.digest().is_some();
-        let image = match (images.iter().find(is_it), &images[..]) {
+        let image = match (images.iter().find(is_requested), &images[..]) {
             (Some(image), _) if !is_pinned => image,
             // A single untagged image gets the name that the job uses.
             (None, [only]) if !is_pinned && tags(only).is_empty() => only,
@@ -210,8 +210,10 @@ impl Load<'_> {
         let reject = |error: nomadd_oci::image::ImageError| Failure::unrecoverable(error.to_string());
         let (_, digests) = read_config(&config, self.platform).map_err(reject)?;
         if digests.len() != image.layers.len() {
-            let (has, says) = (image.layers.len(), digests.len());
-            return Err(Failure::unrecoverable(format!("it has {has} layers, but its configuration lists {says}")));
+            let (actual_count, listed_count) = (image.layers.len(), digests.len());
+            return Err(Failure::unrecoverable(format!(
+                "it has {actual_count} layers, but its configuration lists {listed_count}"
+            )));
         }
         let mut layers = Vec::new();
         for (digest, path) in digests.iter().zip(&image.layers) {
@@ -241,24 +243,24 @@ impl Load<'_> {
     fn load_oci_layout(&self) -> Result<(Digest, Vec<Digest>), Failure> {
         let reject = |error: nomadd_oci::image::ImageError| Failure::unrecoverable(error.to_string());
         let index = Manifest::read(&self.read_document("index.json")?).map_err(reject)?;
-        let named = |entry: &Descriptor| {
+        let entry_name = |entry: &Descriptor| {
             let name = |key: &str| entry.annotations.as_ref().and_then(|all| all.get(key)).cloned();
             name("io.containerd.image.name").or_else(|| name("org.opencontainers.image.ref.name"))
         };
         let pinned = self.reference.digest();
         // An OCI layout may name an image by its tag alone. A digest identifies it regardless of its name.
-        let is_it = |entry: &&Descriptor| {
+        let is_requested = |entry: &&Descriptor| {
             if let Some(digest) = pinned {
                 return entry.digest == *digest;
             }
-            let name = named(entry);
+            let name = entry_name(entry);
             let full = name.as_deref().and_then(|name| Reference::parse(name).ok());
             full.as_ref() == Some(self.reference) || (name.is_some() && name.as_deref() == self.reference.tag())
         };
-        let entry = match (index.manifests.iter().find(is_it), &index.manifests[..]) {
+        let entry = match (index.manifests.iter().find(is_requested), &index.manifests[..]) {
             (Some(entry), _) => entry,
-            (None, [only]) if pinned.is_none() && named(only).is_none() => only,
-            _ => return Err(self.not_found(index.manifests.iter().filter_map(named))),
+            (None, [only]) if pinned.is_none() && entry_name(only).is_none() => only,
+            _ => return Err(self.not_found(index.manifests.iter().filter_map(entry_name))),
         };
         let mut digest = entry.digest;
         for _ in 0..3 {
@@ -286,12 +288,15 @@ impl Load<'_> {
         Err(Failure::unrecoverable("its indexes are nested too deeply"))
     }
 
-    fn not_found(&self, there: impl Iterator<Item = String>) -> Failure {
-        let mut there: Vec<String> = there.take(20).collect();
-        there.sort();
-        let there =
-            if there.is_empty() { "has no named images".to_owned() } else { format!("has {}", there.join(", ")) };
-        Failure::unrecoverable(format!("it has no image {}; it {there}", self.reference.familiar()))
+    fn not_found(&self, available: impl Iterator<Item = String>) -> Failure {
+        let mut available: Vec<String> = available.take(20).collect();
+        available.sort();
+        let available = if available.is_empty() {
+            "has no named images".to_owned()
+        } else {
+            format!("has {}", available.join(", "))
+        };
+        Failure::unrecoverable(format!("it has no image {}; it {available}", self.reference.familiar()))
     }
 
     /// Unpacks the layers that the store does not have.
@@ -304,9 +309,9 @@ impl Load<'_> {
             if self.store.layer_metadata(digest).is_some() {
                 continue;
             }
-            let named =
+            let with_layer_path =
                 |failure: Failure| Failure { reason: format!("its layer {path}: {}", failure.reason), ..failure };
-            runtime.block_on(self.layer(digest, path)).map_err(named)?;
+            runtime.block_on(self.layer(digest, path)).map_err(with_layer_path)?;
             fetched.push(*digest);
         }
         Ok(fetched)
@@ -314,7 +319,7 @@ impl Load<'_> {
 
     async fn layer(&self, digest: &Digest, path: &str) -> Result<(), Failure> {
         let (mut offset, size) = self.locate(path)?;
-        let mut incoming = LayerWriter::begin(self.store, *digest, Some(size), self.limits)?;
+        let mut writer = LayerWriter::begin(self.store, *digest, Some(size), self.limits)?;
         let mut buffer = vec![0; 256 << 10];
         let end = offset + size;
         while offset < end {
@@ -324,9 +329,9 @@ impl Load<'_> {
                 break;
             }
             offset += read as u64;
-            incoming.take(&buffer[..read]).await?;
+            writer.take(&buffer[..read]).await?;
         }
-        incoming.finish().await
+        writer.finish().await
     }
 
     fn blob(&self, digest: &Digest) -> Result<Vec<u8>, Failure> {
@@ -349,11 +354,11 @@ impl Load<'_> {
 
     /// Returns the offset and length of a file's content, following links.
     fn locate(&self, name: &str) -> Result<(u64, u64), Failure> {
-        let mut at = join("", name);
+        let mut current_path = join("", name);
         for _ in 0..MAX_LINKS {
-            match at.as_ref().and_then(|at| self.files.get(at)) {
+            match current_path.as_ref().and_then(|current_path| self.files.get(current_path)) {
                 Some(Location::Content { offset, size }) => return Ok((*offset, *size)),
-                Some(Location::Link(target)) => at = Some(target.clone()),
+                Some(Location::Link(target)) => current_path = Some(target.clone()),
                 None => break,
             }
         }

@@ -68,7 +68,7 @@ fn run(finished: &Arc<AtomicBool>) -> Result<(), Failure> {
         last_activity,
         reported,
     };
-    let pulled_image = runtime.block_on(pull.all(&credentials, &access));
+    let pulled_image = runtime.block_on(pull.pull_image(&credentials, &access));
     // A blocking thread may still wait for another helper's layer lock, which must not delay a failed pull.
     runtime.shutdown_background();
     let pulled_image = pulled_image?;
@@ -117,23 +117,25 @@ struct PulledImage {
 #[derive(Default)]
 struct ProgressState {
     progress: Progress,
-    at: Option<Instant>,
+    reported_at: Option<Instant>,
 }
 
 impl Pull<'_> {
     /// Pulls the missing parts of the image from the first mirror that has it, or else from its registry.
-    async fn all(&self, credentials: &Credentials, access: &RegistryAccess) -> Result<PulledImage, Failure> {
-        let mut refusals = String::new();
+    async fn pull_image(&self, credentials: &Credentials, access: &RegistryAccess) -> Result<PulledImage, Failure> {
+        let mut mirror_errors = String::new();
         // The task's credentials are only sent to its registry, never to a mirror.
-        let of_agent = Credentials { task_auth: None, soft_fail: true, ..credentials.clone() };
+        let agent_credentials = Credentials { task_auth: None, soft_fail: true, ..credentials.clone() };
         for mirror in &access.mirrors {
-            match self.pull_from(Endpoint::mirror(mirror), &of_agent, access).await {
+            match self.pull_from(Endpoint::mirror(mirror), &agent_credentials, access).await {
                 Ok(pulled_image) => return Ok(pulled_image),
-                Err(failure) => refusals.push_str(&format!("; the mirror {mirror} failed too: {}", failure.reason)),
+                Err(failure) => {
+                    mirror_errors.push_str(&format!("; the mirror {mirror} failed too: {}", failure.reason))
+                }
             }
         }
         let pulled = self.pull_from(Endpoint::registry(self.reference.registry()), credentials, access).await;
-        pulled.map_err(|Failure { reason, recoverability }| Failure { reason: reason + &refusals, recoverability })
+        pulled.map_err(|Failure { reason, recoverability }| Failure { reason: reason + &mirror_errors, recoverability })
     }
 
     async fn pull_from(
@@ -174,28 +176,28 @@ impl Pull<'_> {
             progress.bytes = missing.iter().map(|layer| layer.size).fold(0, u64::saturating_add);
         });
         let (registry, image) = (&registry, &pull_lease);
-        let each = missing.into_iter().map(|layer| async move {
+        let downloads = missing.into_iter().map(|layer| async move {
             let done = self.layer(registry, layer).await;
             // Renew after a failure too, so that the next pull finds the finished layers.
             image.renew();
             done
         });
-        futures_util::stream::iter(each).buffer_unordered(MAX_CONCURRENT_LAYERS).try_collect::<()>().await?;
+        futures_util::stream::iter(downloads).buffer_unordered(MAX_CONCURRENT_LAYERS).try_collect::<()>().await?;
         let layers = layers.iter().map(|layer| layer.digest).collect();
         let manifest = pull_lease.manifest();
-        let kept = pull_lease.finish(self.reference, remote).map_err(Failure::host)?;
-        Ok(PulledImage { manifest, layers, _pin: kept })
+        let pin = pull_lease.finish(self.reference, remote).map_err(Failure::host)?;
+        Ok(PulledImage { manifest, layers, _pin: pin })
     }
 
     /// Returns the stored image if its tag still resolves to the same digest. A HEAD request does not count against a
     /// registry's pull rate limit, which matters for tasks that start every minute.
     async fn unchanged(&self, registry: &Registry) -> Option<PulledImage> {
-        let hold = self.store.lock_shared().ok()?;
+        let store_lock = self.store.lock_shared().ok()?;
         let remote = self.store.name(self.reference)?.remote?;
         let image = self.store.find(self.reference, &self.platform).ok()??;
-        let kept = self.store.pin_image(&image.manifest).ok()?;
-        drop(hold);
-        let pulled_image = PulledImage { manifest: image.manifest, layers: image.layers, _pin: kept };
+        let pin = self.store.pin_image(&image.manifest).ok()?;
+        drop(store_lock);
+        let pulled_image = PulledImage { manifest: image.manifest, layers: image.layers, _pin: pin };
         (registry.digest().await? == remote).then_some(pulled_image)
     }
 
@@ -219,39 +221,39 @@ impl Pull<'_> {
     }
 
     /// Fetches the config blob into memory.
-    async fn fetch_config(&self, registry: &Registry, of: &Descriptor) -> Result<Vec<u8>, RegistryFailure> {
+    async fn fetch_config(&self, registry: &Registry, descriptor: &Descriptor) -> Result<Vec<u8>, RegistryFailure> {
         let reject = |reason: String| Err(RegistryFailure::from(Failure::unrecoverable(reason)));
-        if of.size > MAX_DOCUMENT_BYTES {
-            return reject(format!("its configuration of {} bytes is longer than 1 MB", of.size));
+        if descriptor.size > MAX_DOCUMENT_BYTES {
+            return reject(format!("its configuration of {} bytes is longer than 1 MB", descriptor.size));
         }
-        let (mut stream, _) = registry.blob(&of.digest, 0).await?;
+        let (mut stream, _) = registry.blob(&descriptor.digest, 0).await?;
         let mut bytes = Vec::new();
-        while let Some(more) = self.with_idle_timeout(stream.next()).await? {
-            match more {
-                Ok(more) => bytes.extend_from_slice(&more),
+        while let Some(chunk) = self.with_idle_timeout(stream.next()).await? {
+            match chunk {
+                Ok(chunk) => bytes.extend_from_slice(&chunk),
                 Err(error) => return Err(Failure::host(error).into()),
             }
-            if bytes.len() as u64 > of.size {
+            if bytes.len() as u64 > descriptor.size {
                 return reject("its configuration is longer than its manifest declares".to_owned());
             }
         }
-        match Digest::of(&bytes) == of.digest {
+        match Digest::of(&bytes) == descriptor.digest {
             true => Ok(bytes),
-            false => reject(format!("its configuration does not match the digest {}", of.digest)),
+            false => reject(format!("its configuration does not match the digest {}", descriptor.digest)),
         }
     }
 
     /// Retries a request until it succeeds, fails permanently or exceeds the idle timeout.
     async fn retry<T, A: Future<Output = Result<T, RegistryFailure>>>(
         &self,
-        ask: impl Fn() -> A,
+        request: impl Fn() -> A,
     ) -> Result<T, Failure> {
         let mut attempts = 0;
         loop {
-            match ask().await {
-                Ok(answer) => {
+            match request().await {
+                Ok(response) => {
                     self.last_activity.set(Instant::now());
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(failure) => self.backoff(failure, &mut attempts).await?,
             }
@@ -272,8 +274,9 @@ impl Pull<'_> {
     /// Downloads one layer, unless it is present once its lock is acquired.
     async fn layer(&self, registry: &Registry, layer: &Descriptor) -> Result<(), Failure> {
         let Descriptor { digest, size, .. } = layer;
-        let (store, of) = (self.store.clone(), *digest);
-        let locked = tokio::task::spawn_blocking(move || store.lock_layer(&of)).await.map_err(Failure::host)?;
+        let (store, layer_digest) = (self.store.clone(), *digest);
+        let locked =
+            tokio::task::spawn_blocking(move || store.lock_layer(&layer_digest)).await.map_err(Failure::host)?;
         let _lock = locked.map_err(Failure::host)?;
         if self.store.layer_metadata(digest).is_some() {
             self.report_progress(|progress| {
@@ -282,18 +285,20 @@ impl Pull<'_> {
             });
             return Ok(());
         }
-        let named = |failure: Failure| Failure { reason: format!("its layer {digest}: {}", failure.reason), ..failure };
-        let mut incoming = LayerWriter::begin(self.store, *digest, Some(*size), self.limits).map_err(named)?;
+        let with_layer_digest =
+            |failure: Failure| Failure { reason: format!("its layer {digest}: {}", failure.reason), ..failure };
+        let mut writer =
+            LayerWriter::begin(self.store, *digest, Some(*size), self.limits).map_err(with_layer_digest)?;
         // Time spent waiting for another helper's lock does not count as idle.
         self.last_activity.set(Instant::now());
         let mut attempts = 0;
-        while let Err(error) = self.stream(registry, layer, &mut incoming, &mut attempts).await {
-            if incoming.has_failed() {
-                return Err(named(error.failure));
+        while let Err(error) = self.stream(registry, layer, &mut writer, &mut attempts).await {
+            if writer.has_failed() {
+                return Err(with_layer_digest(error.failure));
             }
-            self.backoff(error, &mut attempts).await.map_err(named)?;
+            self.backoff(error, &mut attempts).await.map_err(with_layer_digest)?;
         }
-        incoming.finish().await.map_err(named)?;
+        writer.finish().await.map_err(with_layer_digest)?;
         self.report_progress(|progress| progress.layers_done += 1);
         Ok(())
     }
@@ -303,13 +308,13 @@ impl Pull<'_> {
         &self,
         registry: &Registry,
         layer: &Descriptor,
-        incoming: &mut LayerWriter<'_>,
+        writer: &mut LayerWriter<'_>,
         attempts: &mut u32,
     ) -> Result<(), RegistryFailure> {
-        let (mut stream, continues) = registry.blob(&layer.digest, incoming.received).await?;
-        let mut known = if continues { 0 } else { incoming.received };
+        let (mut stream, is_resumed) = registry.blob(&layer.digest, writer.received).await?;
+        let mut bytes_to_skip = if is_resumed { 0 } else { writer.received };
         while let Some(bytes) = self.with_idle_timeout(stream.next()).await? {
-            let broken = |error| {
+            let connection_lost = |error| {
                 Failure::recoverable(format!(
                     "the connection to the registry was lost: {}",
                     nomadd_text::error_chain(&error)
@@ -317,22 +322,22 @@ impl Pull<'_> {
             };
             let bytes = match bytes {
                 Ok(bytes) => bytes,
-                Err(_) if incoming.received >= layer.size => break,
-                Err(error) => return Err(broken(error).into()),
+                Err(_) if writer.received >= layer.size => break,
+                Err(error) => return Err(connection_lost(error).into()),
             };
             self.last_activity.set(Instant::now());
-            let skip = usize::try_from(known).unwrap_or(usize::MAX).min(bytes.len());
-            known -= skip as u64;
+            let skip = usize::try_from(bytes_to_skip).unwrap_or(usize::MAX).min(bytes.len());
+            bytes_to_skip -= skip as u64;
             if skip < bytes.len() {
-                incoming.take(&bytes[skip..]).await?;
+                writer.take(&bytes[skip..]).await?;
                 *attempts = 0;
             }
             let received = (bytes.len() - skip) as u64;
             self.report_progress(|progress| progress.bytes_done = progress.bytes_done.saturating_add(received));
         }
-        match incoming.received < layer.size {
+        match writer.received < layer.size {
             true => {
-                let reason = format!("it ends after {} of {} bytes", incoming.received, layer.size);
+                let reason = format!("it ends after {} of {} bytes", writer.received, layer.size);
                 Err(Failure::recoverable(reason).into())
             }
             false => Ok(()),
@@ -341,20 +346,20 @@ impl Pull<'_> {
 
     /// Awaits the registry's next step, bounded by the idle timeout.
     async fn with_idle_timeout<T>(&self, next: impl Future<Output = T>) -> Result<T, Failure> {
-        let late = |_| {
+        let timed_out = |_| {
             let seconds = self.idle_timeout.as_secs_f64();
             Failure::recoverable(format!("the registry {} has sent nothing for {seconds} s", self.reference.registry()))
         };
-        timeout(self.idle_timeout, next).await.map_err(late)
+        timeout(self.idle_timeout, next).await.map_err(timed_out)
     }
 
     fn report_progress(&self, change: impl FnOnce(&mut Progress)) {
         let mut reported = self.reported.borrow_mut();
         let before = reported.progress;
         change(&mut reported.progress);
-        let due = reported.at.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL);
+        let due = reported.reported_at.is_none_or(|time| time.elapsed() >= PROGRESS_INTERVAL);
         if due || reported.progress.layers_done != before.layers_done || reported.progress.layers != before.layers {
-            reported.at = Some(Instant::now());
+            reported.reported_at = Some(Instant::now());
             process::emit(&Event::Progress(reported.progress));
         }
     }

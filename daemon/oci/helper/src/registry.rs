@@ -86,18 +86,18 @@ impl Registry {
         }
         let client = trust.client()?.read_timeout(idle_timeout).connect_timeout(CONNECT_TIMEOUT.min(idle_timeout));
         let client = client.build().map_err(Failure::host)?;
-        let mut answer = client.get(&endpoint.api).send().await;
+        let mut response = client.get(&endpoint.api).send().await;
         // A server that sent a certificate or an alert supports TLS, so there is no fallback to plain HTTP.
         let has_no_tls =
             |error| tls::tls_error(error).is_none_or(|error| matches!(error, rustls::Error::InvalidMessage(_)));
-        if answer.as_ref().is_err_and(has_no_tls)
+        if response.as_ref().is_err_and(has_no_tls)
             && endpoint.api.starts_with("https")
             && allows_http(&name, &access.insecure)
         {
             endpoint.api = endpoint.api.replacen("https", "http", 1);
-            answer = client.get(&endpoint.api).send().await;
+            response = client.get(&endpoint.api).send().await;
         }
-        let answer = answer.map_err(|error| errors::of_request(&error, &name))?;
+        let response = response.map_err(|error| errors::from_request_error(&error, &name))?;
         let repository = format!("{}{}", endpoint.prefix, reference.repository());
         let registry = Self {
             client,
@@ -107,7 +107,7 @@ impl Registry {
             auth,
             authorization: RefCell::default(),
         };
-        registry.log_in(&answer).await?;
+        registry.log_in(&response).await?;
         Ok(registry)
     }
 
@@ -135,8 +135,8 @@ impl Registry {
     /// layer URLs in a manifest are never requested.
     pub async fn blob(&self, digest: &Digest, offset: u64) -> Result<(Bytes, bool), RegistryFailure> {
         let response = self.request(Method::GET, &format!("blobs/{digest}"), offset).await?;
-        let continues = response.status() == StatusCode::PARTIAL_CONTENT;
-        Ok((Box::pin(response.bytes_stream().map_err(|error| std::io::Error::other(error.without_url()))), continues))
+        let is_resumed = response.status() == StatusCode::PARTIAL_CONTENT;
+        Ok((Box::pin(response.bytes_stream().map_err(|error| std::io::Error::other(error.without_url()))), is_resumed))
     }
 
     fn manifest_path(&self, digest: Option<&Digest>) -> String {
@@ -150,14 +150,14 @@ impl Registry {
     async fn request(&self, method: Method, path: &str, offset: u64) -> Result<Response, RegistryFailure> {
         let mut response = self.send(method.clone(), path, offset).await?;
         // A challenge from a redirect target must not receive the registry's credentials.
-        let is_registrys =
+        let is_from_registry =
             reqwest::Url::parse(&self.endpoint.api).is_ok_and(|api| api.origin() == response.url().origin());
-        if response.status() == StatusCode::UNAUTHORIZED && is_registrys && self.log_in(&response).await? {
+        if response.status() == StatusCode::UNAUTHORIZED && is_from_registry && self.log_in(&response).await? {
             response = self.send(method, path, offset).await?;
         }
         match response.status().is_success() {
             true => Ok(response),
-            false => Err(errors::of_response(response, &self.endpoint.name).await),
+            false => Err(errors::from_response(response, &self.endpoint.name).await),
         }
     }
 
@@ -182,16 +182,16 @@ impl Registry {
 
     /// Authenticates against a response's challenge. Returns whether it obtained an authorization.
     async fn log_in(&self, response: &Response) -> Result<bool, Failure> {
-        let Some(challenge) = Challenge::of(response.headers()) else { return Ok(false) };
+        let Some(challenge) = Challenge::from_headers(response.headers()) else { return Ok(false) };
         let authorization =
             challenge.authorize(&self.client, &self.auth, &self.repository, &self.endpoint.name).await?;
-        let has_answer = authorization.is_some();
+        let has_authorization = authorization.is_some();
         self.authorization.replace(authorization);
-        Ok(has_answer)
+        Ok(has_authorization)
     }
 
     fn failure(&self, error: &reqwest::Error) -> Failure {
-        errors::of_request(error, &self.endpoint.name)
+        errors::from_request_error(error, &self.endpoint.name)
     }
 }
 

@@ -15,18 +15,18 @@ pub const ENTRY: u64 = 16 << 10;
 pub struct Space {
     disk: File,
     min_free_bytes: u64,
-    since: u64,
+    unchecked_bytes: u64,
 }
 
 impl Space {
     /// Monitors the file system of `disk`, keeping `min_free_bytes` free.
-    pub fn of(disk: File, min_free_bytes: u64) -> Self {
-        Self { disk, min_free_bytes, since: 0 }
+    pub fn new(disk: File, min_free_bytes: u64) -> Self {
+        Self { disk, min_free_bytes, unchecked_bytes: 0 }
     }
 
     /// Fails if free space is below the reserve.
     pub fn check(&mut self) -> io::Result<()> {
-        self.since = 0;
+        self.unchecked_bytes = 0;
         let disk = rustix::fs::fstatvfs(&self.disk)?;
         // File systems that allocate inodes dynamically report a total of zero.
         let keep_inodes = (self.min_free_bytes / ENTRY).min(disk.f_files / 10);
@@ -38,20 +38,20 @@ impl Space {
 
     /// Records written bytes and checks the free space periodically.
     pub fn take(&mut self, bytes: u64) -> io::Result<()> {
-        self.since = self.since.saturating_add(bytes);
-        if self.since >= CHECK_INTERVAL_BYTES { self.check() } else { Ok(()) }
+        self.unchecked_bytes = self.unchecked_bytes.saturating_add(bytes);
+        if self.unchecked_bytes >= CHECK_INTERVAL_BYTES { self.check() } else { Ok(()) }
     }
 
     /// Copies `from` to `to` while checking the free space. Returns the number of bytes.
     pub fn copy(&mut self, from: &mut impl Read, to: &mut File) -> io::Result<u64> {
-        let mut all = 0;
+        let mut total = 0;
         loop {
             // Between files the kernel shares or copies the blocks itself.
             let copied = io::copy(&mut from.by_ref().take(CHECK_INTERVAL_BYTES), to)?;
             if copied == 0 {
-                return Ok(all);
+                return Ok(total);
             }
-            all += copied;
+            total += copied;
             self.take(copied)?;
         }
     }

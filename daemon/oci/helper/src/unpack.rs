@@ -34,13 +34,13 @@ const OPAQUE: &str = "trusted.overlay.opaque";
 pub fn main(argument: &str) -> ExitCode {
     let unpacked = serde_json::from_str::<Unpack>(argument)
         .map_err(Failure::host)
-        .and_then(|order| enter(&order.directory).map_err(Failure::host).map(|()| order.limits))
+        .and_then(|request| enter(&request.directory).map_err(Failure::host).map(|()| request.limits))
         .and_then(|limits| unpack(io::stdin().lock(), &limits));
-    let (answer, code) = match unpacked {
+    let (response, code) = match unpacked {
         Ok((bytes, entries)) => (Unpacked::Done { bytes, entries }, ExitCode::SUCCESS),
         Err(Failure { reason, recoverability }) => (Unpacked::Failed { reason, recoverability }, ExitCode::FAILURE),
     };
-    process::emit(&answer);
+    process::emit(&response);
     code
 }
 
@@ -56,7 +56,7 @@ fn enter(directory: &Path) -> io::Result<()> {
 /// Unpacks a layer, compressed or not, into `/`.
 fn unpack(input: impl Read, limits: &Limits) -> Result<(u64, u64), Failure> {
     let mut input = BufReader::with_capacity(256 << 10, input);
-    let mut unpacker = Unpacker::new(limits).map_err(|error| EntryError::Host(error).of(Path::new("/")))?;
+    let mut unpacker = Unpacker::new(limits).map_err(|error| EntryError::Host(error).into_failure(Path::new("/")))?;
     let start = input.fill_buf().map_err(Failure::host)?;
     match start {
         [0x1f, 0x8b, ..] => unpacker.all(flate2::bufread::MultiGzDecoder::new(&mut input))?,
@@ -83,7 +83,7 @@ struct Unpacker<'a> {
 
 impl<'a> Unpacker<'a> {
     fn new(limits: &'a Limits) -> io::Result<Self> {
-        let mut space = Space::of(File::open("/")?, limits.min_free_bytes);
+        let mut space = Space::new(File::open("/")?, limits.min_free_bytes);
         space.check()?;
         Ok(Self { limits, space, bytes: 0, entries: 0, times: BTreeMap::new(), buffer: vec![0; 256 << 10] })
     }
@@ -91,15 +91,15 @@ impl<'a> Unpacker<'a> {
     fn all(&mut self, reader: impl Read) -> Result<(), Failure> {
         let mut archive = Archive::new(reader);
         while let Some(entry) = archive.next().map_err(damaged)? {
-            let path = inside(&entry.path).map_err(Failure::unrecoverable)?;
+            let path = image_path(&entry.path).map_err(Failure::unrecoverable)?;
             let new = 1 + missing_parents(&path);
             self.entries += new;
             if self.entries > self.limits.layer_entries {
                 let reason = format!("it has more than {} files", self.limits.layer_entries);
                 return Err(Failure::unrecoverable(reason));
             }
-            self.space.take(new * space::ENTRY).map_err(|error| EntryError::Host(error).of(&path))?;
-            self.entry(&entry, &path, &mut archive).map_err(|problem| problem.of(&path))?;
+            self.space.take(new * space::ENTRY).map_err(|error| EntryError::Host(error).into_failure(&path))?;
+            self.entry(&entry, &path, &mut archive).map_err(|problem| problem.into_failure(&path))?;
         }
         Ok(())
     }
@@ -109,7 +109,7 @@ impl<'a> Unpacker<'a> {
             // A later entry may have replaced the directory.
             if is_directory(path) {
                 rustix::fs::utimensat(CWD, path, times, AtFlags::SYMLINK_NOFOLLOW)
-                    .map_err(|error| EntryError::Host(error.into()).of(path))?;
+                    .map_err(|error| EntryError::Host(error.into()).into_failure(path))?;
             }
         }
         Ok(())
@@ -131,12 +131,14 @@ impl<'a> Unpacker<'a> {
             return whiteout(path, name.as_bytes());
         }
         match fs::symlink_metadata(path) {
-            Ok(there) if there.is_dir() && entry.kind == Kind::Directory => return self.apply_metadata(entry, path),
-            Ok(there) if there.is_dir() => nomadd_oci::store::remove_tree(path)?,
-            Ok(there) => {
+            Ok(existing) if existing.is_dir() && entry.kind == Kind::Directory => {
+                return self.apply_metadata(entry, path);
+            }
+            Ok(existing) if existing.is_dir() => nomadd_oci::store::remove_tree(path)?,
+            Ok(existing) => {
                 fs::remove_file(path)?;
                 // A directory that replaces a whiteout must still hide the lower layers' contents.
-                if there.file_type().is_char_device() && there.rdev() == 0 && entry.kind == Kind::Directory {
+                if existing.file_type().is_char_device() && existing.rdev() == 0 && entry.kind == Kind::Directory {
                     fs::create_dir(path)?;
                     mark_opaque(path)?;
                     return self.apply_metadata(entry, path);
@@ -151,8 +153,8 @@ impl<'a> Unpacker<'a> {
         match entry.kind {
             Kind::File => return self.file(entry, path, archive),
             Kind::HardLink => {
-                let target = inside(&entry.link).map_err(EntryError::Rejected)?;
-                if !fs::symlink_metadata(&target).is_ok_and(|there| !there.is_dir()) {
+                let target = image_path(&entry.link).map_err(EntryError::Rejected)?;
+                if !fs::symlink_metadata(&target).is_ok_and(|existing| !existing.is_dir()) {
                     let target = display_path(&target);
                     return Err(EntryError::Rejected(format!(
                         "it is a hard link to {target}, which the layer does not have"
@@ -245,7 +247,7 @@ impl From<rustix::io::Errno> for EntryError {
 }
 
 impl EntryError {
-    fn of(self, path: &Path) -> Failure {
+    fn into_failure(self, path: &Path) -> Failure {
         let path = display_path(path);
         match self {
             Self::Invalid(reason) => Failure::unrecoverable(format!("its entry {path} is rejected: {reason}")),
@@ -275,17 +277,17 @@ fn damaged(error: TarError) -> Failure {
 /// Formats a path for a message, as one line of bounded length.
 pub fn display_path(path: &Path) -> String {
     let text = path.to_string_lossy();
-    let cut: String = text.chars().take(200).collect();
-    format!("{cut:?}{}", if cut.len() < text.len() { "…" } else { "" })
+    let truncated: String = text.chars().take(200).collect();
+    format!("{truncated:?}{}", if truncated.len() < text.len() { "…" } else { "" })
 }
 
 /// Converts an entry's name to an absolute path. Rejects names that escape the root or are not valid file names.
-fn inside(name: &[u8]) -> Result<PathBuf, String> {
+fn image_path(name: &[u8]) -> Result<PathBuf, String> {
     path_inside(name, "image")
 }
 
-/// Like [`inside`], for any archive. `whole` names the archive in messages.
-pub fn path_inside(name: &[u8], whole: &str) -> Result<PathBuf, String> {
+/// Like [`image_path`], for any archive. `archive_kind` names the archive in messages.
+pub fn path_inside(name: &[u8], archive_kind: &str) -> Result<PathBuf, String> {
     let reject = |reason: &str| {
         Err(format!("its entry {} is rejected: {reason}", display_path(Path::new(OsStr::from_bytes(name)))))
     };
@@ -295,7 +297,7 @@ pub fn path_inside(name: &[u8], whole: &str) -> Result<PathBuf, String> {
     let mut path = PathBuf::from("/");
     for (depth, part) in name.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")).enumerate() {
         match part {
-            b".." => return reject(&format!("its path escapes the {whole}")),
+            b".." => return reject(&format!("its path escapes the {archive_kind}")),
             part if part.contains(&0) => return reject("its name contains a NUL byte"),
             part if part.len() > MAX_NAME_BYTES => return reject("a part of its name is longer than 255 bytes"),
             _ if depth >= MAX_DEPTH => return reject("it is more than 512 directories deep"),
@@ -306,7 +308,7 @@ pub fn path_inside(name: &[u8], whole: &str) -> Result<PathBuf, String> {
 }
 
 fn is_directory(path: &Path) -> bool {
-    fs::symlink_metadata(path).is_ok_and(|there| there.is_dir())
+    fs::symlink_metadata(path).is_ok_and(|existing| existing.is_dir())
 }
 
 /// Counts the parent directories that the archive omitted. A single entry may imply hundreds.
@@ -318,7 +320,7 @@ fn missing_parents(path: &Path) -> u64 {
 fn make_parents(path: &Path) -> Result<(), EntryError> {
     let Some(parent) = path.parent() else { return Ok(()) };
     match fs::metadata(parent) {
-        Ok(there) if there.is_dir() => Ok(()),
+        Ok(existing) if existing.is_dir() => Ok(()),
         Ok(_) => Err(EntryError::Invalid("its parent is a file")),
         Err(_) if parent.is_symlink() => Err(EntryError::Invalid("its parent is a dangling symbolic link")),
         Err(_) => {
@@ -342,7 +344,7 @@ fn whiteout(path: &Path, hidden: &[u8]) -> Result<(), EntryError> {
             let path = parent_directory.join(OsStr::from_bytes(name));
             match fs::symlink_metadata(&path) {
                 // The directory belongs to this layer, so the whiteout only applies to lower layers.
-                Ok(there) if there.is_dir() => mark_opaque(&path),
+                Ok(existing) if existing.is_dir() => mark_opaque(&path),
                 Ok(_) => Ok(()),
                 Err(_) => Ok(rustix::fs::mknodat(CWD, &path, FileType::CharacterDevice, Mode::empty(), 0)?),
             }
@@ -395,7 +397,7 @@ mod tests {
     #[test]
     fn entry_paths_cannot_escape_the_root() {
         for (name, path) in [("a/b", "/a/b"), ("/a", "/a"), ("./a//./b/", "/a/b"), ("./", "/"), ("a\nb", "/a\nb")] {
-            assert_eq!(inside(name.as_bytes()).unwrap(), Path::new(path), "{name:?}");
+            assert_eq!(image_path(name.as_bytes()).unwrap(), Path::new(path), "{name:?}");
         }
         let long = "x".repeat(256);
         let deep = "d/".repeat(513);
@@ -407,9 +409,9 @@ mod tests {
             (&long, "longer than 255"),
             (&deep, "512 directories"),
         ] {
-            let refused = inside(name.as_bytes()).unwrap_err();
+            let refused = image_path(name.as_bytes()).unwrap_err();
             assert!(refused.contains(reason) && !refused.contains('\n'), "{refused}");
         }
-        assert!(inside(&[b'a'; 5000]).unwrap_err().contains("longer than 4095"));
+        assert!(image_path(&[b'a'; 5000]).unwrap_err().contains("longer than 4095"));
     }
 }

@@ -47,8 +47,8 @@ impl Store {
     /// Removes unused data according to `policy`. Returns `None` if the store is in use, in which case the caller
     /// retries later.
     pub fn collect(&self, policy: &Policy, now: SystemTime) -> Result<Option<Collected>, StoreError> {
-        let Some((collected, trash, hold)) = self.unlink_garbage(policy, now)? else { return Ok(None) };
-        empty_trash(&trash, hold);
+        let Some((collected, trash, store_lock)) = self.unlink_garbage(policy, now)? else { return Ok(None) };
+        empty_trash(&trash, store_lock);
         Ok(Some(collected))
     }
 
@@ -59,7 +59,7 @@ impl Store {
         policy: &Policy,
         now: SystemTime,
     ) -> Result<Option<(Collected, Vec<PathBuf>, StoreLock)>, StoreError> {
-        let Some(hold) = self.try_lock_exclusive()? else { return Ok(None) };
+        let Some(store_lock) = self.try_lock_exclusive()? else { return Ok(None) };
         let mut trash = self.trash_partial_layers();
         let mut collected = Collected::default();
         let records = Record::all(self)?;
@@ -80,26 +80,26 @@ impl Store {
             let manifests = idle.iter().chain(kept).map(|name| name.manifest).chain(in_use.iter().copied());
             self.reachable(manifests, records.iter().flat_map(|record| &record.layers))
         };
-        let mut keeping = live_set(&idle, &kept)?;
-        while policy.max_bytes.is_some_and(|max| self.bytes_of(&keeping.layers) > max) && !idle.is_empty() {
+        let mut live = live_set(&idle, &kept)?;
+        while policy.max_bytes.is_some_and(|max| self.bytes_of(&live.layers) > max) && !idle.is_empty() {
             evicted.push(idle.remove(0));
-            keeping = live_set(&idle, &kept)?;
+            live = live_set(&idle, &kept)?;
         }
         kept.append(&mut idle);
         for name in &evicted {
             fs::remove_file(&name.path).map_err(system("remove", &name.path))?;
             collected.images += 1;
         }
-        sweep(&self.root.join("blobs"), &keeping.blobs, |path| fs::remove_file(path))?;
+        sweep(&self.root.join("blobs"), &live.blobs, |path| fs::remove_file(path))?;
         // Move layers to the trash first, so that a partly deleted layer is never used and can be pulled again.
-        collected.layers = sweep(&self.root.join("layers"), &keeping.layers, |path| {
+        collected.layers = sweep(&self.root.join("layers"), &live.layers, |path| {
             trash.push(self.move_to_trash(path)?);
             Ok(())
         })?;
-        sweep(&self.root.join("locks"), &(&keeping.layers | &keeping.blobs), |path| fs::remove_file(path))?;
-        collected.bytes = self.bytes_of(&keeping.layers);
-        hold.share().map_err(system("lock", &self.root))?;
-        Ok(Some((collected, trash, hold)))
+        sweep(&self.root.join("locks"), &(&live.layers | &live.blobs), |path| fs::remove_file(path))?;
+        collected.bytes = self.bytes_of(&live.layers);
+        store_lock.share().map_err(system("lock", &self.root))?;
+        Ok(Some((collected, trash, store_lock)))
     }
 
     /// Updates the last use of all names of an image.
@@ -144,9 +144,9 @@ impl Store {
     fn reachable<'a>(
         &self,
         manifests: impl Iterator<Item = Digest>,
-        more: impl Iterator<Item = &'a Digest>,
+        extra_layers: impl Iterator<Item = &'a Digest>,
     ) -> Result<LiveSet, StoreError> {
-        let mut keep = LiveSet { blobs: BTreeSet::new(), layers: more.map(Digest::hex).collect() };
+        let mut keep = LiveSet { blobs: BTreeSet::new(), layers: extra_layers.map(Digest::hex).collect() };
         for digest in manifests {
             keep.blobs.insert(digest.hex());
             let path = self.blob_path(&digest);
@@ -160,7 +160,7 @@ impl Store {
 
     fn bytes_of(&self, layers: &BTreeSet<String>) -> u64 {
         let digests = layers.iter().filter_map(|hex| Digest::parse(&format!("sha256:{hex}")).ok());
-        digests.filter_map(|digest| self.layer_metadata(&digest)).map(|about| about.bytes).sum()
+        digests.filter_map(|digest| self.layer_metadata(&digest)).map(|layer_metadata| layer_metadata.bytes).sum()
     }
 
     /// Moves unsynced layers from an earlier boot to the trash. Requires the exclusive store lock.
@@ -168,9 +168,10 @@ impl Store {
         let is_torn = |path: &Path| {
             // Keep the layer on a transient read error, such as too many open files, because it may be in use.
             let Ok(text) = files::find(&path.join("about.json"), 4096) else { return false };
-            let about = text.and_then(|text| serde_json::from_slice::<super::LayerMetadata>(&text).ok());
+            let layer_metadata = text.and_then(|text| serde_json::from_slice::<super::LayerMetadata>(&text).ok());
             let is_earlier = |boot: &str| !self.boot.is_empty() && boot != self.boot;
-            about.is_none_or(|about| is_earlier(&about.boot) && !path.join("synced").exists())
+            layer_metadata
+                .is_none_or(|layer_metadata| is_earlier(&layer_metadata.boot) && !path.join("synced").exists())
         };
         let entries = fs::read_dir(self.root.join("layers")).into_iter().flatten().flatten();
         for path in entries.map(|entry| entry.path()).filter(|path| is_torn(path)) {
@@ -184,10 +185,10 @@ impl Store {
     /// the exclusive store lock.
     pub(super) fn trash_partial_layers(&self) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.root.join("tmp")).into_iter().flatten().flatten();
-        let is_away = |entry: &fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(TRASH_PREFIX.as_bytes());
-        let (away, left): (Vec<_>, Vec<_>) = entries.partition(is_away);
-        let mut trash: Vec<PathBuf> = away.iter().map(fs::DirEntry::path).collect();
-        for path in left.iter().map(fs::DirEntry::path) {
+        let is_trash = |entry: &fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(TRASH_PREFIX.as_bytes());
+        let (trashed, partial): (Vec<_>, Vec<_>) = entries.partition(is_trash);
+        let mut trash: Vec<PathBuf> = trashed.iter().map(fs::DirEntry::path).collect();
+        for path in partial.iter().map(fs::DirEntry::path) {
             // Hold the lock during the move so that nobody restarts the layer. A layer that cannot be locked counts as
             // in use.
             let lock = digest_of(&path).map(|layer| self.try_lock(&lock_name(&layer)).ok().flatten());
@@ -195,7 +196,7 @@ impl Store {
                 continue;
             }
             match self.move_to_trash(&path) {
-                Ok(away) => trash.push(away),
+                Ok(trashed) => trash.push(trashed),
                 // The layer was finished after the directory was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => {
@@ -209,19 +210,20 @@ impl Store {
     /// Moves an entry to a unique trash path. Requires the exclusive store lock.
     fn move_to_trash(&self, path: &Path) -> io::Result<PathBuf> {
         loop {
-            let away = self.root.join("tmp").join(format!("{TRASH_PREFIX}{}", NEXT.fetch_add(1, Ordering::Relaxed)));
-            if fs::symlink_metadata(&away).is_err() {
-                return fs::rename(path, &away).map(|()| away);
+            let trash_path =
+                self.root.join("tmp").join(format!("{TRASH_PREFIX}{}", NEXT.fetch_add(1, Ordering::Relaxed)));
+            if fs::symlink_metadata(&trash_path).is_err() {
+                return fs::rename(path, &trash_path).map(|()| trash_path);
             }
         }
     }
 
     /// Removes partial layers of killed helpers, unless the store is in use.
     pub fn remove_partial_layers(&self) {
-        if let Ok(Some(hold)) = self.try_lock_exclusive() {
+        if let Ok(Some(store_lock)) = self.try_lock_exclusive() {
             let trash = self.trash_partial_layers();
-            if hold.share().is_ok() {
-                empty_trash(&trash, hold);
+            if store_lock.share().is_ok() {
+                empty_trash(&trash, store_lock);
             }
         }
     }
@@ -229,7 +231,7 @@ impl Store {
 
 /// Deletes trash entries, which may take minutes. The shared lock only excludes other collections. The next collection
 /// deletes any leftovers.
-pub(super) fn empty_trash(trash: &[PathBuf], _hold: StoreLock) {
+pub(super) fn empty_trash(trash: &[PathBuf], _store_lock: StoreLock) {
     for path in trash {
         if let Err(error) = remove_tree(path) {
             tracing::warn!(%error, path = %path.display(), "cannot empty the image store's trash");

@@ -15,9 +15,9 @@ use super::{StoreError, system};
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
 /// Writes a file atomically and durably.
-pub fn write(beside: &Path, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
+pub fn write(temp_directory: &Path, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    let new = beside.join(format!("file.{}.{number}", std::process::id()));
+    let new = temp_directory.join(format!("file.{}.{number}", std::process::id()));
     let write = || -> io::Result<()> {
         let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
         file.write_all(bytes)?;
@@ -124,13 +124,13 @@ mod tests {
         fs::create_dir(&top).unwrap();
         fs::write(&kept, "x").unwrap();
         std::os::unix::fs::symlink(directory.path(), top.join("link")).unwrap();
-        let mut at = rustix::fs::open(&top, OFlags::RDONLY, Mode::empty()).unwrap();
+        let mut parent_fd = rustix::fs::open(&top, OFlags::RDONLY, Mode::empty()).unwrap();
         let name = "d".repeat(100);
         for _ in 0..3000 {
-            rustix::fs::mkdirat(&at, &name, Mode::from(0o755)).unwrap();
-            at = openat(&at, &name, OFlags::RDONLY, Mode::empty()).unwrap();
+            rustix::fs::mkdirat(&parent_fd, &name, Mode::from(0o755)).unwrap();
+            parent_fd = openat(&parent_fd, &name, OFlags::RDONLY, Mode::empty()).unwrap();
         }
-        drop(at);
+        drop(parent_fd);
         fs::create_dir_all(top.join("moved.0/full")).unwrap();
         fs::write(top.join("moved.1"), "x").unwrap();
         remove_tree(&top).unwrap();
@@ -156,23 +156,23 @@ mod tests {
     fn directories_that_cannot_be_renamed_are_removed_in_place() {
         use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
         let directory = tempfile::tempdir().unwrap();
-        let at = |name: &str| directory.path().join(name);
+        let subpath = |name: &str| directory.path().join(name);
         // Overlayfs cannot rename a directory of its lower layer. Use a tmpfs, because the test may itself run on an
         // overlay.
         if let Err(error) = mount("tmpfs", directory.path(), "tmpfs", MountFlags::empty(), Some(c"mode=700")) {
             return eprintln!("SKIPPED: nothing can be mounted here: {error}");
         }
         for name in ["lower/top/a/b/c/d", "upper", "work", "root"] {
-            fs::create_dir_all(at(name)).unwrap();
+            fs::create_dir_all(subpath(name)).unwrap();
         }
-        fs::write(at("lower/top/a/b/c/file"), "x").unwrap();
-        let [lower, upper, work] = ["lower", "upper", "work"].map(|name| at(name).display().to_string());
+        fs::write(subpath("lower/top/a/b/c/file"), "x").unwrap();
+        let [lower, upper, work] = ["lower", "upper", "work"].map(|name| subpath(name).display().to_string());
         let options = format!("lowerdir={lower},upperdir={upper},workdir={work},redirect_dir=off");
         let options = std::ffi::CString::new(options).unwrap();
-        let mounted = mount("overlay", at("root"), "overlay", MountFlags::empty(), Some(options.as_c_str()));
-        let removed = mounted.map(|()| remove_tree(&at("root/top")));
+        let mounted = mount("overlay", subpath("root"), "overlay", MountFlags::empty(), Some(options.as_c_str()));
+        let removed = mounted.map(|()| remove_tree(&subpath("root/top")));
         if removed.is_ok() {
-            unmount(at("root"), UnmountFlags::DETACH).unwrap();
+            unmount(subpath("root"), UnmountFlags::DETACH).unwrap();
         }
         unmount(directory.path(), UnmountFlags::DETACH).unwrap();
         match removed {

@@ -15,22 +15,22 @@ pub struct PullLease {
     manifest: Digest,
     /// A digest-only reference, because no tag may refer to an incomplete image.
     name: Reference,
-    kept: StoreLock,
+    pin: StoreLock,
 }
 
 impl Store {
     /// Starts a pull. `reference` is any name in the image's repository; `config` and `manifest` are the bytes that the
     /// registry sent.
     pub fn begin_image(&self, reference: &Reference, config: &[u8], manifest: &[u8]) -> Result<PullLease, StoreError> {
-        let _hold = self.lock_shared()?;
+        let _store_lock = self.lock_shared()?;
         self.put_blob(config)?;
         let manifest = self.put_blob(manifest)?;
-        let kept = self.pin_image(&manifest)?;
+        let pin = self.pin_image(&manifest)?;
         let name = reference.pinned(manifest);
         if self.name(&name).is_none() {
             self.put_name(&name, manifest, None)?;
         }
-        Ok(PullLease { store: self.clone(), manifest, name, kept })
+        Ok(PullLease { store: self.clone(), manifest, name, pin })
     }
 }
 
@@ -48,7 +48,7 @@ impl PullLease {
     /// Gives the complete image its requested name. `remote` is the digest that the registry resolves that name to. The
     /// returned lock protects the image.
     pub fn finish(self, reference: &Reference, remote: Digest) -> Result<StoreLock, StoreError> {
-        let _hold = self.store.lock_shared()?;
+        let _store_lock = self.store.lock_shared()?;
         self.store.put_name(reference, self.manifest, Some(remote))?;
         // The temporary name would keep the image after its tag moves. A name with a remote digest was requested
         // explicitly and stays.
@@ -56,7 +56,7 @@ impl PullLease {
             // Another pull may have removed it. Garbage collection removes any leftover.
             drop(fs::remove_file(self.store.name_path(&self.name)));
         }
-        Ok(self.kept)
+        Ok(self.pin)
     }
 }
 
@@ -71,9 +71,9 @@ mod tests {
 
     /// Starts a pull of an image with these layers.
     fn begin(store: &Store, reference: &Reference, layers: &[Digest]) -> PullLease {
-        let described = |digest: &Digest| serde_json::json!({"mediaType": "x.tar", "digest": digest, "size": 1});
-        let layers: Vec<_> = layers.iter().map(described).collect();
-        let config = described(&Digest::of(b"{}"));
+        let descriptor = |digest: &Digest| serde_json::json!({"mediaType": "x.tar", "digest": digest, "size": 1});
+        let layers: Vec<_> = layers.iter().map(descriptor).collect();
+        let config = descriptor(&Digest::of(b"{}"));
         let manifest = serde_json::json!({"schemaVersion": 2, "config": config, "layers": layers});
         store.begin_image(reference, b"{}", manifest.to_string().as_bytes()).unwrap()
     }
@@ -81,7 +81,7 @@ mod tests {
     /// Runs garbage collection with a delay of `seconds` and returns the number of removed names.
     fn collect(store: &Store, seconds: u64) -> usize {
         let policy = Policy { delay: Some(Duration::from_secs(seconds)), max_bytes: None };
-        store.collect(&policy, SystemTime::now()).unwrap().expect("nobody has the store").images
+        store.collect(&policy, SystemTime::now()).unwrap().expect("the store is not locked").images
     }
 
     #[test]
@@ -90,25 +90,25 @@ mod tests {
         let store = Store::open(directory.path().join("images")).unwrap();
         let [first, second] = ["first", "second"].map(|text| Digest::of(text.as_bytes()));
         let reference = Reference::parse("a").unwrap();
-        let coming = begin(&store, &reference, &[first, second]);
+        let lease = begin(&store, &reference, &[first, second]);
         store.begin_layer(&first).unwrap();
         store.finish_layer(&first, 1, 1).unwrap();
         let lock = store.lock_layer(&second).unwrap();
         store.begin_layer(&second).unwrap();
         assert_eq!(collect(&store, 0), 0);
-        let is_here = |name: &Reference| store.find(name, &Platform::host()).unwrap().is_some();
-        let pinned = reference.pinned(coming.manifest());
-        assert!(!is_here(&pinned) && !is_here(&reference), "it is not whole");
+        let is_stored = |name: &Reference| store.find(name, &Platform::host()).unwrap().is_some();
+        let pinned = reference.pinned(lease.manifest());
+        assert!(!is_stored(&pinned) && !is_stored(&reference), "the image is incomplete");
         store.finish_layer(&second, 1, 1).unwrap();
         drop(lock);
-        assert!(is_here(&pinned));
-        let kept = coming.finish(&reference, Digest::of(b"index")).unwrap();
-        assert!(is_here(&reference) && !is_here(&pinned));
-        assert_eq!(collect(&store, 0), 0, "it is still written to the disk");
-        drop(kept);
+        assert!(is_stored(&pinned));
+        let pin = lease.finish(&reference, Digest::of(b"index")).unwrap();
+        assert!(is_stored(&reference) && !is_stored(&pinned));
+        assert_eq!(collect(&store, 0), 0, "the image is pinned until it is synced");
+        drop(pin);
         assert_eq!(collect(&store, 0), 1);
-        for temp_dir in ["layers", "blobs", "locks"] {
-            assert_eq!(fs::read_dir(store.root().join(temp_dir)).unwrap().count(), 0, "{temp_dir}");
+        for subdirectory in ["layers", "blobs", "locks"] {
+            assert_eq!(fs::read_dir(store.root().join(subdirectory)).unwrap().count(), 0, "{subdirectory}");
         }
     }
 
@@ -117,14 +117,14 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().join("images")).unwrap();
         let [first, second] = ["first", "second"].map(|text| Digest::of(text.as_bytes()));
-        let coming = begin(&store, &Reference::parse("a").unwrap(), &[first, second]);
+        let lease = begin(&store, &Reference::parse("a").unwrap(), &[first, second]);
         store.begin_layer(&first).unwrap();
         store.finish_layer(&first, 1, 1).unwrap();
-        let name = File::options().write(true).open(store.name_path(&coming.name)).unwrap();
+        let name = File::options().write(true).open(store.name_path(&lease.name)).unwrap();
         name.set_modified(SystemTime::now() - Duration::from_secs(300)).unwrap();
         // A collection during the pull updates the last use, because a killed helper cannot.
         assert_eq!(collect(&store, 200), 0);
-        drop(coming);
+        drop(lease);
         assert_eq!(collect(&store, 200), 0);
         assert!(store.layer_metadata(&first).is_some());
         assert_eq!(collect(&store, 0), 1);

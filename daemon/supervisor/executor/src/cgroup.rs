@@ -16,7 +16,7 @@ use crate::spec::{Cgroup, Need, Owner};
 
 /// Creates the task's own cgroups and writes their settings. Cgroups of the same name from an earlier run are killed
 /// and removed first, so that their processes and memory counters do not carry over.
-pub fn make(cgroups: &[Cgroup]) -> Result<(), Failed> {
+pub fn create(cgroups: &[Cgroup]) -> Result<(), Failed> {
     for cgroup in cgroups {
         let directory = &cgroup.directory;
         if cgroup.owner == Owner::Task {
@@ -62,7 +62,7 @@ pub struct Identity(Vec<(PathBuf, u64)>);
 
 impl Identity {
     /// Records the identity of newly created cgroups.
-    pub fn of(cgroups: &[Cgroup]) -> Self {
+    pub fn capture(cgroups: &[Cgroup]) -> Self {
         let inode = |cgroup: &Cgroup| Some((cgroup.directory.clone(), inode(&cgroup.directory)?));
         Self(owned(cgroups).filter_map(inode).collect())
     }
@@ -96,9 +96,9 @@ pub fn clone_target(cgroups: &[Cgroup]) -> Option<(&Path, OwnedFd)> {
 }
 
 /// Returns the cgroups that a process must join, omitting any that is an ancestor of another.
-pub fn places(cgroups: &[Cgroup]) -> Vec<PathBuf> {
-    let within = |outer: &Path| cgroups.iter().any(|inner| inner.directory.parent() == Some(outer));
-    cgroups.iter().map(|cgroup| &cgroup.directory).filter(|directory| !within(directory)).cloned().collect()
+pub fn leaf_directories(cgroups: &[Cgroup]) -> Vec<PathBuf> {
+    let has_child = |outer: &Path| cgroups.iter().any(|inner| inner.directory.parent() == Some(outer));
+    cgroups.iter().map(|cgroup| &cgroup.directory).filter(|directory| !has_child(directory)).cloned().collect()
 }
 
 /// Moves the calling process, which must be single-threaded, into each cgroup.
@@ -126,7 +126,8 @@ pub fn join_task(directories: &[PathBuf], pid: i32) -> Result<(), Failed> {
     for directory in directories {
         match join([directory.as_path()].into_iter()) {
             Err(failed) if failed.errno == libc::EBUSY => {
-                let nested = tree(directory).into_iter().find(|below| members(below).contains(&pid)).ok_or(failed)?;
+                let nested =
+                    tree(directory).into_iter().find(|children| members(children).contains(&pid)).ok_or(failed)?;
                 join([nested.as_path()].into_iter())?;
             }
             joined => joined?,
@@ -191,8 +192,8 @@ pub fn kill_all(pids: Vec<i32>) -> Found {
 
 /// Opens `pids.events`, which counts forks denied by the task's process limit. Returns `None` without such a limit.
 pub fn pids_events(cgroups: &[Cgroup]) -> Option<File> {
-    let mut own = cgroups.iter().filter(|cgroup| cgroup.owner != Owner::Others);
-    own.find_map(|cgroup| File::open(cgroup.directory.join("pids.events")).ok())
+    let mut task_cgroups = cgroups.iter().filter(|cgroup| cgroup.owner != Owner::Others);
+    task_cgroups.find_map(|cgroup| File::open(cgroup.directory.join("pids.events")).ok())
 }
 
 /// Returns whether the kernel has denied a fork. Reading the file also resets its poll notification.
@@ -257,17 +258,18 @@ pub fn remove(cgroups: &[Cgroup]) {
     remove_while(cgroups, |_| true);
 }
 
-fn remove_while(cgroups: &[Cgroup], is_own: impl Fn(&Path) -> bool) {
+fn remove_while(cgroups: &[Cgroup], is_current_run: impl Fn(&Path) -> bool) {
     // A cgroup stays busy while a killed process frees gigabytes of memory.
     for attempt in 0..200 {
-        let mut left: Vec<Cgroup> = owned(cgroups).filter(|cgroup| is_own(&cgroup.directory)).cloned().collect();
-        left.retain(|cgroup| {
+        let mut remaining: Vec<Cgroup> =
+            owned(cgroups).filter(|cgroup| is_current_run(&cgroup.directory)).cloned().collect();
+        remaining.retain(|cgroup| {
             remove_tree(&cgroup.directory).is_err_and(|error| error.kind() != io::ErrorKind::NotFound)
         });
-        if left.is_empty() {
+        if remaining.is_empty() {
             return;
         }
-        kill(&left);
+        kill(&remaining);
         std::thread::sleep(Duration::from_millis(1 + attempt / 5));
     }
 }
@@ -280,11 +282,11 @@ fn owned(cgroups: &[Cgroup]) -> impl Iterator<Item = &Cgroup> {
 fn tree(directory: &Path) -> Vec<PathBuf> {
     let mut found = vec![directory.to_owned()];
     let mut next = 0;
-    while let Some(above) = found.get(next) {
-        let entries = fs::read_dir(above).into_iter().flatten().flatten();
-        let below = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        let below: Vec<PathBuf> = below.map(|entry| entry.path()).collect();
-        found.extend(below);
+    while let Some(parent) = found.get(next) {
+        let entries = fs::read_dir(parent).into_iter().flatten().flatten();
+        let children = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        let children: Vec<PathBuf> = children.map(|entry| entry.path()).collect();
+        found.extend(children);
         next += 1;
     }
     found

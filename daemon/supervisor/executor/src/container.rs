@@ -208,7 +208,7 @@ pub struct ContainerUser {
     /// Supplementary group ids.
     pub groups: Vec<u32>,
     /// Whether this is a dynamic user reserved for the task (see `dynamic_user`).
-    pub is_own: bool,
+    pub is_dynamic: bool,
 }
 
 /// Whether programs can gain privileges.
@@ -392,7 +392,7 @@ pub const DEFAULT_SHM_SIZE: u64 = 64 << 20;
 
 impl Namespaces {
     /// Private namespaces, except for the host's network.
-    pub fn own() -> Self {
+    pub fn private() -> Self {
         Self { pid: Share::Own, ipc: Share::Own, uts: Share::Own, cgroup: Share::Own, network: Network::Host }
     }
 }
@@ -439,7 +439,7 @@ impl ContainerSpec {
                 Mount::kernel(Source::Sysfs, "/sys", Access::ReadOnly),
                 Mount::kernel(Source::Cgroup, "/sys/fs/cgroup", Access::ReadOnly),
             ],
-            namespaces: Namespaces::own(),
+            namespaces: Namespaces::private(),
             hostname: None,
             user: ContainerUser::default(),
             capabilities: DEFAULT_CAPABILITIES.map(str::to_owned).into(),
@@ -474,7 +474,7 @@ pub fn task_mounts(allocation: &Path, task_directory: &Path, alloc_directory: &P
 /// Returns a capability's number. The name is case-insensitive, and `CAP_` is optional.
 pub fn capability_number(name: &str) -> Option<u32> {
     let name = capability_name(name)?;
-    CAPABILITIES.iter().position(|known| *known == name).map(|place| place as u32)
+    CAPABILITIES.iter().position(|known| *known == name).map(|index| index as u32)
 }
 
 /// Returns a capability's canonical name. The input is case-insensitive, and `CAP_` is optional.

@@ -38,16 +38,16 @@ pub fn exec(spec: &ExecSpec, inside: &Inside) -> Result<Outcome, Failed> {
     }
     let mut kinds = libc::CLONE_NEWNS;
     if let Some(container) = container {
-        let spaces = &container.namespaces;
+        let namespaces = &container.namespaces;
         for (share, kind) in [
-            (&spaces.pid, libc::CLONE_NEWPID),
-            (&spaces.ipc, libc::CLONE_NEWIPC),
-            (&spaces.uts, libc::CLONE_NEWUTS),
-            (&spaces.cgroup, libc::CLONE_NEWCGROUP),
+            (&namespaces.pid, libc::CLONE_NEWPID),
+            (&namespaces.ipc, libc::CLONE_NEWIPC),
+            (&namespaces.uts, libc::CLONE_NEWUTS),
+            (&namespaces.cgroup, libc::CLONE_NEWCGROUP),
         ] {
             kinds |= if *share == Share::Host { 0 } else { kind };
         }
-        kinds |= if spaces.network == nomadd_executor::container::Network::Host { 0 } else { libc::CLONE_NEWNET };
+        kinds |= if namespaces.network == nomadd_executor::container::Network::Host { 0 } else { libc::CLONE_NEWNET };
     }
     security::join(process, kinds).map_err(failed)?;
     sys::block_signals();

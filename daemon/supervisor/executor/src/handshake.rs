@@ -21,7 +21,7 @@ const START: &str = "start";
 pub fn send_created(socket: &UnixStream, pid: i32) -> Result<(), Failed> {
     let mut record = Record::new(CREATED);
     record.push("pid", pid);
-    record.send(socket).map_err(broken)
+    record.send(socket).map_err(socket_error)
 }
 
 /// Reads the launcher's answer; `None` if it has sent none.
@@ -42,14 +42,14 @@ pub fn send_start(socket: &UnixStream) -> Result<(), Failed> {
 
 /// Waits for the executor's `start` message.
 pub fn await_start(socket: &UnixStream) -> Result<(), Failed> {
-    Record::receive(socket).map(drop).map_err(broken)
+    Record::receive(socket).map(drop).map_err(socket_error)
 }
 
 /// Waits until the program runs.
 pub fn await_exec(socket: &UnixStream) -> Result<(), Failed> {
     match Record::receive(socket) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
-        Err(error) => Err(broken(error)),
+        Err(error) => Err(socket_error(error)),
         Ok(record) => Err(failure(&record)),
     }
 }
@@ -73,6 +73,6 @@ fn failure(record: &Record) -> Failed {
     Failed::from_record(record).unwrap_or_else(|error| Failed::message(Stage::Spec, error))
 }
 
-fn broken(error: io::Error) -> Failed {
+fn socket_error(error: io::Error) -> Failed {
     Failed::system(Stage::Fork, &error, "start report")
 }

@@ -39,10 +39,10 @@ pub struct Journal {
     /// The unterminated last line, by stream.
     open: [Vec<u8>; 2],
     /// The queued lines, each encoded as stream, length and bytes.
-    waiting: Vec<u8>,
-    /// How much of `waiting` was sent.
+    queue: Vec<u8>,
+    /// How much of `queue` was sent.
     sent: usize,
-    since: Option<Instant>,
+    blocked_since: Option<Instant>,
     dropped: u64,
 }
 
@@ -66,36 +66,36 @@ impl Journal {
             // The syslog priorities `info` and `err`.
             prefixes: [prefix(6), prefix(3)],
             open: [Vec::new(), Vec::new()],
-            waiting: Vec::new(),
+            queue: Vec::new(),
             sent: 0,
-            since: None,
+            blocked_since: None,
             dropped: 0,
         })
     }
 
     /// Queues the task's output.
     pub fn write(&mut self, stream: Stream, mut data: &[u8]) {
-        let place = place(stream);
+        let stream_index = index_of_stream(stream);
         while !data.is_empty() {
             let end = first_newline(data);
             let (line, rest) = match end {
                 Some(end) => (&data[..end], &data[end + 1..]),
                 None => (data, &[][..]),
             };
-            let available = MAX_LINE_BYTES - self.open[place].len();
+            let available = MAX_LINE_BYTES - self.open[stream_index].len();
             if line.len() > available {
-                self.open[place].extend_from_slice(&line[..available]);
-                self.close(place);
+                self.open[stream_index].extend_from_slice(&line[..available]);
+                self.close(stream_index);
                 data = &data[available..];
                 continue;
             }
             if end.is_none() {
-                self.open[place].extend_from_slice(line);
-            } else if self.open[place].is_empty() {
-                self.enqueue(place, line);
+                self.open[stream_index].extend_from_slice(line);
+            } else if self.open[stream_index].is_empty() {
+                self.enqueue(stream_index, line);
             } else {
-                self.open[place].extend_from_slice(line);
-                self.close(place);
+                self.open[stream_index].extend_from_slice(line);
+                self.close(stream_index);
             }
             data = rest;
         }
@@ -104,9 +104,9 @@ impl Journal {
 
     /// Ends a stream and queues its unterminated last line.
     pub fn end(&mut self, stream: Stream) {
-        let place = place(stream);
-        if !self.open[place].is_empty() {
-            self.close(place);
+        let stream_index = index_of_stream(stream);
+        if !self.open[stream_index].is_empty() {
+            self.close(stream_index);
             self.send();
         }
     }
@@ -114,8 +114,8 @@ impl Journal {
     /// Returns the descriptor and timeout to poll if lines or a report of dropped lines are pending. Sending cannot
     /// wait for more output, which may never come.
     pub fn blocked(&self) -> Option<(BorrowedFd<'_>, Duration)> {
-        let timeout = match self.since {
-            Some(since) => SEND_TIMEOUT.saturating_sub(since.elapsed()),
+        let timeout = match self.blocked_since {
+            Some(blocked_since) => SEND_TIMEOUT.saturating_sub(blocked_since.elapsed()),
             None if self.dropped > 0 => RECONNECT_DELAY,
             None => return None,
         };
@@ -124,7 +124,7 @@ impl Journal {
 
     /// Sends queued lines and drops those that have timed out.
     pub fn send(&mut self) {
-        if self.sent < self.waiting.len()
+        if self.sent < self.queue.len()
             && let Err(error) = self.send_waiting()
             && error.kind() != io::ErrorKind::WouldBlock
         {
@@ -134,15 +134,16 @@ impl Journal {
             self.socket = connect(&self.spec).ok();
             self.reconnect_at = self.socket.is_none().then(|| Instant::now() + RECONNECT_DELAY);
         }
-        if self.sent == self.waiting.len() {
-            (self.sent, self.since) = (0, None);
-            self.waiting.clear();
+        if self.sent == self.queue.len() {
+            (self.sent, self.blocked_since) = (0, None);
+            self.queue.clear();
             // Release the memory of a burst, since the task may run for years.
-            if self.waiting.capacity() > MAX_LINE_BYTES {
-                self.waiting = Vec::new();
+            if self.queue.capacity() > MAX_LINE_BYTES {
+                self.queue = Vec::new();
             }
             self.report_dropped();
-        } else if self.since.get_or_insert_with(Instant::now).elapsed() >= SEND_TIMEOUT || self.socket.is_none() {
+        } else if self.blocked_since.get_or_insert_with(Instant::now).elapsed() >= SEND_TIMEOUT || self.socket.is_none()
+        {
             self.drop_queued();
         }
     }
@@ -176,39 +177,39 @@ impl Journal {
         }
     }
 
-    fn close(&mut self, place: usize) {
-        let line = std::mem::take(&mut self.open[place]);
-        self.enqueue(place, &line);
+    fn close(&mut self, stream_index: usize) {
+        let line = std::mem::take(&mut self.open[stream_index]);
+        self.enqueue(stream_index, &line);
     }
 
     /// Appends a line to the queue.
-    fn enqueue(&mut self, place: usize, line: &[u8]) {
+    fn enqueue(&mut self, stream_index: usize, line: &[u8]) {
         // Compact in large steps, because moving the queue costs about as much as sending a line.
-        if self.waiting.len() + line.len() > MAX_QUEUED_BYTES && self.sent >= MAX_QUEUED_BYTES / 8 {
-            self.waiting.drain(..self.sent);
+        if self.queue.len() + line.len() > MAX_QUEUED_BYTES && self.sent >= MAX_QUEUED_BYTES / 8 {
+            self.queue.drain(..self.sent);
             self.sent = 0;
         }
-        if self.waiting.len() + line.len() > MAX_QUEUED_BYTES {
+        if self.queue.len() + line.len() > MAX_QUEUED_BYTES {
             self.dropped += 1;
             return;
         }
-        self.waiting.push(place as u8);
-        self.waiting.extend_from_slice(&(line.len() as u32).to_ne_bytes());
-        self.waiting.extend_from_slice(line);
+        self.queue.push(stream_index as u8);
+        self.queue.extend_from_slice(&(line.len() as u32).to_ne_bytes());
+        self.queue.extend_from_slice(line);
     }
 
     fn send_waiting(&mut self) -> io::Result<()> {
         // Returning an error would restart the reconnect delay with every line.
         let Some(socket) = &self.socket else { return Ok(()) };
         loop {
-            let lines = Lines(&self.waiting[self.sent..]).take(BATCH);
+            let lines = Lines(&self.queue[self.sent..]).take(BATCH);
             let messages: Vec<[&[u8]; 3]> =
-                lines.map(|(place, line)| [&*self.prefixes[place], line, &b"\n"[..]]).collect();
+                lines.map(|(stream_index, line)| [&*self.prefixes[stream_index], line, &b"\n"[..]]).collect();
             if messages.is_empty() {
                 return Ok(());
             }
             let count = sys::send_all(socket, &messages)?;
-            self.since = None;
+            self.blocked_since = None;
             self.sent += messages[..count].iter().map(|[_, line, _]| HEADER_BYTES + line.len()).sum::<usize>();
         }
     }
@@ -220,9 +221,9 @@ impl Journal {
     }
 
     fn drop_queued(&mut self) {
-        self.dropped += Lines(&self.waiting[self.sent..]).count() as u64;
-        self.waiting = Vec::new();
-        (self.sent, self.since) = (0, None);
+        self.dropped += Lines(&self.queue[self.sent..]).count() as u64;
+        self.queue = Vec::new();
+        (self.sent, self.blocked_since) = (0, None);
     }
 
     /// Reports the number of dropped lines to the journal.
@@ -250,14 +251,14 @@ impl<'a> Iterator for Lines<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let (head, rest) = self.0.split_first_chunk::<HEADER_BYTES>()?;
-        let [place, a, b, c, d] = *head;
+        let [stream_index, a, b, c, d] = *head;
         let (line, rest) = rest.split_at_checked(u32::from_ne_bytes([a, b, c, d]) as usize)?;
         self.0 = rest;
-        Some((usize::from(place), line))
+        Some((usize::from(stream_index), line))
     }
 }
 
-fn place(stream: Stream) -> usize {
+fn index_of_stream(stream: Stream) -> usize {
     match stream {
         Stream::Stdout => 0,
         Stream::Stderr => 1,
@@ -267,12 +268,12 @@ fn place(stream: Stream) -> usize {
 /// Waits until the journal has processed everything sent. It handles datagrams in order and ignores empty ones, so an
 /// empty datagram serves as a barrier.
 fn wait_for_reader(socket: &UnixDatagram, deadline: Instant) {
-    let mut is_marked = false;
+    let mut is_barrier_sent = false;
     // There is no notification for an empty send queue, so poll.
     let mut pause = Duration::from_micros(100);
     while Instant::now() < deadline {
-        if !is_marked {
-            is_marked = match socket.send(&[]) {
+        if !is_barrier_sent {
+            is_barrier_sent = match socket.send(&[]) {
                 Ok(_) => true,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
                 Err(_) => return,
@@ -325,7 +326,7 @@ mod tests {
                         .collect()
                 });
                 journal.finish();
-                assert_eq!(self.next(), None, "it goes only when all is read");
+                assert_eq!(self.next(), None, "finish returns only after the journal has read everything");
                 reader.join().unwrap()
             })
         }
@@ -370,15 +371,15 @@ mod tests {
     fn a_stalled_journal_does_not_block_and_gets_a_count_of_dropped_lines() {
         let (receiver, mut journal) = Receiver::new("full");
         let lines = "0123456789\n".repeat(10_000);
-        let (begun, mut written) = (Instant::now(), 0);
+        let (started_at, mut written) = (Instant::now(), 0);
         while journal.dropped == 0 {
             journal.write(Stream::Stdout, lines.as_bytes());
             written += 10_000;
-            assert!(begun.elapsed() < Duration::from_secs(60), "nothing is given up");
+            assert!(started_at.elapsed() < Duration::from_secs(60), "no line was dropped");
         }
         journal.drop_queued();
         let dropped = journal.dropped;
-        assert!(journal.blocked().is_some(), "the journal is told though the task says nothing more");
+        assert!(journal.blocked().is_some(), "the drop report is pending without further output");
         let mut received = receiver.texts();
         journal.send();
         received.extend(receiver.texts());

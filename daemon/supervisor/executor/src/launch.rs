@@ -16,9 +16,10 @@ use crate::launcher::Launcher;
 /// Starts the task with the given standard streams; `None` is `/dev/null`.
 pub fn start(spec: &TaskSpec, streams: [Option<OwnedFd>; 3]) -> Result<i32, Failed> {
     let launcher = Launcher::for_task(spec)?;
-    let (ours, theirs) = UnixStream::pair().map_err(|error| Failed::system(Stage::Fork, &error, "socket"))?;
-    let birth_place = cgroup::clone_target(&spec.cgroups);
-    let (fork, born_in) = match &birth_place {
+    let (parent_socket, child_socket) =
+        UnixStream::pair().map_err(|error| Failed::system(Stage::Fork, &error, "socket"))?;
+    let clone_target = cgroup::clone_target(&spec.cgroups);
+    let (fork, initial_cgroup) = match &clone_target {
         Some((directory, descriptor)) => match sys::fork(Some(descriptor.as_fd())) {
             // An old kernel, a seccomp filter or a cgroup may reject `CLONE_INTO_CGROUP`. The child then moves itself.
             Err(_) => (sys::fork(None), None),
@@ -28,17 +29,17 @@ pub fn start(spec: &TaskSpec, streams: [Option<OwnedFd>; 3]) -> Result<i32, Fail
     };
     match fork.map_err(|error| Failed::system(Stage::Fork, &error, "fork"))? {
         sys::Fork::Parent(child) => {
-            drop((theirs, streams));
+            drop((child_socket, streams));
             match launcher {
-                Some(launcher) => launcher.supervise(child, spec, &ours),
-                None => handshake::await_exec(&ours).map(|()| child),
+                Some(launcher) => launcher.supervise(child, spec, &parent_socket),
+                None => handshake::await_exec(&parent_socket).map(|()| child),
             }
         }
         sys::Fork::Child => {
             // Only the executor may hold the other end, so that the child notices its death.
-            drop(ours);
-            let Err(failed) = become_task(spec, launcher.as_ref(), born_in, &streams, &theirs);
-            handshake::abort(&theirs, &failed)
+            drop(parent_socket);
+            let Err(failed) = become_task(spec, launcher.as_ref(), initial_cgroup, &streams, &child_socket);
+            handshake::abort(&child_socket, &failed)
         }
     }
 }
@@ -64,18 +65,18 @@ pub fn exec(spec: &ExecSpec) -> Failed {
 fn become_task(
     spec: &TaskSpec,
     launcher: Option<&Launcher>,
-    born_in: Option<&Path>,
+    initial_cgroup: Option<&Path>,
     streams: &[Option<OwnedFd>; 3],
     socket: &UnixStream,
 ) -> Result<Infallible, Failed> {
     sys::set_session();
     // A child inherits the unit's cgroups.
     let joined = spec.cgroups.iter().filter(|cgroup| cgroup.owner != Owner::Unit).map(|cgroup| &*cgroup.directory);
-    cgroup::join(joined.filter(|directory| Some(*directory) != born_in))?;
+    cgroup::join(joined.filter(|directory| Some(*directory) != initial_cgroup))?;
     // The executor's standard streams are /dev/null, which streams without a pipe inherit.
-    for (place, stream) in (0..).zip(streams) {
+    for (target_fd, stream) in (0..).zip(streams) {
         if let Some(stream) = stream {
-            sys::duplicate_to(stream, place)
+            sys::duplicate_to(stream, target_fd)
                 .map_err(|error| Failed::system(Stage::Fork, &error, "standard streams"))?;
         }
     }

@@ -30,10 +30,10 @@ impl Launcher {
         if spec.container.is_none() && spec.mounts.is_empty() {
             return Ok(None);
         }
-        let own = seal::own_path()
+        let executor_path = seal::own_path()
             .map_err(|error| Failed::message(Stage::Launcher, format_args!("cannot locate it: {error}")))?;
         let limits = RaisedLimits::to(PROCESSES_DURING_START, &spec.cgroups);
-        Ok(Some(Self { binary: own.with_file_name(LAUNCHER_NAME), limits }))
+        Ok(Some(Self { binary: executor_path.with_file_name(LAUNCHER_NAME), limits }))
     }
 
     /// Executes the launcher in the forked child. Returns only on an error.
@@ -48,7 +48,7 @@ impl Launcher {
 
     /// Completes the handshake in the executor and returns the task's process ID. A failure leaves no process behind.
     pub fn supervise(self, launcher: i32, spec: &TaskSpec, socket: &UnixStream) -> Result<i32, Failed> {
-        let started = created(launcher, spec, socket).and_then(|pid| {
+        let started = await_created(launcher, spec, socket).and_then(|pid| {
             self.limits.restore()?;
             handshake::send_start(socket)?;
             handshake::await_exec(socket).map(|()| pid)
@@ -61,19 +61,19 @@ impl Launcher {
 }
 
 /// Waits until the task's process exists and is the only child left.
-fn created(launcher: i32, spec: &TaskSpec, socket: &UnixStream) -> Result<i32, Failed> {
+fn await_created(launcher: i32, spec: &TaskSpec, socket: &UnixStream) -> Result<i32, Failed> {
     // If this fails the launcher is gone, and its report or its exit status says why.
     drop(spec.to_record().send(socket));
     if spec.container.is_none() {
         // The launcher itself becomes the task.
-        return handshake::receive_created(socket)?.ok_or_else(|| died(sys::wait_for(launcher)));
+        return handshake::receive_created(socket)?.ok_or_else(|| launcher_died(sys::wait_for(launcher)));
     }
     // A partly created container keeps the socket open, so only the launcher's exit shows that no answer will come.
     let exit = sys::wait_for(launcher);
-    let broken = |error| Failed::system(Stage::Fork, &error, "start report");
-    socket.set_nonblocking(true).map_err(broken)?;
-    let pid = handshake::receive_created(socket)?.ok_or_else(|| died(exit))?;
-    socket.set_nonblocking(false).map_err(broken)?;
+    let socket_error = |error| Failed::system(Stage::Fork, &error, "start report");
+    socket.set_nonblocking(true).map_err(socket_error)?;
+    let pid = handshake::receive_created(socket)?.ok_or_else(|| launcher_died(exit))?;
+    socket.set_nonblocking(false).map_err(socket_error)?;
     // The intermediate process counts against the task's limit until it is reaped.
     for child in own_children().into_iter().filter(|child| *child != pid) {
         sys::wait_for(child);
@@ -81,13 +81,13 @@ fn created(launcher: i32, spec: &TaskSpec, socket: &UnixStream) -> Result<i32, F
     Ok(pid)
 }
 
-fn died(exit: Option<sys::Reaped>) -> Failed {
-    let how = match exit {
+fn launcher_died(exit: Option<sys::Reaped>) -> Failed {
+    let reason = match exit {
         Some(exit) if exit.signal > 0 => format!("it was killed by signal {}", exit.signal),
         Some(exit) => format!("it exited with code {}", exit.exit_code),
         None => "it has disappeared".to_owned(),
     };
-    Failed::message(Stage::Launcher, how)
+    Failed::message(Stage::Launcher, reason)
 }
 
 /// Kills and reaps all children, including newly orphaned ones. The container's mounts disappear with its last process.

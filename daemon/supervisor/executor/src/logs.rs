@@ -56,8 +56,8 @@ pub fn file_name(task: &str, stream: Stream, index: u64) -> String {
 /// The number of a log file of this task and stream; `None` for any other name.
 pub fn parse_index(name: &str, task: &str, stream: Stream) -> Option<u64> {
     let index = name.strip_prefix(task)?.strip_prefix('.')?.strip_prefix(stream.as_str())?.strip_prefix('.')?;
-    let plain = index.bytes().all(|byte| byte.is_ascii_digit()) && (index == "0" || !index.starts_with('0'));
-    if plain { index.parse().ok() } else { None }
+    let is_canonical = index.bytes().all(|byte| byte.is_ascii_digit()) && (index == "0" || !index.starts_with('0'));
+    if is_canonical { index.parse().ok() } else { None }
 }
 
 /// The regular log files of a stream, oldest first; a missing directory has none.
@@ -157,7 +157,7 @@ pub struct Writer {
     size: u64,
     at_line_start: bool,
     /// The offset of the last line in the file, if known.
-    line_begins: u64,
+    line_start_offset: u64,
     /// What was lost since the last successful write, not yet marked in the log.
     unmarked: Loss,
     lost: Loss,
@@ -184,7 +184,7 @@ impl Writer {
             index,
             size,
             at_line_start,
-            line_begins: if at_line_start { size } else { 0 },
+            line_start_offset: if at_line_start { size } else { 0 },
             unmarked: Loss::default(),
             lost: Loss::default(),
             lost_line: None,
@@ -214,7 +214,7 @@ impl Writer {
             let cut = match last_newline(&data[..available]) {
                 Some(newline) => newline + 1,
                 None if self.at_line_start && self.size > 0 => 0,
-                None if self.line_begins > 0 => match self.rest_of_line(data) {
+                None if self.line_start_offset > 0 => match self.rest_of_line(data) {
                     Some(end) => end,
                     None => return self.put(data),
                 },
@@ -299,7 +299,7 @@ impl Writer {
                 Ok(0) => return (written, Err(io::ErrorKind::WriteZero.into())),
                 Ok(count) => {
                     if let Some(newline) = last_newline(&data[written..written + count]) {
-                        self.line_begins = self.size + newline as u64 + 1;
+                        self.line_start_offset = self.size + newline as u64 + 1;
                     }
                     written += count;
                     self.size += count as u64;
@@ -326,7 +326,7 @@ impl Writer {
         self.index = index;
         self.size = self.file.metadata()?.len();
         self.at_line_start = true;
-        self.line_begins = self.size;
+        self.line_start_offset = self.size;
         if let Some(old) = index.checked_sub(self.rotation.max_files) {
             drop(fs::remove_file(log_directory.path().join(file_name(&self.task, self.stream, old))));
         }
@@ -357,7 +357,7 @@ fn open_log(path: &Path) -> io::Result<File> {
     let make = || OpenOptions::new().append(true).read(true).mode(0o644).create_new(true).open(path);
     match make() {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        made => return made,
+        created => return created,
     }
     // Check the file type first, because merely opening a device can have effects, such as arming a watchdog.
     if let Ok(found) = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path) {
@@ -508,7 +508,7 @@ mod tests {
         log.rotate().unwrap();
         let mark = "[nomadd: 1 lines (4 bytes) of this log could not be written]\n";
         log.mark();
-        assert_eq!(log_directory.files(), files(&[(1, mark)]), "also when nothing more comes");
+        assert_eq!(log_directory.files(), files(&[(1, mark)]), "the marker is written without further output");
         log.write(b"x\n");
         assert_eq!(log_directory.files(), files(&[(1, &format!("{mark}x\n"))]));
     }

@@ -77,11 +77,11 @@ fn main() -> ExitCode {
 
 /// Creates a network namespace, which the multi-threaded agent cannot do itself.
 fn make_namespace() -> ExitCode {
-    let made = match std::env::args_os().nth(2) {
+    let created = match std::env::args_os().nth(2) {
         Some(path) => netns::make(path.as_ref()),
         None => Err("the path is missing".to_owned()),
     };
-    match made {
+    match created {
         Ok(()) => ExitCode::SUCCESS,
         Err(step) => {
             eprintln!("{step}");

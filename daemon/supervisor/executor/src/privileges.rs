@@ -17,28 +17,28 @@ use crate::sys::{self, security as kernel};
 
 /// Switches to the container's user, capabilities and working directory.
 pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), Failed> {
-    let ContainerUser { uid, gid, groups, is_own: _ } = &container.user;
-    let mut all = numbers(&container.capabilities)?;
+    let ContainerUser { uid, gid, groups, is_dynamic: _ } = &container.user;
+    let mut bounding = numbers(&container.capabilities)?;
     if container.privileged == Privileged::Yes {
         // Root may itself lack capabilities, in a container or under a restricted unit.
-        let there = kernel::permitted().map_err(Failed::step("read capabilities"))?;
-        all.retain(|number| there >> number & 1 == 1);
+        let available = kernel::permitted().map_err(Failed::step("read capabilities"))?;
+        bounding.retain(|number| available >> number & 1 == 1);
     }
     let ambient = if *uid == 0 { BTreeSet::new() } else { numbers(&container.ambient)? };
     // Installing a filter without `no_new_privs` needs `CAP_SYS_ADMIN`. The bounding set removes it at exec.
-    let is_loose = container.new_privileges == NewPrivileges::Allow && container.seccomp != Seccomp::Off;
-    let for_filter = if is_loose { 1_u64 << seccomp::CAP_SYS_ADMIN } else { 0 };
-    for number in (0..CAPABILITIES.len() as u32).filter(|number| !all.contains(number)) {
+    let filter_needs_sys_admin = container.new_privileges == NewPrivileges::Allow && container.seccomp != Seccomp::Off;
+    let for_filter = if filter_needs_sys_admin { 1_u64 << seccomp::CAP_SYS_ADMIN } else { 0 };
+    for number in (0..CAPABILITIES.len() as u32).filter(|number| !bounding.contains(number)) {
         kernel::drop_from_bounding(number)
             .map_err(Failed::step(format_args!("drop {}", CAPABILITIES[number as usize])))?;
     }
-    if is_loose || !ambient.is_empty() {
+    if filter_needs_sys_admin || !ambient.is_empty() {
         kernel::keep_capabilities().map_err(Failed::step("keep capabilities"))?;
     }
     sys::set_user(*uid, *gid, groups)
         .map_err(|error| Failed::system(Stage::User, &error, format_args!("uid {uid}, gid {gid}")))?;
     let bits = |numbers: &BTreeSet<u32>| numbers.iter().fold(0_u64, |bits, number| bits | 1 << number);
-    let (permitted, inheritable) = if *uid == 0 { (bits(&all), 0) } else { (bits(&ambient), bits(&ambient)) };
+    let (permitted, inheritable) = if *uid == 0 { (bits(&bounding), 0) } else { (bits(&ambient), bits(&ambient)) };
     kernel::set_capabilities(permitted | for_filter, inheritable).map_err(Failed::step("set capabilities"))?;
     for number in ambient {
         kernel::raise_ambient(number).map_err(Failed::step(format_args!("keep {}", CAPABILITIES[number as usize])))?;

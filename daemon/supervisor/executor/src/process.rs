@@ -29,8 +29,8 @@ pub fn may_run(pid: i32, start_ticks: u64) -> bool {
 
 /// Lists this process's direct children. The task's orphans are reparented here, one generation at a time.
 pub fn own_children() -> Vec<i32> {
-    let own = std::process::id();
-    if let Ok(text) = fs::read_to_string(format!("/proc/self/task/{own}/children")) {
+    let own_pid = std::process::id();
+    if let Ok(text) = fs::read_to_string(format!("/proc/self/task/{own_pid}/children")) {
         return text.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).filter(|pid| *pid > 1).collect();
     }
     // The kernel lacks the `children` file, so check the parent of every process.
@@ -39,7 +39,7 @@ pub fn own_children() -> Vec<i32> {
     pids.filter(|pid| {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         let parent = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_ascii_whitespace().nth(1)?.parse().ok());
-        parent == Some(own)
+        parent == Some(own_pid)
     })
     .collect()
 }
@@ -88,7 +88,7 @@ mod tests {
         while is_running(pid, ticks) {
             std::thread::yield_now();
         }
-        assert_eq!(start_ticks(pid).unwrap(), ticks, "it is still there");
+        assert_eq!(start_ticks(pid).unwrap(), ticks, "the zombie still has its start time");
         child.wait().unwrap();
         assert!(start_ticks(pid).is_err() && !may_run(pid, ticks));
     }

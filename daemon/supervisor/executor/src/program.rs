@@ -78,38 +78,38 @@ pub fn execute(command: &Command, container: Option<&ContainerSpec>) -> Failed {
 fn find(command: &Command, container: &ContainerSpec) -> Result<PathBuf, Failed> {
     let name = &command.program;
     let no_program = |errno, what: String| Failed { stage: Stage::Program, errno, what };
-    let slashes = name.as_os_str().as_bytes().contains(&b'/');
+    let has_slash = name.as_os_str().as_bytes().contains(&b'/');
     let variable = command.env.iter().find_map(|variable| variable.as_bytes().strip_prefix(b"PATH="));
     let path = variable.filter(|path| !path.is_empty()).unwrap_or(DEFAULT_PATH.as_bytes());
-    let mut places: Vec<PathBuf> = Vec::new();
+    let mut candidates: Vec<PathBuf> = Vec::new();
     if name.is_absolute() {
-        places.push(name.clone());
+        candidates.push(name.clone());
     } else {
-        places.extend(container.search.iter().map(|directory| directory.join(name)));
-        if slashes {
-            places.push(command.working_directory.join(name));
+        candidates.extend(container.search.iter().map(|directory| directory.join(name)));
+        if has_slash {
+            candidates.push(command.working_directory.join(name));
         } else {
             let directories = path.split(|byte| *byte == b':').filter(|directory| directory.starts_with(b"/"));
-            places.extend(directories.map(|directory| Path::new(OsStr::from_bytes(directory)).join(name)));
+            candidates.extend(directories.map(|directory| Path::new(OsStr::from_bytes(directory)).join(name)));
         }
     }
     let mut unusable = None;
-    for place in places {
-        match fs::metadata(&place) {
-            Ok(found) if found.is_file() && found.mode() & 0o111 != 0 => return Ok(place),
+    for candidate in candidates {
+        match fs::metadata(&candidate) {
+            Ok(found) if found.is_file() && found.mode() & 0o111 != 0 => return Ok(candidate),
             Ok(found) => {
                 let why = if found.is_dir() { "it is a directory" } else { "it has no execute permission" };
-                let text = format!("{} is not executable: {why}", place.display());
+                let text = format!("{} is not executable: {why}", candidate.display());
                 unusable = unusable.or(Some(no_program(libc::EACCES, text)));
             }
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                let text = format!("{} is not executable by the task's user", place.display());
+                let text = format!("{} is not executable by the task's user", candidate.display());
                 unusable = unusable.or(Some(no_program(libc::EACCES, text)));
             }
             Err(_) => {}
         }
     }
-    let text = if slashes {
+    let text = if has_slash {
         format!("command {:?} not found inside the task's root", name.display().to_string())
     } else {
         let (name, path) = (name.display().to_string(), String::from_utf8_lossy(path));
@@ -141,7 +141,7 @@ pub enum SignalTarget {
 }
 
 /// Forwards signals to a child until it exits, and reaps its orphans. All signals must be blocked.
-pub fn forward_signals_until_exit(child: i32, reach: SignalTarget) -> i32 {
+pub fn forward_signals_until_exit(child: i32, target: SignalTarget) -> i32 {
     loop {
         while let sys::Children::Ended(ended) = sys::reap() {
             if ended.pid == child {
@@ -151,7 +151,7 @@ pub fn forward_signals_until_exit(child: i32, reach: SignalTarget) -> i32 {
         match sys::wait_for_signal() {
             Ok(libc::SIGCHLD) | Err(_) => {}
             // The child may not have created its process group yet.
-            Ok(signal) if reach == SignalTarget::Group && kill(-child, signal).is_ok() => {}
+            Ok(signal) if target == SignalTarget::Group && kill(-child, signal).is_ok() => {}
             Ok(signal) => drop(kill(child, signal)),
         }
     }

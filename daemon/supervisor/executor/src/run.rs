@@ -44,7 +44,7 @@ struct Executor {
     connections: Vec<Connection>,
     outputs: Vec<Output>,
     /// The identity of this run's cgroups.
-    made: cgroup::Identity,
+    cgroup_identity: cgroup::Identity,
     /// The write end of the task's standard input.
     input: Option<OwnedFd>,
     journal: Option<Journal>,
@@ -102,10 +102,10 @@ impl Executor {
             return Err(lost(error));
         }
         let user = reserve_user(&spec)?;
-        let streams::Opened { outputs, own, held_open } = streams::open(&mut spec)?;
+        let streams::Opened { outputs, task_ends, held_open } = streams::open(&mut spec)?;
         // The unit's cgroups were inserted at the front.
-        let made = cgroup::make(&spec.cgroups[..spec.cgroups.len() - existing]);
-        let pid = match made.and_then(|()| launch::start(&spec, own)) {
+        let created = cgroup::create(&spec.cgroups[..spec.cgroups.len() - existing]);
+        let pid = match created.and_then(|()| launch::start(&spec, task_ends)) {
             Ok(pid) => pid,
             Err(failed) => {
                 cgroup::remove(&spec.cgroups);
@@ -113,7 +113,7 @@ impl Executor {
                 return Err(failed);
             }
         };
-        let made = cgroup::Identity::of(&spec.cgroups);
+        let cgroup_identity = cgroup::Identity::capture(&spec.cgroups);
         let executor_pid = std::process::id() as i32;
         let started = Started {
             pid,
@@ -133,7 +133,7 @@ impl Executor {
             connections: vec![connection],
             outputs,
             input: held_open,
-            made,
+            cgroup_identity,
             journal,
             kill_at: None,
             timed_out: false,
@@ -178,8 +178,8 @@ impl Executor {
             }
             if let Some((_, since)) = &self.ended {
                 let since = *since;
-                let left = self.kill_rest(children);
-                let all_gone = left == Found::None;
+                let leftovers = self.kill_rest(children);
+                let all_gone = leftovers == Found::None;
                 let mut reads = 0..MAX_DRAIN_READS;
                 while all_gone && reads.next().is_some() && self.pump_all(&mut buffer) == Flow::More {}
                 if all_gone && self.outputs.is_empty() {
@@ -189,9 +189,9 @@ impl Executor {
                 if all_gone && since.elapsed() > Duration::from_secs(2) {
                     return self.finish(None);
                 }
-                if left == Found::Others && since.elapsed() > KILL_WAIT {
-                    let left = "the task left processes of another user, which the agent is not permitted to kill";
-                    return self.finish(Some(left.to_owned()));
+                if leftovers == Found::Others && since.elapsed() > KILL_WAIT {
+                    let leftovers = "the task left processes of another user, which the agent is not permitted to kill";
+                    return self.finish(Some(leftovers.to_owned()));
                 }
                 // A process blocked in the kernel may resume writing when its disk responds, so the task must not
                 // restart before it is gone.
@@ -244,15 +244,15 @@ impl Executor {
         } else if is_unmarked {
             self.outputs.iter_mut().filter_map(Output::unmarked).for_each(Writer::mark);
         }
-        for place in (0..connections).rev().filter(|place| ready[2 + outputs + place]) {
-            match self.connections[place].receive() {
+        for index in (0..connections).rev().filter(|index| ready[2 + outputs + index]) {
+            match self.connections[index].receive() {
                 Ok(records) => {
                     for record in records {
-                        let answer = self.answer(&record);
-                        drop(self.connections[place].send(&answer));
+                        let response = self.answer(&record);
+                        drop(self.connections[index].send(&response));
                     }
                 }
-                Err(_) => drop(self.connections.remove(place)),
+                Err(_) => drop(self.connections.remove(index)),
             }
         }
         if ready.get(2 + outputs + connections) == Some(&true)
@@ -272,19 +272,19 @@ impl Executor {
 
     fn answer(&mut self, record: &Record) -> Record {
         let error = |text: String| {
-            let mut answer = Record::new("error");
-            answer.push("id", record.text("id").unwrap_or_default());
-            answer.push("message", text);
-            answer
+            let mut response = Record::new("error");
+            response.push("id", record.text("id").unwrap_or_default());
+            response.push("message", text);
+            response
         };
         let (id, request) = match Request::from_record(record) {
             Ok(request) => request,
             Err(reason) => return error(reason.to_string()),
         };
         if self.ended.is_some() {
-            let mut answer = error("the task has ended".to_owned());
-            answer.push("ended", true);
-            return answer;
+            let mut response = error("the task has ended".to_owned());
+            response.push("ended", true);
+            return response;
         }
         match request {
             Request::Signal(signal) => {
@@ -295,9 +295,9 @@ impl Executor {
             Request::Stop { signal, timeout_ms } => self.stop(signal, Duration::from_millis(timeout_ms)),
             Request::Kill => self.kill(),
         }
-        let mut answer = Record::new("ok");
-        answer.push("id", id);
-        answer
+        let mut response = Record::new("ok");
+        response.push("id", id);
+        response
     }
 
     /// Starts a graceful stop. A second stop can only shorten the deadline.
@@ -342,7 +342,7 @@ impl Executor {
     /// exited.
     fn kill_rest(&mut self, children: Found) -> Found {
         // A later run of the task may have killed this one and recreated the cgroups.
-        self.made.retain(&mut self.spec.cgroups);
+        self.cgroup_identity.retain(&mut self.spec.cgroups);
         let found = cgroup::kill(&self.spec.cgroups);
         if children == Found::None {
             return found;
@@ -398,15 +398,15 @@ impl Executor {
 
     fn finish(mut self, error: Option<String>) -> ExitCode {
         let totals = cgroup::totals(&self.spec.cgroups);
-        self.made.remove(&self.spec.cgroups);
+        self.cgroup_identity.remove(&self.spec.cgroups);
         let lost = self.lost();
         let Some((task, _)) = self.ended.take() else { return ExitCode::FAILURE };
         // Many programs exit with 0 when signalled. An interrupted batch task would then count as complete and never be
         // rerun.
-        let is_cut_off = self.interrupted && (task.exit_code, task.signal) == (0, 0);
+        let was_interrupted = self.interrupted && (task.exit_code, task.signal) == (0, 0);
         let exited = Exited {
             exit_code: task.exit_code,
-            signal: if is_cut_off { libc::SIGTERM } else { task.signal },
+            signal: if was_interrupted { libc::SIGTERM } else { task.signal },
             oom_kills: totals.oom_kills.saturating_sub(self.oom_kills_before_stop),
             finished_at: now(),
             memory_peak: if totals.memory_peak > 0 { totals.memory_peak } else { task.peak },
@@ -436,7 +436,7 @@ impl Executor {
 
 /// Reserves the task's user ID if it is a dynamic user.
 fn reserve_user(spec: &TaskSpec) -> Result<Option<Reserved>, Failed> {
-    let user = spec.container.as_ref().map(|container| &container.user).filter(|user| user.is_own);
+    let user = spec.container.as_ref().map(|container| &container.user).filter(|user| user.is_dynamic);
     let Some(uid) = user.map(|user| user.uid) else { return Ok(None) };
     dynamic_user::reserve(uid).map(Some).map_err(|error| {
         let busy = error.kind() == io::ErrorKind::ResourceBusy;

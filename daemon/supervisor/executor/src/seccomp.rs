@@ -69,8 +69,8 @@ pub fn program(capabilities: &BTreeSet<u32>) -> Vec<libc::sock_filter> {
         load(NUMBER),
     ];
     let mut allowed: BTreeSet<u32> = calls::ALWAYS.iter().chain(calls::RECENT).map(|number| *number as u32).collect();
-    let of_capabilities = calls::WITH_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(capability));
-    allowed.extend(of_capabilities.flat_map(|(_, numbers)| numbers.iter()).map(|number| *number as u32));
+    let capability_calls = calls::WITH_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(capability));
+    allowed.extend(capability_calls.flat_map(|(_, numbers)| numbers.iter()).map(|number| *number as u32));
     if capabilities.contains(&CAP_SYS_ADMIN) {
         allowed.extend([libc::SYS_clone as u32, libc::SYS_clone3 as u32]);
     } else {
@@ -94,7 +94,7 @@ pub fn program(capabilities: &BTreeSet<u32>) -> Vec<libc::sock_filter> {
     ]);
     program.extend([jump(equal, libc::SYS_personality as u32, 0, PERSONALITIES.len() as u8 + 3), load(FIRST_ARGUMENT)]);
     let last = PERSONALITIES.len() as u8;
-    program.extend((0..).zip(PERSONALITIES).map(|(place, value)| jump(equal, value, last - place, 0)));
+    program.extend((0..).zip(PERSONALITIES).map(|(index, value)| jump(equal, value, last - index, 0)));
     program.extend([ret(FORBIDDEN), ret(ALLOW)]);
     let newest = allowed.last().copied().unwrap_or(0);
     for (first, last) in ranges(&allowed) {
@@ -122,16 +122,16 @@ mod tests {
 
     /// Evaluates the filter for one call, as the kernel would.
     fn run(program: &[libc::sock_filter], architecture: u32, number: u32, argument: u32) -> u32 {
-        let (mut at, mut held) = (0_usize, 0_u32);
+        let (mut counter, mut accumulator) = (0_usize, 0_u32);
         loop {
-            let step = &program[at];
-            at += 1;
+            let step = &program[counter];
+            counter += 1;
             let code = u32::from(step.code);
             let jump = |yes: bool| usize::from(if yes { step.jt } else { step.jf });
             match code & 0x07 {
                 libc::BPF_RET => return step.k,
                 libc::BPF_LD => {
-                    held = match step.k {
+                    accumulator = match step.k {
                         NUMBER => number,
                         ARCHITECTURE => architecture,
                         FIRST_ARGUMENT => argument,
@@ -139,11 +139,11 @@ mod tests {
                     }
                 }
                 _ => {
-                    at += match code & 0xf0 {
-                        libc::BPF_JEQ => jump(held == step.k),
-                        libc::BPF_JGE => jump(held >= step.k),
-                        libc::BPF_JGT => jump(held > step.k),
-                        libc::BPF_JSET => jump(held & step.k != 0),
+                    counter += match code & 0xf0 {
+                        libc::BPF_JEQ => jump(accumulator == step.k),
+                        libc::BPF_JGE => jump(accumulator >= step.k),
+                        libc::BPF_JGT => jump(accumulator > step.k),
+                        libc::BPF_JSET => jump(accumulator & step.k != 0),
                         other => panic!("jump {other}"),
                     }
                 }
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn ordinary_calls_pass_and_those_of_the_host_do_not() {
         let program = program(&BTreeSet::new());
-        assert!(program.len() < 4096, "the kernel takes no longer one");
+        assert!(program.len() < 4096, "the filter exceeds the kernel's limit");
         let ask = |number: libc::c_long, argument| run(&program, NATIVE, number as u32, argument);
         for number in [libc::SYS_read, libc::SYS_execve, libc::SYS_futex, libc::SYS_openat, libc::SYS_exit_group] {
             assert_eq!(ask(number, 0), ALLOW, "{number}");

@@ -287,10 +287,10 @@ impl Cgroup {
     /// Adds the cgroup to a record: a `cgroup` line, then its `set` lines.
     pub fn push_to(&self, record: &mut Record) {
         let Self { directory, owner, settings } = self;
-        let place = record.all("cgroup").count();
+        let index = record.all("cgroup").count();
         let owner = Owner::WORDS.iter().find(|(known, _)| known == owner).map_or("others ", |(_, word)| word);
         record.push_bytes("cgroup", &[owner.as_bytes(), directory.as_os_str().as_bytes()].concat());
-        push_settings(record, "set", place, settings);
+        push_settings(record, "set", index, settings);
     }
 
     /// Reads every cgroup of a record.
@@ -302,34 +302,34 @@ impl Cgroup {
             let (owner, directory) = Owner::WORDS.iter().find_map(known).ok_or_else(invalid)?;
             cgroups.push(Self { directory: PathBuf::from(os_string(directory)), owner, settings: Vec::new() });
         }
-        for (place, setting) in settings(record, "set", cgroups.len())? {
-            cgroups[place].settings.push(setting);
+        for (index, setting) in settings(record, "set", cgroups.len())? {
+            cgroups[index].settings.push(setting);
         }
         Ok(cgroups)
     }
 }
 
-fn push_settings(record: &mut Record, key: &str, place: usize, settings: &[Setting]) {
+fn push_settings(record: &mut Record, key: &str, index: usize, settings: &[Setting]) {
     for (file, value, need) in settings {
         let need = match need {
             Need::Required => "required",
             Need::Optional => "optional",
         };
-        record.push(key, format_args!("{place} {need} {file} {value}"));
+        record.push(key, format_args!("{index} {need} {file} {value}"));
     }
 }
 
-/// Reads a record's settings, each with the index of its cgroup or hierarchy, which must be less than `places`.
-fn settings(record: &Record, key: &'static str, places: usize) -> Result<Vec<(usize, Setting)>, RecordError> {
+/// Reads a record's settings, each with the index of its cgroup or hierarchy, which must be less than `count`.
+fn settings(record: &Record, key: &'static str, count: usize) -> Result<Vec<(usize, Setting)>, RecordError> {
     record
         .all(key)
         .map(|value| {
             let text = String::from_utf8_lossy(value);
             let mut parts = text.splitn(4, ' ');
             let parsed = (|| {
-                let place = parts.next()?.parse().ok().filter(|place| *place < places)?;
+                let index = parts.next()?.parse().ok().filter(|index| *index < count)?;
                 let need = if parts.next()? == "required" { Need::Required } else { Need::Optional };
-                Some((place, (parts.next()?.to_owned(), parts.next()?.to_owned(), need)))
+                Some((index, (parts.next()?.to_owned(), parts.next()?.to_owned(), need)))
             })();
             parsed.ok_or_else(|| RecordError::Invalid(key, text.into_owned()))
         })
@@ -340,9 +340,9 @@ impl UnitSpec {
     fn push_to(&self, record: &mut Record) {
         let Self { name, hierarchies } = self;
         record.push("unit", name);
-        for (place, UnitHierarchy { controller, root, settings }) in hierarchies.iter().enumerate() {
+        for (index, UnitHierarchy { controller, root, settings }) in hierarchies.iter().enumerate() {
             record.push_bytes("unit_in", &[controller.as_bytes(), b" ", root.as_os_str().as_bytes()].concat());
-            push_settings(record, "unit_set", place, settings);
+            push_settings(record, "unit_set", index, settings);
         }
     }
 
@@ -356,8 +356,8 @@ impl UnitSpec {
             let root = PathBuf::from(os_string(&value[space + 1..]));
             hierarchies.push(UnitHierarchy { controller, root, settings: Vec::new() });
         }
-        for (place, setting) in settings(record, "unit_set", hierarchies.len())? {
-            hierarchies[place].settings.push(setting);
+        for (index, setting) in settings(record, "unit_set", hierarchies.len())? {
+            hierarchies[index].settings.push(setting);
         }
         Ok(Some(Self { name, hierarchies }))
     }

@@ -18,7 +18,7 @@ pub struct Opened {
     /// The executor's ends of the output streams.
     pub outputs: Vec<Output>,
     /// The task's descriptors 0, 1 and 2. `None` means `/dev/null`.
-    pub own: [Option<OwnedFd>; 3],
+    pub task_ends: [Option<OwnedFd>; 3],
     /// A descriptor to keep open while the task runs.
     pub held_open: Option<OwnedFd>,
 }
@@ -30,19 +30,19 @@ pub fn open(spec: &mut TaskSpec) -> Result<Opened, Failed> {
     if kind == Streams::Terminal {
         return terminal(spec);
     }
-    let mut opened = Opened { outputs: Vec::new(), own: [None, None, None], held_open: None };
+    let mut opened = Opened { outputs: Vec::new(), task_ends: [None, None, None], held_open: None };
     if kind == Streams::Open {
         let (reader, writer) = io::pipe().map_err(pipe)?;
-        opened.own[0] = Some(reader.into());
+        opened.task_ends[0] = Some(reader.into());
         opened.held_open = Some(writer.into());
     }
-    for (place, stream) in [(1, Stream::Stdout), (2, Stream::Stderr)] {
+    for (fd, stream) in [(1, Stream::Stdout), (2, Stream::Stderr)] {
         let Some(log) = log(spec.logs.as_ref(), stream)? else { continue };
         let (reader, writer): (PipeReader, _) = io::pipe().map_err(pipe)?;
         sys::set_nonblocking(&reader).map_err(pipe)?;
         sys::grow_pipe(&reader, PIPE_BYTES);
         opened.outputs.push(Output::new(reader, stream, Some(log)));
-        opened.own[place] = Some(writer.into());
+        opened.task_ends[fd] = Some(writer.into());
     }
     Ok(opened)
 }
@@ -59,8 +59,8 @@ fn terminal(spec: &mut TaskSpec) -> Result<Opened, Failed> {
         container.devices.push(Device { host: path, target: PathBuf::from(CONSOLE) });
     }
     let end = || slave.try_clone().map(Some).map_err(failed);
-    let own = [end()?, end()?, end()?];
-    Ok(Opened { outputs: vec![Output::new(master, stream, log)], own, held_open: Some(slave) })
+    let task_ends = [end()?, end()?, end()?];
+    Ok(Opened { outputs: vec![Output::new(master, stream, log)], task_ends, held_open: Some(slave) })
 }
 
 fn log(files: Option<&LogFiles>, stream: Stream) -> Result<Option<Writer>, Failed> {

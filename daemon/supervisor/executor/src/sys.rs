@@ -137,13 +137,13 @@ pub fn poll(
     let entry = |fd: &BorrowedFd<'_>, events| libc::pollfd { fd: fd.as_raw_fd(), events, revents: 0 };
     let mut entries: Vec<_> = descriptors.iter().map(|fd| entry(fd, libc::POLLIN)).collect();
     entries.extend(cgroup.iter().map(|fd| entry(fd, libc::POLLPRI)));
-    let asked = entries.len();
+    let reported_count = entries.len();
     entries.extend(writable.iter().map(|fd| entry(fd, libc::POLLOUT)));
     let millis = timeout.map_or(-1, |time| i32::try_from(time.as_micros().div_ceil(1000)).unwrap_or(i32::MAX));
     // SAFETY: pointer and length are of one live vector.
     match check(unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, millis) }) {
-        Ok(_) => Ok(entries[..asked].iter().map(|entry| entry.revents != 0).collect()),
-        Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(vec![false; asked]),
+        Ok(_) => Ok(entries[..reported_count].iter().map(|entry| entry.revents != 0).collect()),
+        Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(vec![false; reported_count]),
         Err(error) => Err(error),
     }
 }

@@ -17,16 +17,16 @@ const EXECUTOR_CGROUP: &str = "executor";
 /// Adds the unit's cgroups to the task's. The task's private cgroup comes first.
 pub fn resolve(spec: &mut TaskSpec) -> Result<(), Failed> {
     let Some(unit) = &spec.unit else { return Ok(()) };
-    let own = "/proc/self/cgroup";
-    let text = fs::read_to_string(own).map_err(|error| Failed::path(Stage::Cgroup, &error, own))?;
+    let proc_file = "/proc/self/cgroup";
+    let text = fs::read_to_string(proc_file).map_err(|error| Failed::path(Stage::Cgroup, &error, proc_file))?;
     let mut found = find(unit, &text).ok_or_else(|| Failed {
         stage: Stage::Cgroup,
         errno: libc::ENOENT,
         what: format!("of unit {}: the executor is not in it", unit.name),
     })?;
-    if let [task, above, ..] = &mut found[..] {
+    if let [task, unit_cgroup, ..] = &mut found[..] {
         // The unit's limits still apply if delegation fails.
-        task.settings = delegate_controllers(&above.directory).unwrap_or_default();
+        task.settings = delegate_controllers(&unit_cgroup.directory).unwrap_or_default();
     }
     spec.cgroups.splice(0..0, found);
     Ok(())
@@ -42,9 +42,9 @@ fn delegate_controllers(unit: &Path) -> io::Result<Vec<Setting>> {
         return Ok(Vec::new());
     }
     // Only a cgroup without processes can delegate controllers.
-    let own = unit.join(EXECUTOR_CGROUP);
-    fs::create_dir(&own)?;
-    fs::write(own.join("cgroup.procs"), "0")?;
+    let executor_cgroup = unit.join(EXECUTOR_CGROUP);
+    fs::create_dir(&executor_cgroup)?;
+    fs::write(executor_cgroup.join("cgroup.procs"), "0")?;
     let controllers: Vec<_> = DELEGATED_CONTROLLERS.into_iter().filter(has).map(|name| format!("+{name}")).collect();
     let control = unit.join("cgroup.subtree_control");
     if fs::write(&control, controllers.join(" ")).is_err() {
@@ -93,8 +93,8 @@ fn path(text: &str, controller: &str, unit: &str) -> Option<PathBuf> {
     let path = Path::new(line);
     let name = path.file_name()?.to_str()?;
     // systemd prefixes an underscore to names that start with one or that could clash with a kernel file (`memory.x`).
-    let named = name == unit || name.strip_prefix('_') == Some(unit);
-    named.then(|| path.strip_prefix("/").ok().map(Path::to_owned)).flatten()
+    let is_unit = name == unit || name.strip_prefix('_') == Some(unit);
+    is_unit.then(|| path.strip_prefix("/").ok().map(Path::to_owned)).flatten()
 }
 
 #[cfg(test)]
@@ -147,7 +147,7 @@ mod tests {
         let written = |file: &str| fs::read_to_string(unit.join(file)).unwrap();
         assert_eq!([written("executor/cgroup.procs"), written("cgroup.subtree_control")], ["0", "+cpu +memory +pids"]);
         fs::write(unit.join("cgroup.controllers"), "hugetlb\n").unwrap();
-        assert!(delegate_controllers(&unit).unwrap().is_empty(), "version 1 has the memory");
+        assert!(delegate_controllers(&unit).unwrap().is_empty(), "the memory controller is on cgroup v1");
         fs::remove_dir_all(unit).unwrap();
     }
 

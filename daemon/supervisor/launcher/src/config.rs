@@ -64,8 +64,8 @@ impl Config {
 }
 
 fn namespaces(spec: &ContainerSpec) -> Result<(Vec<Value>, Vec<File>), Failed> {
-    let own = &spec.namespaces;
-    let network = match &own.network {
+    let configured = &spec.namespaces;
+    let network = match &configured.network {
         Network::Host => Share::Host,
         Network::None => Share::Own,
         Network::Path(path) => Share::Path(path.clone()),
@@ -74,10 +74,10 @@ fn namespaces(spec: &ContainerSpec) -> Result<(Vec<Value>, Vec<File>), Failed> {
     let mount = Share::Path("/proc/self/ns/mnt".into());
     let (mut entries, mut files) = (Vec::new(), Vec::new());
     for (kind, share) in [
-        ("pid", &own.pid),
-        ("ipc", &own.ipc),
-        ("uts", &own.uts),
-        ("cgroup", &own.cgroup),
+        ("pid", &configured.pid),
+        ("ipc", &configured.ipc),
+        ("uts", &configured.uts),
+        ("cgroup", &configured.cgroup),
         ("network", &network),
         ("mount", &mount),
     ] {
@@ -96,7 +96,7 @@ fn namespaces(spec: &ContainerSpec) -> Result<(Vec<Value>, Vec<File>), Failed> {
 }
 
 fn mounts(spec: &ContainerSpec, version: CgroupVersion) -> Vec<Value> {
-    let entry = |kind: &str, at: &str, options: &[&str]| json!({ "type": kind, "source": kind, "destination": at, "options": options });
+    let entry = |kind: &str, destination: &str, options: &[&str]| json!({ "type": kind, "source": kind, "destination": destination, "options": options });
     let mut mounts = Vec::new();
     for mount in &spec.mounts {
         let kind = match mount.source {

@@ -38,11 +38,11 @@ const APPARMOR_ENABLED: &str = "/sys/module/apparmor/parameters/enabled";
 
 /// Returns the id of the container's first process, which then waits for the executor.
 pub fn create(container: ContainerSpec, task: TaskSpec, socket: &Rc<UnixStream>) -> Result<i32, Failed> {
-    let cgroup = TaskCgroup::of(&task.cgroups)?;
+    let cgroup = TaskCgroup::find(&task.cgroups)?;
     let is_v2 = statfs(CGROUP_ROOT).is_ok_and(|found| found.filesystem_type() == CGROUP2_SUPER_MAGIC);
     let version = if is_v2 { CgroupVersion::V2 } else { CgroupVersion::V1 };
     let root = check_root(&container)?;
-    let volumes = Volumes::collect(plan::of_container(&container))?;
+    let volumes = Volumes::collect(plan::for_container(&container))?;
     // libcontainer's own bind of the root inherits the attribute.
     scratch::bind(&root, &root, Extent::Below)
         .and_then(|()| tree::set(paths::open(&root)?, plan::device_attribute(&container), Extent::Below))

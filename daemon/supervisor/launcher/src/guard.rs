@@ -22,15 +22,16 @@ pub struct TaskCgroup(PathBuf);
 
 impl TaskCgroup {
     /// Finds and checks the task's own cgroup. A task without one gets a name that no hierarchy has.
-    pub fn of(cgroups: &[Cgroup]) -> Result<Self, Failed> {
+    pub fn find(cgroups: &[Cgroup]) -> Result<Self, Failed> {
         let (roots, launcher) = (hierarchies()?, nix::unistd::getpid().as_raw());
-        let Some(own) = cgroups.iter().find(|cgroup| cgroup.owner == Owner::Task).map(|it| &it.directory) else {
+        let Some(task_cgroup) = cgroups.iter().find(|cgroup| cgroup.owner == Owner::Task).map(|it| &it.directory)
+        else {
             let name = PathBuf::from(format!("nomadd-launcher-{launcher}"));
             return Self::check(&name, &name, &roots, launcher);
         };
-        let relative = roots.iter().filter_map(|root| own.strip_prefix(root).ok());
+        let relative = roots.iter().filter_map(|root| task_cgroup.strip_prefix(root).ok());
         let path = relative.min_by_key(|path| path.as_os_str().len()).unwrap_or(Path::new(""));
-        Self::check(path, Path::new(own.file_name().unwrap_or_default()), &roots, launcher)
+        Self::check(path, Path::new(task_cgroup.file_name().unwrap_or_default()), &roots, launcher)
     }
 
     /// The value for `cgroupsPath`.

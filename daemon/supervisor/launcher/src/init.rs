@@ -148,36 +148,41 @@ fn restrict_dev(dev: Dev) -> io::Result<()> {
 
 /// Mounts each v1 hierarchy read-only. One that cannot be mounted is skipped, since programs tolerate a missing
 /// hierarchy.
-fn mount_cgroups_v1(at: &Path, access: Access) -> io::Result<()> {
-    let inert = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+fn mount_cgroups_v1(mount_point: &Path, access: Access) -> io::Result<()> {
+    let restricted = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let read_only = if access == Access::ReadOnly { MsFlags::MS_RDONLY } else { MsFlags::empty() };
-    mount(Some("tmpfs"), at, Some("tmpfs"), inert, Some("mode=755,size=64k"))?;
+    mount(Some("tmpfs"), mount_point, Some("tmpfs"), restricted, Some("mode=755,size=64k"))?;
     for controllers in fs::read_to_string("/proc/self/cgroup")?.lines().filter_map(|line| line.split(':').nth(1)) {
         let (name, kind, flags, options) = match controllers.strip_prefix("name=") {
             _ if controllers.is_empty() => ("unified", "cgroup2", read_only, String::new()),
             Some(name) => (name, "cgroup", MsFlags::MS_RDONLY, format!("none,{controllers}")),
             None => (controllers, "cgroup", MsFlags::MS_RDONLY, controllers.to_owned()),
         };
-        fs::create_dir(at.join(name))?;
-        let is_mounted = mount(Some(kind), &at.join(name), Some(kind), inert | flags, Some(options.as_str())).is_ok();
+        fs::create_dir(mount_point.join(name))?;
+        let is_mounted =
+            mount(Some(kind), &mount_point.join(name), Some(kind), restricted | flags, Some(options.as_str())).is_ok();
         if is_mounted && name.contains(',') {
-            name.split(',').try_for_each(|controller| symlink(name, at.join(controller)))?;
+            name.split(',').try_for_each(|controller| symlink(name, mount_point.join(controller)))?;
         }
     }
-    Ok(mount(NONE, at, NONE, MsFlags::MS_REMOUNT | MsFlags::MS_BIND | inert | read_only, NONE)?)
+    Ok(mount(NONE, mount_point, NONE, MsFlags::MS_REMOUNT | MsFlags::MS_BIND | restricted | read_only, NONE)?)
 }
 
 /// Reopens the terminal by its path in the container, so that `ttyname` works. If the job has mounted something else
 /// there, the task keeps the unnamed terminal.
 fn use_console() -> io::Result<()> {
-    let own = io::stdin().as_fd().try_clone_to_owned().map(File::from)?.metadata()?;
-    let is_ours = |found: &Metadata| (found.dev(), found.ino()) == (own.dev(), own.ino());
-    if !fs::symlink_metadata(CONSOLE).is_ok_and(|found| is_ours(&found)) {
+    let terminal = io::stdin().as_fd().try_clone_to_owned().map(File::from)?.metadata()?;
+    let is_task_terminal = |found: &Metadata| (found.dev(), found.ino()) == (terminal.dev(), terminal.ino());
+    if !fs::symlink_metadata(CONSOLE).is_ok_and(|found| is_task_terminal(&found)) {
         return Ok(());
     }
     let flags = OFlag::O_NOCTTY | OFlag::O_NOFOLLOW;
     let console = File::options().read(true).write(true).custom_flags(flags.bits()).open(CONSOLE)?;
-    if is_ours(&console.metadata()?) { (0..3).try_for_each(|fd| sys::duplicate_to(&console, fd)) } else { Ok(()) }
+    if is_task_terminal(&console.metadata()?) {
+        (0..3).try_for_each(|fd| sys::duplicate_to(&console, fd))
+    } else {
+        Ok(())
+    }
 }
 
 /// Forks. The parent stays as PID 1 to reap and forward signals, and the child returns to become the task.

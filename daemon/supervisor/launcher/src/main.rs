@@ -57,7 +57,7 @@ fn launch(socket: &Rc<UnixStream>) -> Result<(), Failed> {
 fn become_host_task(spec: &TaskSpec, socket: &UnixStream) -> Result<Infallible, Failed> {
     let open = |path| paths::open(Path::new(path)).map_err(Failed::step(format_args!("open {path}")));
     let proc = open("/proc")?;
-    Volumes::collect(plan::of_host_task(&spec.mounts))?.install(&open("/")?, &proc)?;
+    Volumes::collect(plan::for_host_task(&spec.mounts))?.install(&open("/")?, &proc)?;
     drop(proc);
     handshake::send_created(socket, nix::unistd::getpid().as_raw())?;
     handshake::await_start(socket)?;

@@ -144,14 +144,14 @@ mod tests {
         let temp_dir = std::env::temp_dir().join(format!("nomadd-target-{}", std::process::id()));
         fs::create_dir_all(temp_dir.join("etc")).unwrap();
         let root = OwnedFd::from(fs::File::open(&temp_dir).unwrap());
-        for (link, to, made) in [
+        for (link, to, created) in [
             ("resolv.conf", "../run/systemd/resolve/stub-resolv.conf", "run/systemd/resolve/stub-resolv.conf"),
             ("absolute", "/run/netconfig/resolv.conf", "run/netconfig/resolv.conf"),
             ("out", "../../../../out", "out"),
         ] {
             symlink(to, temp_dir.join("etc").join(link)).unwrap();
             target(&root, &Path::new("/etc").join(link), Kind::File).unwrap();
-            assert!(temp_dir.join(made).is_file(), "{made}");
+            assert!(temp_dir.join(created).is_file(), "{created}");
         }
         symlink("/nowhere", temp_dir.join("var")).unwrap();
         target(&root, Path::new("/var/lib/db"), Kind::Directory).unwrap();

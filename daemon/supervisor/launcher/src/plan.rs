@@ -27,12 +27,12 @@ pub struct Planned {
 }
 
 /// The mounts of a task without a container.
-pub fn of_host_task(mounts: &[Mount]) -> Vec<Planned> {
+pub fn for_host_task(mounts: &[Mount]) -> Vec<Planned> {
     mounts.iter().map(|mount| planned(mount.clone(), 0, None)).collect()
 }
 
 /// The mounts of a container, in order.
-pub fn of_container(container: &ContainerSpec) -> Vec<Planned> {
+pub fn for_container(container: &ContainerSpec) -> Vec<Planned> {
     let devices = device_attribute(container);
     // A container that cannot mount has nothing to propagate. With shared propagation, the launcher's own mounts below
     // the volume would leak to the host.
@@ -49,17 +49,19 @@ pub fn of_container(container: &ContainerSpec) -> Vec<Planned> {
     if container.dev == Dev::Own {
         if container.namespaces.ipc == Share::Host {
             let shared = ["/dev/shm", "/dev/mqueue"].map(Path::new).into_iter().filter(|path| path.is_dir());
-            plan.extend(shared.map(|path| planned(single(path, path, Access::ReadWrite), devices, None)));
+            plan.extend(shared.map(|path| planned(non_recursive_bind(path, path, Access::ReadWrite), devices, None)));
         }
         // Each device is a mount of its own, so that no other mount needs to allow devices. A read-only mount still lets
         // the device be written, but protects the host's node.
         let default = DEFAULT_DEVICES.map(Path::new).into_iter().map(|path| (path, path));
-        let given = container.devices.iter().map(|device| (device.host.as_path(), device.target.as_path()));
-        let device = |(host, target)| planned(single(host, target, Access::ReadOnly), NO_SUID | NO_EXEC, None);
-        plan.extend(default.chain(given).map(device));
+        let configured = container.devices.iter().map(|device| (device.host.as_path(), device.target.as_path()));
+        let device =
+            |(host, target)| planned(non_recursive_bind(host, target, Access::ReadOnly), NO_SUID | NO_EXEC, None);
+        plan.extend(default.chain(configured).map(device));
     }
-    let own = container.mounts.iter().filter(|it| !matches!(it.source, Source::Proc | Source::Sysfs | Source::Cgroup));
-    plan.extend(own.map(|mount| planned(mount.clone(), devices, bidirectional)));
+    let task_mounts =
+        container.mounts.iter().filter(|it| !matches!(it.source, Source::Proc | Source::Sysfs | Source::Cgroup));
+    plan.extend(task_mounts.map(|mount| planned(mount.clone(), devices, bidirectional)));
     plan
 }
 
@@ -69,14 +71,15 @@ pub fn device_attribute(container: &ContainerSpec) -> u64 {
     if container.privileged == Privileged::Yes { 0 } else { NO_DEVICES }
 }
 
-fn single(path: &Path, target: &Path, access: Access) -> Mount {
+fn non_recursive_bind(path: &Path, target: &Path, access: Access) -> Mount {
     Mount { source: Source::Bind { path: path.into(), recursion: Recursion::Only }, ..Mount::bind("", target, access) }
 }
 
 fn planned(mount: Mount, attributes: u64, bidirectional: Option<MsFlags>) -> Planned {
     let MountFlags { nosuid, noexec } = mount.flags;
     let wanted = [(mount.access == Access::ReadOnly, READ_ONLY), (nosuid, NO_SUID), (noexec, NO_EXEC)];
-    let attributes = wanted.iter().filter(|(is_set, _)| *is_set).fold(attributes, |all, (_, one)| all | one);
+    let attributes =
+        wanted.iter().filter(|(is_set, _)| *is_set).fold(attributes, |combined, (_, attribute)| combined | attribute);
     let propagation = match mount.propagation {
         Propagation::Private => Some(MsFlags::MS_PRIVATE),
         Propagation::HostToTask => Some(MsFlags::MS_SLAVE),
@@ -94,11 +97,11 @@ mod tests {
         let mut container = ContainerSpec::new("/r");
         let volume = Mount::bind("/srv", "/data", Access::ReadWrite);
         container.mounts.push(Mount { propagation: Propagation::Bidirectional, ..volume });
-        let plan = of_container(&container);
+        let plan = for_container(&container);
         let with_devices = plan.iter().filter(|it| it.attributes & NO_DEVICES == 0).map(|it| it.mount.target.as_path());
         assert_eq!(with_devices.collect::<Vec<_>>(), DEFAULT_DEVICES.map(Path::new));
         assert_eq!(plan.last().unwrap().propagation, Some(MsFlags::MS_SLAVE));
         container.capabilities.insert("CAP_SYS_ADMIN".into());
-        assert_eq!(of_container(&container).last().unwrap().propagation, None);
+        assert_eq!(for_container(&container).last().unwrap().propagation, None);
     }
 }

@@ -52,7 +52,7 @@ impl Volumes {
         attach().map_err(Failed::step("set up the staging area for mounts"))?;
         let mut mirrors = Vec::new();
         for (index, planned) in self.plan.iter().enumerate() {
-            self.place(index, planned, root, &mut mirrors).map_err(failed(&planned.mount))?;
+            self.move_to_target(index, planned, root, &mut mirrors).map_err(failed(&planned.mount))?;
         }
         for mirror in mirrors {
             tree::set(mirror, tree::READ_ONLY, Extent::One)
@@ -63,7 +63,13 @@ impl Volumes {
     }
 
     /// Moves one mount to its target. Mirrors that were needed for the mount point are added to `mirrors`.
-    fn place(&self, index: usize, planned: &Planned, root: &OwnedFd, mirrors: &mut Vec<OwnedFd>) -> io::Result<()> {
+    fn move_to_target(
+        &self,
+        index: usize,
+        planned: &Planned,
+        root: &OwnedFd,
+        mirrors: &mut Vec<OwnedFd>,
+    ) -> io::Result<()> {
         let staged = paths::locate(&self.tree, Path::new(&index.to_string()), Resolve::Exact)?;
         let mut make_writable = |directory: &OwnedFd| -> io::Result<OwnedFd> {
             let mirror = mirror::cover(directory, &in_proc(&self.tree).join(format!("mirror-{}", mirrors.len())))?;
@@ -90,27 +96,27 @@ fn open_source(source: &Source) -> io::Result<Option<OwnedFd>> {
     }
 }
 
-fn stage(planned: &Planned, opened: Option<OwnedFd>, at: &Path) -> io::Result<()> {
+fn stage(planned: &Planned, opened: Option<OwnedFd>, staging_path: &Path) -> io::Result<()> {
     match (opened, &planned.mount.source) {
         (Some(opened), source) => {
             match paths::kind(&opened)? {
-                Kind::Directory => fs::create_dir(at)?,
-                Kind::File => drop(File::create_new(at)?),
+                Kind::Directory => fs::create_dir(staging_path)?,
+                Kind::File => drop(File::create_new(staging_path)?),
             }
             let is_single = matches!(source, Source::Bind { recursion: Recursion::Only, .. });
             let extent = if is_single { Extent::One } else { Extent::Below };
-            scratch::bind(&Path::new("/proc").join(in_proc(&opened)), at, extent)?;
+            scratch::bind(&Path::new("/proc").join(in_proc(&opened)), staging_path, extent)?;
         }
         (None, Source::Tmpfs { size, mode, uid, gid }) => {
             let size = size.map(|size| format!(",size={size}")).unwrap_or_default();
             let options = format!("mode={mode:o},uid={uid},gid={gid}{size}");
-            fs::create_dir(at)?;
-            mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))?;
+            fs::create_dir(staging_path)?;
+            mount(Some("tmpfs"), staging_path, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))?;
         }
         (None, _) => return Err(Errno::EINVAL.into()),
     }
     // A remount would leave the mounts below a read-only volume writable.
-    tree::set(paths::open(at)?, planned.attributes, Extent::Below)
+    tree::set(paths::open(staging_path)?, planned.attributes, Extent::Below)
 }
 
 fn failed(mount: &Mount) -> impl FnOnce(io::Error) -> Failed {

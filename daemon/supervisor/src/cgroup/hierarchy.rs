@@ -26,7 +26,7 @@ pub struct Hierarchies {
 
 /// The hierarchy that a controller is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place<'a> {
+pub enum ControllerRoot<'a> {
     /// In the version 1 hierarchy of this root.
     V1(&'a Path),
     /// In the version 2 hierarchy of this root.
@@ -65,7 +65,7 @@ impl Hierarchies {
                         found.systemd.get_or_insert_with(|| path.clone());
                     }
                     for controller in Controller::ALL {
-                        if options.split(',').any(|option| option == controller.in_version_1()) {
+                        if options.split(',').any(|option| option == controller.v1_name()) {
                             found.v1.entry(controller).or_insert_with(|| path.clone());
                         }
                     }
@@ -77,12 +77,12 @@ impl Hierarchies {
     }
 
     /// Returns a controller's hierarchy. A controller mounted on v1 is unavailable on v2.
-    pub fn place(&self, controller: Controller) -> Option<Place<'_>> {
+    pub fn root_of(&self, controller: Controller) -> Option<ControllerRoot<'_>> {
         if let Some(root) = self.v1.get(&controller) {
-            return Some(Place::V1(root));
+            return Some(ControllerRoot::V1(root));
         }
         match &self.unified {
-            Some(root) if self.unified_controllers.contains(&controller) => Some(Place::V2(root)),
+            Some(root) if self.unified_controllers.contains(&controller) => Some(ControllerRoot::V2(root)),
             _ => None,
         }
     }
@@ -113,7 +113,7 @@ impl Hierarchies {
 
     /// Returns the hierarchies in which systemd creates unit cgroups, by their names in `/proc/self/cgroup`, with the
     /// settings that systemd does not write. The hierarchy that tracks processes comes first.
-    pub fn of_units(&self, limits: &Limits) -> Vec<(String, PathBuf, plan::Settings)> {
+    pub fn unit_hierarchies(&self, limits: &Limits) -> Vec<(String, PathBuf, plan::Settings)> {
         let v2 = self.unified.iter().map(|root| (String::new(), root.clone(), Vec::new()));
         let v1 = self.systemd.iter().filter(|_| self.unified.is_none());
         let mut found: Vec<_> =
@@ -121,7 +121,7 @@ impl Hierarchies {
         for controller in [Controller::Memory, Controller::Cpu, Controller::Pids, Controller::Io] {
             if let Some(root) = self.v1.get(&controller) {
                 let settings = plan::extra_v1_settings(controller, limits);
-                found.push((controller.in_version_1().to_owned(), root.clone(), settings));
+                found.push((controller.v1_name().to_owned(), root.clone(), settings));
             }
         }
         if let Some(root) = self.cpu_accounting().filter(|root| !found.iter().any(|(_, known, _)| known == root)) {
@@ -132,27 +132,27 @@ impl Hierarchies {
 
     /// Detects whether any disk honours I/O weights, through its scheduler or `io.cost`.
     pub fn disks(&self) -> Disks {
-        let reckoned = self.unified.as_ref().and_then(|root| fs::read_to_string(root.join("io.cost.qos")).ok());
+        let io_cost_qos = self.unified.as_ref().and_then(|root| fs::read_to_string(root.join("io.cost.qos")).ok());
         let disks = fs::read_dir("/sys/block").into_iter().flatten().flatten();
         let mut schedulers = disks.filter_map(|disk| fs::read_to_string(disk.path().join("queue/scheduler")).ok());
         let by_weight =
-            reckoned.is_some_and(|text| text.contains("enable=1")) || schedulers.any(|text| text.contains("[bfq]"));
+            io_cost_qos.is_some_and(|text| text.contains("enable=1")) || schedulers.any(|text| text.contains("[bfq]"));
         if by_weight { Disks::Weighted } else { Disks::Unweighted }
     }
 
     /// Enables the controller for the children of `parent`, or returns why that is impossible.
     pub(super) fn prepare_controller(&self, controller: Controller, parent: &Path) -> Result<(), String> {
-        match self.place(controller) {
+        match self.root_of(controller) {
             None => Err(match &self.unified_reason {
                 Some(reason) => reason.clone(),
                 None => format!("this host has no {controller} controller"),
             }),
-            Some(Place::V1(root)) => make_parent(root, parent),
-            Some(Place::V2(root)) => {
+            Some(ControllerRoot::V1(root)) => make_parent(root, parent),
+            Some(ControllerRoot::V2(root)) => {
                 let mut directory = root.to_owned();
-                let below = parent.components().map(|part| part.as_os_str());
+                let components = parent.components().map(|part| part.as_os_str());
                 // Include the parent itself, whose children are the tasks.
-                for part in below.map(Some).chain([None]) {
+                for part in components.map(Some).chain([None]) {
                     enable(&directory, controller)?;
                     directory.extend(part);
                 }
@@ -191,18 +191,18 @@ mod tests {
     #[test]
     fn controllers_are_found_in_version_1_and_the_rest_in_version_2() {
         let found = Hierarchies::parse(HYBRID, |_| "hugetlb pids\n".to_owned());
-        assert_eq!(found.place(Controller::Memory), Some(Place::V1(Path::new("/sys/fs/cgroup/memory"))));
-        assert_eq!(found.place(Controller::Cpu), Some(Place::V1(Path::new("/sys/fs/cgroup/cpu,cpuacct"))));
-        assert_eq!(found.place(Controller::Pids), Some(Place::V2(Path::new("/sys/fs/cgroup/unified"))));
-        assert_eq!(found.place(Controller::Cpuset), None);
+        assert_eq!(found.root_of(Controller::Memory), Some(ControllerRoot::V1(Path::new("/sys/fs/cgroup/memory"))));
+        assert_eq!(found.root_of(Controller::Cpu), Some(ControllerRoot::V1(Path::new("/sys/fs/cgroup/cpu,cpuacct"))));
+        assert_eq!(found.root_of(Controller::Pids), Some(ControllerRoot::V2(Path::new("/sys/fs/cgroup/unified"))));
+        assert_eq!(found.root_of(Controller::Cpuset), None);
         assert_eq!(found.roots().count(), 4);
-        let units: Vec<_> = found.of_units(&Limits::default()).into_iter().map(|(name, ..)| name).collect();
+        let units: Vec<_> = found.unit_hierarchies(&Limits::default()).into_iter().map(|(name, ..)| name).collect();
         assert_eq!(units, ["", "memory", "cpu", "blkio"]);
         let without_v2: String =
             HYBRID.lines().filter(|line| !line.contains("cgroup2")).map(|l| format!("{l}\n")).collect();
         let found = Hierarchies::parse(&without_v2, |_| String::new());
         assert_eq!(found.cpu_accounting(), Some(Path::new("/sys/fs/cgroup/cpu,cpuacct")));
-        assert_eq!(found.of_units(&Limits::default())[0].0, "name=systemd");
+        assert_eq!(found.unit_hierarchies(&Limits::default())[0].0, "name=systemd");
     }
 
     #[test]
@@ -210,7 +210,7 @@ mod tests {
         let mounts = "cgroup2 /sys/fs/cgroup cgroup2 rw,nsdelegate 0 0\n";
         let found = Hierarchies::parse(mounts, |_| "cpuset cpu io memory pids\n".to_owned());
         for controller in Controller::ALL {
-            assert_eq!(found.place(controller), Some(Place::V2(Path::new("/sys/fs/cgroup"))));
+            assert_eq!(found.root_of(controller), Some(ControllerRoot::V2(Path::new("/sys/fs/cgroup"))));
         }
         assert_eq!(Hierarchies::parse("", |_| String::new()), Hierarchies::default());
     }

@@ -5,7 +5,7 @@ use std::path::{Component, Path};
 use nomadd_executor::cgroup;
 use nomadd_executor::spec::{Cgroup, Need, Owner};
 
-use super::hierarchy::{Hierarchies, Place};
+use super::hierarchy::{ControllerRoot, Hierarchies};
 use super::limits::Target;
 use super::{CgroupError, Controller};
 use crate::spec::{CgroupOverride, DiskUse, Limits};
@@ -25,7 +25,7 @@ pub struct Plan {
 impl Plan {
     /// Creates the task's own cgroups, in place of any that an earlier run has left, and writes their limits. Blocking.
     pub(crate) fn create(&self, limits: &Limits) -> Result<(), StartError> {
-        cgroup::make(&self.cgroups).map_err(|failed| StartError::Cgroup {
+        cgroup::create(&self.cgroups).map_err(|failed| StartError::Cgroup {
             what: failed.what,
             source: std::io::Error::from_raw_os_error(failed.errno),
         })?;
@@ -35,7 +35,7 @@ impl Plan {
 
 /// Plans a task's own cgroups. Only hierarchies that limit or account something are joined, because each adds 0.1 ms to
 /// the start. The v2 hierarchy is always joined, for `cgroup.kill`.
-pub fn own(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Result<Plan, CgroupError> {
+pub fn for_task(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Result<Plan, CgroupError> {
     check_cores(limits)?;
     let wanted = [
         // Memory is always joined, to account the task's usage separately from the host's.
@@ -46,9 +46,9 @@ pub fn own(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Result<Pl
         (Controller::Pids, limits.pids.is_some()),
     ];
     let target = |(controller, is_wanted): (Controller, bool)| {
-        let place = hierarchies.place(controller).filter(|_| is_wanted)?;
-        let (Place::V1(root) | Place::V2(root)) = place;
-        let is_v2 = matches!(place, Place::V2(_));
+        let controller_root = hierarchies.root_of(controller).filter(|_| is_wanted)?;
+        let (ControllerRoot::V1(root) | ControllerRoot::V2(root)) = controller_root;
+        let is_v2 = matches!(controller_root, ControllerRoot::V2(_));
         Some(Target { controller, root: root.to_owned(), directory: root.join(name), is_v2 })
     };
     let targets: Vec<_> = wanted.into_iter().filter_map(target).collect();
@@ -63,7 +63,7 @@ pub fn own(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Result<Pl
 }
 
 /// Plans the cgroups that a job names. They must exist below the hierarchy roots.
-pub fn named(hierarchies: &Hierarchies, instead: &CgroupOverride) -> Result<Plan, CgroupError> {
+pub fn named(hierarchies: &Hierarchies, cgroup_override: &CgroupOverride) -> Result<Plan, CgroupError> {
     let existing = |root: Option<&Path>, cgroup: &str| {
         let error = |reason| CgroupError::Override { cgroup: cgroup.to_owned(), reason };
         let root = root.ok_or_else(|| error("is in a hierarchy that this host does not have"))?;
@@ -78,19 +78,19 @@ pub fn named(hierarchies: &Hierarchies, instead: &CgroupOverride) -> Result<Plan
         }
         Ok(Cgroup { directory, owner: Owner::Others, settings: Vec::new() })
     };
-    let cgroups = match instead {
+    let cgroups = match cgroup_override {
         CgroupOverride::V2(cgroup) => Ok(vec![existing(hierarchies.unified.as_deref(), cgroup)?]),
         CgroupOverride::V1(cgroups) => cgroups
             .iter()
             .map(|(name, cgroup)| {
-                let controller = Controller::ALL.into_iter().find(|controller| controller.in_version_1() == name);
+                let controller = Controller::ALL.into_iter().find(|controller| controller.v1_name() == name);
                 let known = controller.and_then(|controller| hierarchies.v1.get(&controller));
                 // Other controllers, such as freezer and devices, are assumed at their conventional mount points.
-                let default_value = Path::new("/sys/fs/cgroup").join(name);
-                let plain = !name.is_empty() && !name.contains(['/', '.']);
+                let conventional_root = Path::new("/sys/fs/cgroup").join(name);
+                let is_simple_name = !name.is_empty() && !name.contains(['/', '.']);
                 let root = known
                     .map(|root| root.as_path())
-                    .or_else(|| (plain && default_value.is_dir()).then_some(&*default_value));
+                    .or_else(|| (is_simple_name && conventional_root.is_dir()).then_some(&*conventional_root));
                 existing(root, cgroup)
             })
             .collect(),
@@ -208,7 +208,7 @@ mod tests {
         // A file keeps only the last value, so each limit of a disk is written in a run of its own.
         for limit in &limits.io {
             let limits = Limits { io: vec![limit.clone()], ..limits.clone() };
-            let plan = own(&hierarchies, Path::new("nomad.slice/x"), &limits).unwrap();
+            let plan = for_task(&hierarchies, Path::new("nomad.slice/x"), &limits).unwrap();
             let unified = hierarchies.unified.as_ref().map(|root| root.join("nomad.slice/x"));
             assert!(unified.is_none_or(|unified| plan.cgroups[0].directory == unified));
             plan.cgroups.iter().for_each(|cgroup| fs::create_dir_all(&cgroup.directory).unwrap());
@@ -311,19 +311,19 @@ mod tests {
         let hierarchies = Hierarchies::default();
         for bad in ["", "a", "1-", "1,,2", "-1", "1 2", "99999999"] {
             let limits = Limits { cores: Some(bad.into()), ..Limits::default() };
-            assert!(own(&hierarchies, Path::new("x"), &limits).is_err(), "{bad}");
+            assert!(for_task(&hierarchies, Path::new("x"), &limits).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn a_named_cgroup_never_leaves_its_hierarchy() {
         let hierarchies = Hierarchies::parse("c /proc cgroup2 rw 0 0\n", |_| String::new());
-        let ask = |cgroup: &str| named(&hierarchies, &CgroupOverride::V2(cgroup.into()));
+        let plan_override = |cgroup: &str| named(&hierarchies, &CgroupOverride::V2(cgroup.into()));
         for good in ["self", "/self", "/proc/self"] {
-            assert_eq!(ask(good).unwrap().cgroups[0].directory, Path::new("/proc/self"), "{good}");
+            assert_eq!(plan_override(good).unwrap().cgroups[0].directory, Path::new("/proc/self"), "{good}");
         }
         for bad in ["../etc", "self/../..", "/proc/../etc", "no-such"] {
-            assert!(ask(bad).is_err(), "{bad}");
+            assert!(plan_override(bad).is_err(), "{bad}");
         }
         let v1 = CgroupOverride::V1(BTreeMap::from([("../x".to_owned(), "y".to_owned())]));
         assert!(named(&hierarchies, &v1).is_err());

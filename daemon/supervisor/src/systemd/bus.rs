@@ -69,7 +69,7 @@ impl BusError {
         matches!(self, Self::Refused { name, .. } if name.strip_prefix("org.freedesktop.systemd1.") == Some(wanted))
     }
 
-    fn of(method: &'static str, error: zbus::Error) -> Self {
+    fn from_zbus(method: &'static str, error: zbus::Error) -> Self {
         match error {
             zbus::Error::MethodError(name, message, _) => {
                 Self::Refused { method, name: name.to_string(), message: message.unwrap_or_default() }
@@ -197,7 +197,7 @@ impl Bus {
         let call = connection.call_method(Some(DESTINATION), path, Some(interface), method, body);
         let response = timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| BusError::TimedOut { method })?;
         response.map_err(|error| {
-            let error = BusError::of(method, error);
+            let error = BusError::from_zbus(method, error);
             if matches!(error, BusError::Disconnected(_)) {
                 self.invalidate(&connection);
             }
@@ -210,16 +210,16 @@ impl Bus {
         if let Some(connection) = cached.as_ref() {
             return Ok(connection.clone());
         }
-        let making = async {
+        let connecting = async {
             match self.manager {
                 Manager::System => Connection::system().await,
                 Manager::User(_) => Connection::session().await,
             }
         };
-        let made = timeout(CONNECT_TIMEOUT, making).await.map_err(|_| BusError::TimedOut { method })?;
-        let made = made.map_err(|error| BusError::Disconnected(Box::new(error)))?;
-        *cached = Some(made.clone());
-        Ok(made)
+        let connected = timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| BusError::TimedOut { method })?;
+        let connected = connected.map_err(|error| BusError::Disconnected(Box::new(error)))?;
+        *cached = Some(connected.clone());
+        Ok(connected)
     }
 
     /// Drops a broken connection so that the next call reconnects, unless another call has already replaced it.

@@ -25,7 +25,7 @@ pub enum Manager {
 
 impl Manager {
     /// Returns the manager that this process may use.
-    pub fn own() -> Result<Self, SystemdError> {
+    pub fn detect() -> Result<Self, SystemdError> {
         if !Path::new(BOOTED).is_dir() {
             return Err(SystemdError::NotBooted);
         }
@@ -58,12 +58,12 @@ impl Manager {
             Self::System => all,
             Self::User(_) => {
                 let uid = sys::user_id();
-                let own = format!("user.slice/user-{uid}.slice/user@{uid}.service/cgroup.controllers");
-                let text = all.unified.as_ref().and_then(|root| fs::read_to_string(root.join(own)).ok());
+                let controllers_file = format!("user.slice/user-{uid}.slice/user@{uid}.service/cgroup.controllers");
+                let text = all.unified.as_ref().and_then(|root| fs::read_to_string(root.join(controllers_file)).ok());
                 let text = text.unwrap_or_default();
-                let left =
+                let delegated =
                     Controller::ALL.into_iter().filter(|it| text.split_whitespace().any(|name| name == it.as_str()));
-                all.for_user_manager(left.collect::<BTreeSet<_>>())
+                all.for_user_manager(delegated.collect::<BTreeSet<_>>())
             }
         }
     }
@@ -88,9 +88,9 @@ mod tests {
 
     #[test]
     fn properties_of_loaded_units_are_kept_beside_the_runtime_units() {
-        let kept = |manager: Manager| manager.control_directory("a-b.slice");
-        assert_eq!(kept(Manager::System), Path::new("/run/systemd/system.control/a-b.slice.d"));
+        let control_directory = |manager: Manager| manager.control_directory("a-b.slice");
+        assert_eq!(control_directory(Manager::System), Path::new("/run/systemd/system.control/a-b.slice.d"));
         let user = Manager::User("/run/user/1000".into());
-        assert_eq!(kept(user), Path::new("/run/user/1000/systemd/user.control/a-b.slice.d"));
+        assert_eq!(control_directory(user), Path::new("/run/user/1000/systemd/user.control/a-b.slice.d"));
     }
 }

@@ -21,12 +21,13 @@ impl ParentSlice {
     pub fn from_cgroup(parent: &str) -> Option<Self> {
         let parts: Vec<&str> = parent.trim_matches('/').split('/').collect();
         let stem = parts.last()?.strip_suffix(".slice")?;
-        let plain = |word: &str| {
+        let is_valid_word = |word: &str| {
             !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_' || byte == b':')
         };
         let words: Vec<&str> = stem.split('-').collect();
-        let above = (1..=words.len()).map(|count| format!("{}.slice", words[..count].join("-")));
-        (words.iter().all(|word| plain(word)) && above.eq(parts.iter().copied())).then(|| Self(stem.to_owned()))
+        let ancestors = (1..=words.len()).map(|count| format!("{}.slice", words[..count].join("-")));
+        (words.iter().all(|word| is_valid_word(word)) && ancestors.eq(parts.iter().copied()))
+            .then(|| Self(stem.to_owned()))
     }
 
     /// The slice of an allocation.
@@ -74,9 +75,9 @@ pub fn services(id: &TaskHandleId, labels: &Labels) -> [String; 2] {
         let (job, group, allocation) = (part(&labels.job), part(&labels.group), short(&id.allocation));
         format!("{job}.{group}.{task}.{allocation}.{}.service", labels.restart)
     };
-    let default_value = part(&id.task);
-    let distinct = format!("{}_{:08x}", &default_value[..default_value.len().min(MAX_PART_BYTES - 9)], hash(&id.task));
-    [name(default_value), name(distinct)]
+    let preferred = part(&id.task);
+    let distinct = format!("{}_{:08x}", &preferred[..preferred.len().min(MAX_PART_BYTES - 9)], hash(&id.task));
+    [name(preferred), name(distinct)]
 }
 
 /// The pattern that matches all task units.
@@ -135,10 +136,10 @@ mod tests {
 
     #[test]
     fn an_ordinary_users_agent_is_a_service_below_that_users_manager() {
-        let own = |path: &str| own_service(path, &Manager::User("/run/user/1000".into())).map(str::to_owned);
-        let below = "0::/user.slice/user-1000.slice/user@1000.service/app.slice/nomadd-user.service\n";
-        assert_eq!(own(below).as_deref(), Some("nomadd-user.service"));
-        assert_eq!(own("0::/user.slice/user-1000.slice/session-3.scope\n"), None);
+        let service_of = |path: &str| own_service(path, &Manager::User("/run/user/1000".into())).map(str::to_owned);
+        let user_cgroup = "0::/user.slice/user-1000.slice/user@1000.service/app.slice/nomadd-user.service\n";
+        assert_eq!(service_of(user_cgroup).as_deref(), Some("nomadd-user.service"));
+        assert_eq!(service_of("0::/user.slice/user-1000.slice/session-3.scope\n"), None);
     }
 
     #[test]

@@ -51,7 +51,7 @@ pub enum Host {
 }
 
 /// The properties of a task's unit.
-pub fn of<'a>(
+pub fn for_task<'a>(
     spec: &'a ProcessSpec,
     manager: &Manager,
     executor: &'a Path,
@@ -165,7 +165,7 @@ fn limits(limits: &Limits, version: Version) -> Vec<Property<'static>> {
 
 /// Returns the properties of an allocation's slice. The kernel weighs only sibling cgroups against each other, so the
 /// slice needs the allocation's total share.
-pub fn of_slice(limits: &Limits) -> Vec<Property<'static>> {
+pub fn for_slice(limits: &Limits) -> Vec<Property<'static>> {
     // On both cgroup versions, 1024 MHz maps to the default weight of 100, which slices of earlier releases have.
     weight(limits.allocation_shares, Version::One).into_iter().collect()
 }
@@ -216,13 +216,13 @@ fn description(id: &TaskHandleId, labels: &Labels) -> String {
 mod tests {
     use super::*;
 
-    fn names(version: Version, asked: &Limits) -> Vec<String> {
-        limits(asked, version).into_iter().map(|(name, value)| format!("{name}={value}")).collect()
+    fn names(version: Version, requested: &Limits) -> Vec<String> {
+        limits(requested, version).into_iter().map(|(name, value)| format!("{name}={value}")).collect()
     }
 
     #[test]
     fn limits_become_properties_as_the_hosts_cgroups_know_them() {
-        let asked = Limits {
+        let requested = Limits {
             memory_bytes: Some(1000),
             memory_max_bytes: Some(3000),
             cpu_shares: 1024,
@@ -236,7 +236,7 @@ mod tests {
             ..Limits::default()
         };
         assert_eq!(
-            names(Version::Two, &asked),
+            names(Version::Two, &requested),
             [
                 "MemoryMax=uint64 3000",
                 "MemorySwapMax=uint64 0",
@@ -260,8 +260,8 @@ mod tests {
             "IOAccounting=true",
             "TasksMax=uint64 10",
         ];
-        assert_eq!(names(Version::One, &asked), one);
-        assert_eq!(of_slice(&asked), [("CPUWeight", 200_u64.into())]);
+        assert_eq!(names(Version::One, &requested), one);
+        assert_eq!(for_slice(&requested), [("CPUWeight", 200_u64.into())]);
         assert!(names(Version::Two, &Limits::default()).is_empty());
     }
 

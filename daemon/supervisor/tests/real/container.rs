@@ -19,15 +19,15 @@ use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
 use crate::stop::executor_of;
-use crate::support::{Host, alive, ended, program, until, within};
+use crate::support::{Host, alive, program, wait_for_exit, wait_until, with_timeout};
 
 /// Returns true and prints a notice if this host cannot create containers.
 fn skip() -> bool {
-    let cannot = nomadd_supervisor::user_id() != 0 || !nomadd_supervisor::has_mount_api();
-    if cannot {
+    let is_unsupported = nomadd_supervisor::user_id() != 0 || !nomadd_supervisor::has_mount_api();
+    if is_unsupported {
         eprintln!("SKIPPED: containers need root and Linux 5.12");
     }
-    cannot
+    is_unsupported
 }
 
 /// Returns the specification of a shell in a root with the host's programs, adjusted by `change`.
@@ -47,7 +47,7 @@ fn spec(host: &Host, task: &str, script: &str, change: impl FnOnce(&mut Containe
 }
 
 async fn run(host: &Host, script: &str, change: impl FnOnce(&mut ContainerSpec)) -> String {
-    let status = ended(&host.direct.start(spec(host, "web", script, change)).await.unwrap()).await;
+    let status = wait_for_exit(&host.direct.start(spec(host, "web", script, change)).await.unwrap()).await;
     let (out, err) = (host.stdout("web"), host.log("web", nomadd_supervisor::logs::Stream::Stderr));
     fs::remove_dir_all(host.temp_dir.join("logs")).unwrap();
     fs::create_dir(host.temp_dir.join("logs")).unwrap();
@@ -76,9 +76,9 @@ async fn a_container_sees_its_root_and_its_own_processes() {
     assert!(tail[0].parse::<u32>().unwrap() <= 3, "{out}");
     assert_eq!(tail[2], "fd full mqueue null ptmx pts random shm stderr stdin stdout tty urandom zero read-only");
     assert_eq!(&tail[3..], ["3"]);
-    assert!(host.temp_dir.join("root-web/new").exists(), "the root is the folder");
+    assert!(host.temp_dir.join("root-web/new").exists(), "the root is the given directory");
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-    assert!(!mounts.contains(&*host.temp_dir.to_string_lossy()), "nothing of it is mounted on the host");
+    assert!(!mounts.contains(&*host.temp_dir.to_string_lossy()), "no container mount is visible on the host");
 }
 
 #[tokio::test]
@@ -89,11 +89,11 @@ async fn capabilities_users_and_privileges_are_those_that_were_asked_for() {
     let host = Host::new();
     let script = "grep -E '^(Cap(Eff|Bnd|Amb|Inh)|NoNewPrivs|Seccomp):' /proc/self/status; id -u; id -g; id -G";
     let out = run(&host, script, |_| ()).await;
-    let default_value = "CapInh:\t0000000000000000\nCapEff:\t00000000a80405fb\nCapBnd:\t00000000a80405fb\nCapAmb:\t\
+    let defaults = "CapInh:\t0000000000000000\nCapEff:\t00000000a80405fb\nCapBnd:\t00000000a80405fb\nCapAmb:\t\
         0000000000000000\nNoNewPrivs:\t0\nSeccomp:\t0\n0\n0\n0\n";
-    assert_eq!(out, default_value);
+    assert_eq!(out, defaults);
     let out = run(&host, script, |container| {
-        container.user = ContainerUser { uid: 1, gid: 2, groups: vec![2, 5], is_own: false };
+        container.user = ContainerUser { uid: 1, gid: 2, groups: vec![2, 5], is_dynamic: false };
         container.capabilities = ["CAP_NET_BIND_SERVICE".to_owned(), "CAP_CHOWN".to_owned()].into();
         container.ambient = ["CAP_NET_BIND_SERVICE".to_owned()].into();
         container.new_privileges = NewPrivileges::Deny;
@@ -160,7 +160,7 @@ async fn namespaces_can_be_shared_and_have_names_and_parameters_of_their_own() {
     })
     .await;
     assert!(out.starts_with("inside\n77\n1\n0\n5\t6\n0x9\n1\n"), "{out}");
-    let own = |name: &str| fs::read_link(format!("/proc/self/ns/{name}")).unwrap().display().to_string();
+    let host_namespace = |name: &str| fs::read_link(format!("/proc/self/ns/{name}")).unwrap().display().to_string();
     let script = "for n in pid ipc uts net mnt; do readlink /proc/self/ns/$n; done";
     let out = run(&host, script, |container| {
         container.namespaces.pid = Share::Host;
@@ -169,8 +169,8 @@ async fn namespaces_can_be_shared_and_have_names_and_parameters_of_their_own() {
     })
     .await;
     let lines: Vec<_> = out.lines().collect();
-    assert_eq!(lines[..4], ["pid", "ipc", "uts", "net"].map(own));
-    assert_ne!(lines[4], own("mnt"));
+    assert_eq!(lines[..4], ["pid", "ipc", "uts", "net"].map(host_namespace));
+    assert_ne!(lines[4], host_namespace("mnt"));
 }
 
 #[tokio::test]
@@ -214,7 +214,7 @@ async fn mounts_are_what_was_asked_for_and_links_inside_do_not_lead_out() {
     let beneath = |container: &mut ContainerSpec| {
         container.mounts.push(Mount { source, ..bind(Path::new("/"), "/c", Access::ReadOnly) });
     };
-    let error = within(host.direct.start(spec(&host, "web", "true", beneath))).await.unwrap_err();
+    let error = with_timeout(host.direct.start(spec(&host, "web", "true", beneath))).await.unwrap_err();
     assert!(error.chain().contains("data/away at /c"), "{}", error.chain());
     assert!(!error.is_recoverable());
 }
@@ -248,7 +248,7 @@ async fn a_read_only_root_a_device_and_a_working_directory_are_made() {
     let script = "pwd; touch x 2>/dev/null || echo ro; head -c 2 /dev/nothing | wc -c";
     let mut spec = spec(&host, "web", script, change);
     spec.working_directory = "/srv/here".into();
-    assert!(ended(&host.direct.start(spec).await.unwrap()).await.is_success());
+    assert!(wait_for_exit(&host.direct.start(spec).await.unwrap()).await.is_success());
     assert_eq!(host.stdout("web"), "/srv/here\nro\n2\n");
 }
 
@@ -264,10 +264,10 @@ async fn later_mounts_pass_as_the_propagation_says() {
     let host = Host::new();
     let data = host.temp_dir.join("data");
     fs::create_dir_all(data.join("late")).unwrap();
-    let (place, late) = (data.to_str().unwrap(), data.join("late"));
+    let (mount_point, late_mount) = (data.to_str().unwrap(), data.join("late"));
     // A shared mount, as on hosts with systemd.
-    mount(&["mount", "--bind", place, place]);
-    mount(&["mount", "--make-shared", place]);
+    mount(&["mount", "--bind", mount_point, mount_point]);
+    mount(&["mount", "--make-shared", mount_point]);
     let change = |container: &mut ContainerSpec| {
         for (target, propagation) in [("/s", Propagation::HostToTask), ("/p", Propagation::Private)] {
             let source = Source::Bind { path: data.clone(), recursion: Recursion::Below };
@@ -276,11 +276,11 @@ async fn later_mounts_pass_as_the_propagation_says() {
     };
     let script = "while [ ! -e /s/late/come ]; do sleep 0.01; done; ls /p/late | wc -l";
     let handle = host.direct.start(spec(&host, "web", script, change)).await.unwrap();
-    mount(&["mount", "-t", "tmpfs", "x", late.to_str().unwrap()]);
-    fs::write(late.join("come"), "").unwrap();
-    let status = ended(&handle).await;
-    mount(&["umount", late.to_str().unwrap()]);
-    mount(&["umount", place]);
+    mount(&["mount", "-t", "tmpfs", "x", late_mount.to_str().unwrap()]);
+    fs::write(late_mount.join("come"), "").unwrap();
+    let status = wait_for_exit(&handle).await;
+    mount(&["umount", late_mount.to_str().unwrap()]);
+    mount(&["umount", mount_point]);
     assert!(status.is_success(), "{status:?}");
     assert_eq!(host.stdout("web"), "0\n");
 }
@@ -294,9 +294,9 @@ async fn later_mounts_pass_to_and_from_a_process_of_the_host_as_the_propagation_
     let data = host.temp_dir.join("data");
     fs::create_dir_all(data.join("late")).unwrap();
     fs::create_dir_all(data.join("own")).unwrap();
-    let (place, late, own) = (data.to_str().unwrap(), data.join("late"), data.join("own"));
-    mount(&["mount", "--bind", place, place]);
-    mount(&["mount", "--make-shared", place]);
+    let (mount_point, late_mount, task_mount) = (data.to_str().unwrap(), data.join("late"), data.join("own"));
+    mount(&["mount", "--bind", mount_point, mount_point]);
+    mount(&["mount", "--make-shared", mount_point]);
     let script = "while [ ! -e slave/late/come ]; do sleep 0.01; done; ls private/late | wc -l; \
         mount -t tmpfs x shared/own && touch shared/own/seen";
     let mut spec = host.spec("web", script);
@@ -306,11 +306,11 @@ async fn later_mounts_pass_to_and_from_a_process_of_the_host_as_the_propagation_
         spec.mounts.push(Mount { propagation, ..Mount::bind(&data, host.temp_dir.join(name), Access::ReadWrite) });
     }
     let handle = host.direct.start(spec).await.unwrap();
-    mount(&["mount", "-t", "tmpfs", "x", late.to_str().unwrap()]);
-    fs::write(late.join("come"), "").unwrap();
-    let status = ended(&handle).await;
-    let is_seen = own.join("seen").exists();
-    for path in [late.to_str(), own.to_str(), Some(place)] {
+    mount(&["mount", "-t", "tmpfs", "x", late_mount.to_str().unwrap()]);
+    fs::write(late_mount.join("come"), "").unwrap();
+    let status = wait_for_exit(&handle).await;
+    let is_seen = task_mount.join("seen").exists();
+    for path in [late_mount.to_str(), task_mount.to_str(), Some(mount_point)] {
         mount(&["umount", path.unwrap()]);
     }
     assert!(status.is_success() && is_seen, "{status:?}");
@@ -334,7 +334,7 @@ async fn a_program_is_found_inside_and_one_that_is_not_there_is_named() {
     fs::write(local.join("plain"), "x").unwrap();
     program(&local.join("script"), b"#!/no/interpreter\n");
     for program in ["sh", "/bin/sh", "mine"] {
-        assert!(ended(&host.direct.start(with(program)).await.unwrap()).await.is_success(), "{program}");
+        assert!(wait_for_exit(&host.direct.start(with(program)).await.unwrap()).await.is_success(), "{program}");
     }
     for (program, expected) in [
         ("/no/such", "command \"/no/such\" not found inside the task's root"),
@@ -370,7 +370,7 @@ async fn exec_has_the_containers_privileges_also_after_a_daemon_restart() {
     let host = Host::new();
     let nobody = users::lookup("nobody").unwrap();
     let change = |container: &mut ContainerSpec| {
-        container.user = ContainerUser { uid: nobody.uid, gid: nobody.gid, groups: Vec::new(), is_own: false };
+        container.user = ContainerUser { uid: nobody.uid, gid: nobody.gid, groups: Vec::new(), is_dynamic: false };
         container.hostname = Some("inside".into());
     };
     let mut spec = spec(&host, "web", "echo up; while :; do sleep 0.1; done", change);
@@ -378,32 +378,33 @@ async fn exec_has_the_containers_privileges_also_after_a_daemon_restart() {
     let handle = host.direct.start(spec).await.unwrap();
     let script = "hostname; pwd; id -u; ls -d /root 2>/dev/null; tr '\\0' ' ' < /proc/1/cmdline; grep CapBnd /proc/self/status; \
         grep -c : /proc/self/cgroup; exit 5";
-    let again = host.again();
+    let again = host.restarted();
     let Adopted::Running(adopted) = again.direct.adopt(&Host::id("web"), &host.state("web")).await.unwrap() else {
-        panic!("it runs");
+        panic!("the task should be running");
     };
     for handle in [&handle, &adopted] {
-        let mut session = within(handle.exec(request(&["sh", "-c", script], None))).await.unwrap();
+        let mut session = with_timeout(handle.exec(request(&["sh", "-c", script], None))).await.unwrap();
         let mut out = String::new();
-        within(session.stdout.read_to_string(&mut out)).await.unwrap();
+        with_timeout(session.stdout.read_to_string(&mut out)).await.unwrap();
         let expected = format!("inside\n/work\n{}\nsh -c echo up", nobody.uid);
         assert!(out.starts_with(&expected), "{out}");
         assert!(out.contains("00000000a80405fb"), "{out}");
-        assert_eq!(within(session.control.wait()).await.exit_code, 5);
+        assert_eq!(with_timeout(session.control.wait()).await.exit_code, 5);
     }
-    let error = within(handle.exec(request(&["nosuch"], None))).await.unwrap_err();
+    let error = with_timeout(handle.exec(request(&["nosuch"], None))).await.unwrap_err();
     assert!(error.to_string().contains("command \"nosuch\" not found inside"), "{error}");
     // A signal to the session reaches the command, which has a real terminal.
     let size = Some(TerminalSize { rows: 31, columns: 92 });
-    let mut session = within(handle.exec(request(&["sh", "-c", "tty && stty size; sleep 1000"], size))).await.unwrap();
+    let mut session =
+        with_timeout(handle.exec(request(&["sh", "-c", "tty && stty size; sleep 1000"], size))).await.unwrap();
     let mut first = [0; 19];
-    within(session.stdout.read_exact(&mut first)).await.unwrap();
-    assert_eq!(&first, b"/dev/pts/0\r\n31 92\r\n", "it has its name in there");
+    with_timeout(session.stdout.read_exact(&mut first)).await.unwrap();
+    assert_eq!(&first, b"/dev/pts/0\r\n31 92\r\n", "the terminal has a name in the container");
     session.control.signal(libc::SIGTERM).unwrap();
-    let exit = within(session.control.wait()).await;
+    let exit = with_timeout(session.control.wait()).await;
     assert_eq!(exit.exit_code, 128 + libc::SIGTERM);
     let pid = handle.pid().unwrap();
-    within(adopted.destroy()).await;
+    with_timeout(adopted.destroy()).await;
     assert!(!alive(pid));
 }
 
@@ -418,11 +419,11 @@ async fn children_of_an_exec_command_exit_with_its_session() {
     }
     let handle = host.direct.start(spec(&host, "web", "exec sleep 1000", |_| ())).await.unwrap();
     let command = ["sh", "-c", "sleep 1000 & echo up; wait"];
-    let mut session = within(handle.exec(request(&command, None))).await.unwrap();
-    within(session.stdout.read_exact(&mut [0; 3])).await.unwrap();
+    let mut session = with_timeout(handle.exec(request(&command, None))).await.unwrap();
+    with_timeout(session.stdout.read_exact(&mut [0; 3])).await.unwrap();
     drop(session);
-    until("only the task runs", || host.members("web") == [handle.pid().unwrap()]).await;
-    within(handle.destroy()).await;
+    wait_until("only the task runs", || host.members("web") == [handle.pid().unwrap()]).await;
+    with_timeout(handle.destroy()).await;
 }
 
 #[tokio::test]
@@ -434,14 +435,14 @@ async fn a_small_init_passes_signals_on_and_reaps_and_a_task_as_init_ends_all() 
     let script = "(sleep 0.01 &); trap 'echo got; exit 4' TERM; echo $$; while :; do sleep 0.02; done";
     let start = spec(&host, "web", script, |container| container.init = Init::Small);
     let handle = host.direct.start(start).await.unwrap();
-    until("the trap is set", || !host.stdout("web").is_empty()).await;
+    wait_until("the trap is set", || !host.stdout("web").is_empty()).await;
     handle.stop(libc::SIGTERM, std::time::Duration::from_secs(50)).await.unwrap();
-    let status = ended(&handle).await;
+    let status = wait_for_exit(&handle).await;
     assert_eq!((status.exit_code, status.timed_out), (4, false), "{status:?}");
     assert_eq!(host.stdout("web"), "2\ngot\n");
     let handle = host.direct.start(spec(&host, "two", "setsid sleep 1000 & exec sleep 1000", |_| ())).await.unwrap();
     handle.stop(libc::SIGTERM, std::time::Duration::from_millis(50)).await.unwrap();
-    let status = ended(&handle).await;
+    let status = wait_for_exit(&handle).await;
     assert_eq!((status.exit_code, status.signal), (137, 9));
     assert!(host.members("two").is_empty());
 }
@@ -462,25 +463,26 @@ async fn a_task_that_was_killed_with_its_executor_and_does_not_go_has_not_ended(
     let parent = i32::try_from(outside.id()).unwrap();
     kill(parent, libc::SIGSTOP).unwrap();
     let stat = format!("/proc/{parent}/stat");
-    until("it is stopped", || fs::read_to_string(&stat).unwrap().contains(") T ")).await;
+    wait_until("it is stopped", || fs::read_to_string(&stat).unwrap().contains(") T ")).await;
     kill(executor_of(&host, "web"), libc::SIGKILL).unwrap();
-    let (again, id, state) = (host.again(), Host::id("web"), host.state("web"));
+    let (restarted_host, id, state) = (host.restarted(), Host::id("web"), host.state("web"));
     // Longer than the attempts to remove a cgroup.
     let long = std::time::Duration::from_secs(6);
-    let (seen, found) = tokio::join!(timeout(long, handle.wait()), within(again.direct.adopt(&id, &state)));
-    let hangs = matches!(&found, Ok(Adopted::Running(found)) if found.exit_status().is_none());
+    let (waited, found) =
+        tokio::join!(timeout(long, handle.wait()), with_timeout(restarted_host.direct.adopt(&id, &state)));
+    let is_stuck = matches!(&found, Ok(Adopted::Running(found)) if found.exit_status().is_none());
     kill(parent, libc::SIGCONT).unwrap();
     outside.wait().unwrap();
-    assert!(seen.is_err() && hangs, "another run would begin beside it: {seen:?} {found:?}");
-    let Ok(Adopted::Running(found)) = found else { panic!("it hangs") };
+    assert!(waited.is_err() && is_stuck, "a stuck task must not count as exited: {waited:?} {found:?}");
+    let Ok(Adopted::Running(found)) = found else { panic!("the stuck task should be adopted as running") };
     for handle in [handle, found] {
-        assert_eq!(ended(&handle).await.signal, libc::SIGKILL);
+        assert_eq!(wait_for_exit(&handle).await.signal, libc::SIGKILL);
     }
-    let found = within(again.direct.adopt(&id, &state)).await.unwrap();
+    let found = with_timeout(restarted_host.direct.adopt(&id, &state)).await.unwrap();
     match found {
         Adopted::Lost(LossReason::ExecutorDied) => {}
         // A task whose processes are slow to exit is adopted as running.
-        Adopted::Running(handle) => assert_eq!(ended(&handle).await.signal, libc::SIGKILL),
+        Adopted::Running(handle) => assert_eq!(wait_for_exit(&handle).await.signal, libc::SIGKILL),
         other => panic!("{other:?}"),
     }
 }
@@ -496,7 +498,7 @@ async fn memory_of_a_container_is_limited_and_counted() {
     }
     let mut spec = spec(&host, "web", "exec perl -e '$x = \"a\" x 100_000_000'", |_| ());
     spec.limits = Limits { memory_bytes: Some(32 << 20), cpu_shares: 100, ..Limits::default() };
-    let status = ended(&host.direct.start(spec).await.unwrap()).await;
+    let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
     assert!(status.oom_killed && status.exit_code == 137, "{status:?}");
 }
 
@@ -506,20 +508,22 @@ async fn a_process_of_the_host_can_have_mounts_of_its_own() {
         return;
     }
     let host = Host::new();
-    let (data, place) = (host.temp_dir.join("data"), host.temp_dir.join("place"));
+    let (data, mount_point) = (host.temp_dir.join("data"), host.temp_dir.join("place"));
     fs::create_dir_all(&data).unwrap();
-    fs::create_dir_all(&place).unwrap();
-    let mut spec = host.spec("web", &format!("echo x > {}/new; sleep 1000", place.display()));
-    spec.mounts = vec![Mount::bind(&data, &place, Access::ReadWrite)];
+    fs::create_dir_all(&mount_point).unwrap();
+    let mut spec = host.spec("web", &format!("echo x > {}/new; sleep 1000", mount_point.display()));
+    spec.mounts = vec![Mount::bind(&data, &mount_point, Access::ReadWrite)];
     let handle = host.direct.start(spec).await.unwrap();
-    until("it is written", || data.join("new").exists()).await;
-    assert!(!place.join("new").exists(), "only the task sees the mount");
+    wait_until("it is written", || data.join("new").exists()).await;
+    assert!(!mount_point.join("new").exists(), "only the task sees the mount");
     let mut session =
-        within(handle.exec(ExecRequest { working_directory: place.clone(), ..request(&["ls"], None) })).await.unwrap();
+        with_timeout(handle.exec(ExecRequest { working_directory: mount_point.clone(), ..request(&["ls"], None) }))
+            .await
+            .unwrap();
     let mut out = String::new();
-    within(session.stdout.read_to_string(&mut out)).await.unwrap();
+    with_timeout(session.stdout.read_to_string(&mut out)).await.unwrap();
     assert_eq!(out, "new\n");
-    within(handle.destroy()).await;
+    with_timeout(handle.destroy()).await;
 }
 
 /// Not a test: prints benchmark results.
@@ -530,10 +534,10 @@ async fn bench_containers() {
     let mut starts = Vec::new();
     for number in 0..100 {
         let spec = spec(&host, "web", "exec true", |container| container.seccomp = Seccomp::Default);
-        let begun = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         let handle = host.direct.start(spec).await.unwrap();
-        starts.push(begun.elapsed().as_secs_f64() * 1e3);
-        ended(&handle).await;
+        starts.push(started_at.elapsed().as_secs_f64() * 1e3);
+        wait_for_exit(&handle).await;
         assert!(number < 100);
     }
     starts.sort_by(f64::total_cmp);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use nomadd_supervisor::{ExecRequest, ExecSession, Handle, Rlimit, Supervisor, TerminalSize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::support::{Host, alive, ended, until, within};
+use crate::support::{Host, alive, wait_for_exit, wait_until, with_timeout};
 
 fn request(host: &Host, script: &str, terminal: Option<TerminalSize>) -> ExecRequest {
     ExecRequest {
@@ -19,12 +19,12 @@ fn request(host: &Host, script: &str, terminal: Option<TerminalSize>) -> ExecReq
 }
 
 async fn exec(host: &Host, handle: &Handle, script: &str, terminal: Option<TerminalSize>) -> ExecSession {
-    within(handle.exec(request(host, script, terminal))).await.unwrap()
+    with_timeout(handle.exec(request(host, script, terminal))).await.unwrap()
 }
 
 async fn all(mut stream: nomadd_supervisor::exec::Output) -> String {
     let mut bytes = Vec::new();
-    within(stream.read_to_end(&mut bytes)).await.unwrap();
+    with_timeout(stream.read_to_end(&mut bytes)).await.unwrap();
     String::from_utf8(bytes).unwrap()
 }
 
@@ -39,7 +39,7 @@ async fn a_command_without_terminal_has_three_streams_and_a_code() {
     drop(session.stdin);
     assert_eq!(all(session.stdout).await, format!("hello\n{}\n4\n", host.temp_dir.display()));
     assert_eq!(all(session.stderr).await, "b\n");
-    assert_eq!(within(session.control.wait()).await.exit_code, 3);
+    assert_eq!(with_timeout(session.control.wait()).await.exit_code, 3);
     assert!(task.exit_status().is_none());
     task.destroy().await;
 }
@@ -65,15 +65,16 @@ async fn a_command_is_in_the_tasks_cgroups_and_ends_with_it() {
     for terminal in [None, Some(SIZE)] {
         let session = exec(&host, &task, "while :; do sleep 0.01; done", terminal).await;
         let count = |cgroup: &PathBuf| std::fs::read_to_string(cgroup.join("cgroup.procs")).unwrap().lines().count();
-        until("the command is in each cgroup", || host.cgroups("web").iter().all(|cgroup| count(cgroup) >= 2)).await;
+        wait_until("the command is in each cgroup", || host.cgroups("web").iter().all(|cgroup| count(cgroup) >= 2))
+            .await;
         session.control.signal(libc::SIGTERM).unwrap();
-        assert_eq!(within(session.control.wait()).await.exit_code, 143);
+        assert_eq!(with_timeout(session.control.wait()).await.exit_code, 143);
     }
     let session = exec(&host, &task, "sleep 1000", None).await;
     task.kill().await.unwrap();
-    assert_eq!(within(session.control.wait()).await.signal, 9);
-    ended(&task).await;
-    within(task.destroy()).await;
+    assert_eq!(with_timeout(session.control.wait()).await.signal, 9);
+    wait_for_exit(&task).await;
+    with_timeout(task.destroy()).await;
     assert!(host.cgroups("web").is_empty());
 }
 
@@ -86,7 +87,7 @@ async fn a_terminal_is_one_with_its_size_and_its_end_of_input() {
     let mut seen = String::new();
     let mut chunk = [0; 256];
     while seen.matches('\n').count() < 2 {
-        let count = within(session.stdout.read(&mut chunk)).await.unwrap();
+        let count = with_timeout(session.stdout.read(&mut chunk)).await.unwrap();
         seen.push_str(std::str::from_utf8(&chunk[..count]).unwrap());
     }
     assert!(seen.starts_with("30 91\r\n/dev/pts/"), "{seen:?}");
@@ -96,7 +97,7 @@ async fn a_terminal_is_one_with_its_size_and_its_end_of_input() {
     let rest = all(session.stdout).await;
     assert!(rest.contains("5 6\r\n"), "{rest:?}");
     assert_eq!(all(session.stderr).await, "");
-    assert_eq!(within(session.control.wait()).await.exit_code, 8);
+    assert_eq!(with_timeout(session.control.wait()).await.exit_code, 8);
     task.destroy().await;
 }
 
@@ -106,10 +107,10 @@ async fn a_session_that_is_dropped_ends_its_command() {
     let task = host.start("web", "sleep 1000").await;
     let mut session = exec(&host, &task, "echo $$; sleep 1000", None).await;
     let mut line = [0; 16];
-    let count = within(session.stdout.read(&mut line)).await.unwrap();
+    let count = with_timeout(session.stdout.read(&mut line)).await.unwrap();
     let pid = crate::support::numbers(std::str::from_utf8(&line[..count]).unwrap())[0];
     drop(session);
-    until("the command is gone", || !alive(pid)).await;
+    wait_until("the command is gone", || !alive(pid)).await;
     task.destroy().await;
 }
 
@@ -128,13 +129,13 @@ async fn a_command_whose_start_was_cancelled_is_reaped() {
     }
     // Start this session after the others.
     let session = exec(&host, &task, "sleep 0.01", None).await;
-    within(session.control.wait()).await;
-    let left = || {
+    with_timeout(session.control.wait()).await;
+    let has_leftovers = || {
         let processes = std::fs::read_dir("/proc").unwrap().flatten();
         let mut stats = processes.filter_map(|process| std::fs::read_to_string(process.path().join("stat")).ok());
         stats.any(|stat| stat.contains("(unwanted-exec)"))
     };
-    until("nothing is left of them", || !left()).await;
+    wait_until("the cancelled commands are reaped", || !has_leftovers()).await;
     task.destroy().await;
 }
 
@@ -145,7 +146,7 @@ async fn a_command_that_cannot_run_is_reported() {
     let reject = async |change: &dyn Fn(&mut ExecRequest)| {
         let mut request = request(&host, "true", None);
         change(&mut request);
-        within(task.exec(request)).await.unwrap_err().to_string()
+        with_timeout(task.exec(request)).await.unwrap_err().to_string()
     };
     let text = reject(&|request| request.argv[0] = "nope".into()).await;
     assert_eq!(text, "command \"nope\" not found; searched PATH=/usr/bin:/bin");

@@ -5,7 +5,7 @@ use std::fs;
 use nomadd_supervisor::{CgroupOverride, Controller, DiskLimit, DiskUse, Handle, Limits, Supervisor};
 
 use crate::stop::executor_of;
-use crate::support::{Host, alive, ended, until};
+use crate::support::{Host, alive, wait_for_exit, wait_until};
 
 /// Returns true and prints a notice if the host lacks the controller.
 fn skip(host: &Host, controller: Controller) -> bool {
@@ -42,10 +42,10 @@ async fn a_task_above_its_memory_limit_is_reported_as_oom_killed() {
     let handle =
         start(&host, "echo before; x=$(head -c 100000000 /dev/zero | tr '\\0' x); echo after", memory(32 << 20)).await;
     let executor = executor_of(&host, "web");
-    assert!(!host.members("web").contains(&executor), "limits spare the executor");
+    assert!(!host.members("web").contains(&executor), "the executor is outside the task's cgroups");
     let score = fs::read_to_string(format!("/proc/{executor}/oom_score_adj")).unwrap();
     assert!(score.trim().parse::<i32>().unwrap() < 0 || !may_lower_scores());
-    let status = ended(&handle).await;
+    let status = wait_for_exit(&handle).await;
     assert!(status.oom_killed && !status.is_success(), "{status:?}");
     assert!(status.memory_peak > 16 << 20 && status.memory_peak <= 32 << 20, "{status:?}");
     assert_eq!(host.stdout("web"), "before\n");
@@ -58,7 +58,7 @@ async fn a_task_that_survives_an_oom_kill_of_a_child_is_not_reported_as_oom_kill
         return;
     }
     let script = "sh -c 'x=$(head -c 100000000 /dev/zero | tr \"\\0\" x)'; echo went on; exit 0";
-    let status = ended(&start(&host, script, memory(32 << 20)).await).await;
+    let status = wait_for_exit(&start(&host, script, memory(32 << 20)).await).await;
     assert!(status.is_success() && !status.oom_killed, "{status:?}");
     assert_eq!(host.stdout("web"), "went on\n");
 }
@@ -72,9 +72,9 @@ async fn an_oom_kill_before_a_stop_is_not_reported_as_the_cause() {
     let script = "trap 'exit 3' INT; sh -c 'x=$(head -c 100000000 /dev/zero | tr \"\\0\" x)'; echo went on\n\
         while :; do sleep 0.01; done";
     let handle = start(&host, script, memory(32 << 20)).await;
-    until("a part of it is dead", || host.stdout("web") == "went on\n").await;
+    wait_until("the child is OOM-killed", || host.stdout("web") == "went on\n").await;
     handle.stop(2, std::time::Duration::from_secs(1000)).await.unwrap();
-    let status = ended(&handle).await;
+    let status = wait_for_exit(&handle).await;
     assert_eq!((status.exit_code, status.oom_killed), (3, false), "{status:?}");
 }
 
@@ -86,7 +86,7 @@ async fn memory_max_is_the_hard_limit_where_it_is_set() {
     }
     let limits = Limits { memory_max_bytes: Some(512 << 20), ..memory(16 << 20) };
     let script = "x=$(head -c 60000000 /dev/zero | tr '\\0' x); echo ${#x}";
-    assert!(ended(&start(&host, script, limits).await).await.is_success());
+    assert!(wait_for_exit(&start(&host, script, limits).await).await.is_success());
     assert_eq!(host.stdout("web"), "60000000\n");
 }
 
@@ -99,8 +99,8 @@ async fn a_task_makes_no_more_processes_than_its_limit() {
     let script = "for i in 1 2 3 4 5 6 7 8 9; do sleep 1000 & done; echo unreachable";
     let handle = start(&host, script, Limits { pids: Some(5), ..Limits::default() }).await;
     let mut conditions = handle.conditions();
-    crate::support::within(conditions.wait_for(|conditions| conditions.pids_exhausted)).await.unwrap();
-    let status = ended(&handle).await;
+    crate::support::with_timeout(conditions.wait_for(|conditions| conditions.pids_exhausted)).await.unwrap();
+    let status = wait_for_exit(&handle).await;
     assert!(!status.is_success());
     assert_eq!(host.stdout("web"), "");
 }
@@ -112,7 +112,7 @@ async fn a_task_runs_only_on_its_cores() {
         return;
     }
     let limits = Limits { cores: Some("0".into()), ..Limits::default() };
-    ended(&start(&host, "grep Cpus_allowed_list /proc/self/status", limits).await).await;
+    wait_for_exit(&start(&host, "grep Cpus_allowed_list /proc/self/status", limits).await).await;
     assert_eq!(host.stdout("web"), "Cpus_allowed_list:\t0\n");
 }
 
@@ -129,7 +129,7 @@ async fn a_quota_and_a_priority_hold() {
         file("cpu.max").or_else(|| Some(format!("{} {}", file("cpu.cfs_quota_us")?.trim(), file("cpu.cfs_period_us")?)))
     });
     assert_eq!(texts.collect::<Vec<_>>(), ["25000 100000\n"]);
-    until("it has said how nice it is", || host.stdout("web") == "4\n").await;
+    wait_until("the task has printed its niceness", || host.stdout("web") == "4\n").await;
     handle.destroy().await;
 }
 
@@ -171,7 +171,7 @@ async fn cpu_shares_are_written_and_usage_is_read() {
         .collect();
     assert_eq!(values.len(), 1);
     assert_ne!(values[0].trim(), "1024");
-    until("it has worked", || host.stdout("web") == "done\n").await;
+    wait_until("the task has used CPU and memory", || host.stdout("web") == "done\n").await;
     let usage = handle.stats().await.unwrap();
     assert!(usage.cpu_total_ns > 1_000_000 && usage.cpu_total_ns >= usage.cpu_user_ns, "{usage:?}");
     assert!(usage.rss > 4_000_000 && usage.usage >= usage.rss && usage.max_usage >= usage.rss, "{usage:?}");
@@ -190,10 +190,10 @@ async fn cgroups_left_by_an_earlier_run_of_the_same_task_are_not_this_ones() {
     let members = host.members("web");
     let mut spec = host.spec("web", "echo fresh");
     spec.state_directory = host.state("second");
-    let status = ended(&host.direct.start(spec).await.unwrap()).await;
+    let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
     assert!(status.is_success(), "{status:?}");
-    assert_eq!(ended(&first).await.signal, 9);
-    until("the earlier run is gone", || members.iter().all(|pid| !alive(*pid))).await;
+    assert_eq!(wait_for_exit(&first).await.signal, 9);
+    wait_until("the earlier run is gone", || members.iter().all(|pid| !alive(*pid))).await;
 }
 
 #[tokio::test]
@@ -209,11 +209,11 @@ async fn a_task_joins_the_cgroups_that_its_job_names_and_leaves_them() {
     let mut spec = host.spec("web", "cat /proc/self/cgroup; setsid sleep 1000 &");
     spec.cgroup_override = Some(CgroupOverride::V2(host.parent.clone()));
     let handle = host.direct.start(spec).await.unwrap();
-    assert!(ended(&handle).await.is_success());
+    assert!(wait_for_exit(&handle).await.is_success());
     assert!(host.stdout("web").contains(&format!("0::/{}\n", host.parent)), "{}", host.stdout("web"));
     let directory = root.join(&host.parent);
     let is_empty = || fs::read_to_string(directory.join("cgroup.procs")).unwrap().is_empty();
-    until("what it started ended with it", is_empty).await;
+    wait_until("the task's children have exited", is_empty).await;
     let mut spec = host.spec("web", "true");
     spec.cgroup_override = Some(CgroupOverride::V2("../..".into()));
     let text = "cannot apply the task's resource limits: cgroup \"../..\" of the task's configuration is outside the hierarchy";

@@ -5,12 +5,12 @@ use std::fs;
 use nomadd_supervisor::Supervisor;
 use nomadd_supervisor::logs::{Stream, list};
 
-use crate::support::{Host, ended};
+use crate::support::{Host, wait_for_exit};
 
 #[tokio::test]
 async fn both_streams_go_to_their_own_files() {
     let host = Host::new();
-    ended(&host.start("web", "echo out; echo err >&2; printf unfinished").await).await;
+    wait_for_exit(&host.start("web", "echo out; echo err >&2; printf unfinished").await).await;
     assert_eq!(host.stdout("web"), "out\nunfinished");
     assert_eq!(host.log("web", Stream::Stderr), "err\n");
 }
@@ -21,7 +21,7 @@ async fn no_byte_is_lost_over_many_lines_and_files() {
     let mut spec = host.spec("web", "seq 1 200000");
     spec.log.max_files = 1000;
     spec.log.max_file_size_bytes = 10_000;
-    ended(&host.direct.start(spec).await.unwrap()).await;
+    wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
     let files = list(&host.temp_dir.join("logs"), "web", Stream::Stdout).unwrap();
     assert!(files.len() > 100);
     assert!(files.iter().all(|file| file.size <= 10_000));
@@ -36,7 +36,7 @@ async fn only_the_newest_files_are_kept() {
     let mut spec = host.spec("web", "seq 1 10000");
     spec.log.max_files = 3;
     spec.log.max_file_size_bytes = 1000;
-    ended(&host.direct.start(spec).await.unwrap()).await;
+    wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
     let files = list(&host.temp_dir.join("logs"), "web", Stream::Stdout).unwrap();
     assert_eq!(files.len(), 3);
     assert!(host.stdout("web").ends_with("9999\n10000\n"));
@@ -46,7 +46,7 @@ async fn only_the_newest_files_are_kept() {
 async fn a_restart_appends_to_the_newest_file() {
     let host = Host::new();
     for run in ["one", "two"] {
-        ended(&host.start("web", &format!("echo {run}")).await).await;
+        wait_for_exit(&host.start("web", &format!("echo {run}")).await).await;
     }
     assert_eq!(list(&host.temp_dir.join("logs"), "web", Stream::Stdout).unwrap().len(), 1);
     assert_eq!(host.stdout("web"), "one\ntwo\n");
@@ -57,7 +57,7 @@ async fn disabled_logs_leave_no_file() {
     let host = Host::new();
     let mut spec = host.spec("web", "seq 1 100000");
     spec.log.disabled = true;
-    assert!(ended(&host.direct.start(spec).await.unwrap()).await.is_success());
+    assert!(wait_for_exit(&host.direct.start(spec).await.unwrap()).await.is_success());
     assert!(fs::read_dir(host.temp_dir.join("logs")).unwrap().next().is_none());
 }
 
@@ -67,7 +67,7 @@ async fn a_task_whose_log_directory_vanishes_goes_on_and_the_loss_is_counted() {
     let script = format!("rm -r {0}/logs; seq 1 100000; exit 3", host.temp_dir.display());
     let mut spec = host.spec("web", &script);
     spec.log.max_file_size_bytes = 1000;
-    let status = ended(&host.direct.start(spec).await.unwrap()).await;
+    let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
     assert_eq!(status.exit_code, 3);
     assert!(status.log_loss.bytes > 500_000 && status.log_loss.lines > 90_000, "{status:?}");
 }
@@ -101,13 +101,13 @@ async fn on_a_full_disk_the_oldest_rotated_files_go_and_no_line_is_lost() {
     let Some(_disk) = SmallDisk::at(&logs, 400) else { return };
     let mut spec = host.spec("web", "echo first >&2; seq 1 200000");
     (spec.log.max_files, spec.log.max_file_size_bytes) = (100, 50_000);
-    let status = ended(&host.direct.start(spec).await.unwrap()).await;
+    let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
     assert_eq!(status.log_loss.bytes, 0, "{status:?}");
     let text = host.stdout("web");
     let numbers: Vec<u32> = text.lines().map(|line| line.parse().unwrap()).collect();
     assert!(numbers.len() > 20_000 && numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{}", numbers.len());
     assert_eq!(numbers.last(), Some(&200_000));
-    assert_eq!(host.log("web", Stream::Stderr), "first\n", "what is written to stays");
+    assert_eq!(host.log("web", Stream::Stderr), "first\n", "the current file is never removed");
 }
 
 #[tokio::test]
@@ -124,13 +124,13 @@ async fn without_files_to_remove_whole_lines_are_dropped_counted_and_reported() 
     );
     let handle = host.start("web", &script).await;
     let mut conditions = handle.conditions();
-    crate::support::within(conditions.changed()).await.unwrap();
+    crate::support::with_timeout(conditions.changed()).await.unwrap();
     assert!(conditions.borrow().log_loss.lines > 0);
     fs::remove_file(&filler).unwrap();
-    let status = ended(&handle).await;
+    let status = wait_for_exit(&handle).await;
     let text = host.stdout("web");
     let ends = (text.get(..60).unwrap_or(&text), text.get(text.len().saturating_sub(200)..).unwrap_or_default());
-    assert!(text.starts_with("begins\n") && text.ends_with("\nends\n"), "its log goes on: {ends:?}, {status:?}");
+    assert!(text.starts_with("begins\n") && text.ends_with("\nends\n"), "logging resumes: {ends:?}, {status:?}");
     let kept = text.lines().filter(|line| line.len() == 6 && line.parse::<u32>().is_ok()).count() as u64;
     let marks = text.lines().filter_map(|line| line.strip_prefix("[nomadd: ")?.split_once(" lines ("));
     let lost: u64 = marks.map(|(lines, _)| lines.parse::<u64>().unwrap()).sum();

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use nomadd_supervisor::{Rlimit, Supervisor};
 
-use crate::support::{Host, alive, ended, numbers, program, until, within};
+use crate::support::{Host, alive, numbers, program, wait_for_exit, wait_until, with_timeout};
 
 #[tokio::test]
 async fn a_task_runs_with_its_arguments_environment_and_directory_and_nothing_else() {
@@ -15,7 +15,7 @@ async fn a_task_runs_with_its_arguments_environment_and_directory_and_nothing_el
     spec.env.insert("A".into(), "b c".into());
     spec.umask = 0o027;
     spec.rlimits = vec![Rlimit { number: 7, soft: 100, hard: 200 }];
-    let status = ended(&host.direct.start(spec).await.unwrap()).await;
+    let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
     assert!(status.is_success(), "{status:?}");
     let temp_dir = host.temp_dir.display();
     let expected = format!("zero one\ntwo b c\n{temp_dir}\n0027\n4\nA=b c\nPATH=/usr/bin:/bin\nPWD={temp_dir}\n100\n");
@@ -29,10 +29,10 @@ async fn exit_codes_and_signals_are_reported_as_in_nomad() {
         [("exit 0", 0, 0), ("exit 7", 7, 0), ("kill -TERM $$", 143, 15), ("kill -9 $$", 137, 9)]
     {
         let handle = host.start("web", script).await;
-        let status = ended(&handle).await;
+        let status = wait_for_exit(&handle).await;
         assert_eq!((status.exit_code, status.signal, status.oom_killed), (code, signal, false), "{script}");
         assert!(status.finished_at >= handle.started_at() && status.error.is_none());
-        assert_eq!(ended(&handle).await, status, "every waiter gets the same");
+        assert_eq!(wait_for_exit(&handle).await, status, "every waiter gets the same status");
         assert!(host.cgroups("web").is_empty());
     }
 }
@@ -94,7 +94,7 @@ async fn a_task_runs_as_its_user_with_that_users_groups() {
     let mut spec = host.spec("web", "id -u; id -g; id -G; cat /proc/self/oom_score_adj");
     spec.user = Some("daemon".into());
     spec.oom_score_adj = 300;
-    assert!(ended(&host.direct.start(spec).await.unwrap()).await.is_success());
+    assert!(wait_for_exit(&host.direct.start(spec).await.unwrap()).await.is_success());
     assert_eq!(host.stdout("web"), "1\n1\n1\n300\n");
 }
 
@@ -105,7 +105,7 @@ async fn a_large_environment_arrives_whole_and_a_larger_one_is_rejected() {
     for number in 0..8 {
         spec.env.insert(format!("BIG{number}"), "x".repeat(100_000));
     }
-    assert!(ended(&host.direct.start(spec).await.unwrap()).await.is_success());
+    assert!(wait_for_exit(&host.direct.start(spec).await.unwrap()).await.is_success());
     assert_eq!(host.stdout("web"), "100000 100000\n");
     let mut spec = host.spec("web", "true");
     spec.env.insert("BIG".into(), "x".repeat(200_000));
@@ -124,13 +124,13 @@ async fn leftover_processes_are_killed_when_the_task_exits() {
     let script = "setsid sh -c 'sleep 1000 & echo $!; touch said; sleep 1000' & (sleep 1000 & echo $!); \
         until [ -e said ]; do sleep 0.01; done";
     let handle = host.start("web", script).await;
-    let status = ended(&handle).await;
+    let status = wait_for_exit(&handle).await;
     assert!(status.is_success(), "{status:?}");
-    let left = numbers(&host.stdout("web"));
-    assert_eq!(left.len(), 2);
+    let leftovers = numbers(&host.stdout("web"));
+    assert_eq!(leftovers.len(), 2);
     // The kernel may need a moment to kill them, and the exit report does not wait forever.
-    until("nothing of it runs", || !left.iter().any(|pid| alive(*pid))).await;
-    within(handle.destroy()).await;
+    wait_until("all of the task's processes have exited", || !leftovers.iter().any(|pid| alive(*pid))).await;
+    with_timeout(handle.destroy()).await;
     assert!(host.cgroups("web").is_empty());
 }
 
@@ -142,7 +142,7 @@ async fn destroy_removes_every_trace_of_a_running_task() {
     }
     let handle = host.start("web", "sleep 1000").await;
     assert!(!host.cgroups("web").is_empty() && host.state("web").exists());
-    within(handle.destroy()).await;
+    with_timeout(handle.destroy()).await;
     assert!(host.cgroups("web").is_empty() && !host.state("web").exists());
     assert!(!alive(handle.pid().unwrap()));
     assert!(handle.stats().await.is_err());
@@ -156,10 +156,10 @@ async fn two_hundred_tasks_end_each_with_its_own_code() {
         let spec = host.spec(&task, &format!("exit {}", number % 100));
         async {
             let handle = host.direct.start(spec).await.unwrap();
-            ended(&handle).await.exit_code
+            wait_for_exit(&handle).await.exit_code
         }
     });
-    let codes = within(join_all(starts)).await;
+    let codes = with_timeout(join_all(starts)).await;
     assert_eq!(codes, (0..200).map(|number| number % 100).collect::<Vec<_>>());
 }
 

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use nomadd_supervisor::{SignalError, Supervisor};
 
-use crate::support::{Host, alive, ended, until, within};
+use crate::support::{Host, alive, wait_for_exit, wait_until, with_timeout};
 
 #[tokio::test]
 async fn a_signal_reaches_the_task_and_only_a_known_one_is_sent() {
     let host = Host::new();
     let handle = host.start("web", "trap 'echo got; exit 5' USR1; echo ready; while :; do sleep 0.01; done").await;
-    until("the trap is set", || host.stdout("web") == "ready\n").await;
+    wait_until("the trap is set", || host.stdout("web") == "ready\n").await;
     assert_eq!(handle.signal(99).await, Err(SignalError::UnknownSignal(99)));
     assert!(handle.signal_by_name("SIGNOPE").await.is_err());
     handle.signal_by_name("SIGUSR1").await.unwrap();
-    assert_eq!(ended(&handle).await.exit_code, 5);
+    assert_eq!(wait_for_exit(&handle).await.exit_code, 5);
     assert_eq!(host.stdout("web"), "ready\ngot\n");
     assert_eq!(handle.signal(1).await, Err(SignalError::Ended));
 }
@@ -24,9 +24,9 @@ async fn a_signal_reaches_the_task_and_only_a_known_one_is_sent() {
 async fn a_task_that_obeys_its_stop_ends_with_its_own_code() {
     let host = Host::new();
     let handle = host.start("web", "trap 'exit 4' INT; echo ready; while :; do sleep 0.01; done").await;
-    until("the trap is set", || host.stdout("web") == "ready\n").await;
+    wait_until("the trap is set", || host.stdout("web") == "ready\n").await;
     handle.stop(2, Duration::from_secs(1000)).await.unwrap();
-    let status = ended(&handle).await;
+    let status = wait_for_exit(&handle).await;
     assert_eq!((status.exit_code, status.signal), (4, 0));
 }
 
@@ -35,25 +35,25 @@ async fn a_task_that_ignores_its_stop_is_killed_with_all_it_started() {
     let host = Host::new();
     let script = "trap '' TERM; sh -c 'trap \"\" TERM; echo $$; while :; do sleep 0.01; done' & wait; wait";
     let handle = host.start("web", script).await;
-    until("the child says its id", || host.stdout("web").ends_with('\n')).await;
+    wait_until("the child prints its PID", || host.stdout("web").ends_with('\n')).await;
     let child = crate::support::numbers(&host.stdout("web"))[0];
     handle.stop(15, Duration::from_millis(200)).await.unwrap();
-    let status = ended(&handle).await;
+    let status = wait_for_exit(&handle).await;
     assert_eq!((status.exit_code, status.signal, status.oom_killed), (137, 9, false));
-    until("its child is gone, too", || !alive(child)).await;
+    wait_until("its child is gone, too", || !alive(child)).await;
 }
 
 /// A frozen cgroup, whose processes survive SIGKILL until this is dropped.
 struct Freezer(std::path::PathBuf);
 
 impl Freezer {
-    fn around(pid: i32) -> Option<Self> {
+    fn freeze(pid: i32) -> Option<Self> {
         let directory = std::path::PathBuf::from(format!("/sys/fs/cgroup/freezer/nomadd-test-ice-{pid}"));
         std::fs::create_dir(&directory).ok()?;
-        let ice = Self(directory);
-        let write = |file: &str, value: &str| std::fs::write(ice.0.join(file), value);
+        let freezer = Self(directory);
+        let write = |file: &str, value: &str| std::fs::write(freezer.0.join(file), value);
         if write("cgroup.procs", &pid.to_string()).is_ok() && write("freezer.state", "FROZEN").is_ok() {
-            return Some(ice);
+            return Some(freezer);
         }
         // The cgroup can only be removed once it is empty.
         nomadd_executor::process::kill(pid, libc::SIGKILL).unwrap();
@@ -75,18 +75,18 @@ impl Drop for Freezer {
 async fn a_task_has_ended_when_the_last_of_its_processes_has() {
     let host = Host::new();
     let handle = host.start("web", "sleep 1000 & echo $!; until [ -e go ]; do sleep 0.01; done; exit 3").await;
-    until("the child says its id", || host.stdout("web").ends_with('\n')).await;
+    wait_until("the child prints its PID", || host.stdout("web").ends_with('\n')).await;
     let child = crate::support::numbers(&host.stdout("web"))[0];
-    let Some(ice) = Freezer::around(child) else {
+    let Some(freezer) = Freezer::freeze(child) else {
         eprintln!("SKIPPED: this host has no freezer of version 1");
         return;
     };
     std::fs::write(host.temp_dir.join("go"), "").unwrap();
     let mut conditions = handle.conditions();
-    within(conditions.wait_for(|conditions| conditions.has_stuck_processes)).await.unwrap();
+    with_timeout(conditions.wait_for(|conditions| conditions.has_stuck_processes)).await.unwrap();
     assert!(alive(child) && handle.exit_status().is_none());
-    drop(ice);
-    let status = ended(&handle).await;
+    drop(freezer);
+    let status = wait_for_exit(&handle).await;
     assert_eq!((status.exit_code, status.error, alive(child)), (3, None, false));
 }
 
@@ -95,13 +95,13 @@ async fn a_second_stop_may_shorten_the_wait_and_a_kill_ends_it() {
     let host = Host::new();
     let ignoring = "trap '' INT; echo ready; while :; do sleep 0.01; done";
     let handle = host.start("web", ignoring).await;
-    until("the trap is set", || host.stdout("web") == "ready\n").await;
+    wait_until("the trap is set", || host.stdout("web") == "ready\n").await;
     handle.stop(2, Duration::from_secs(1000)).await.unwrap();
     handle.stop(2, Duration::from_millis(1)).await.unwrap();
-    assert_eq!(ended(&handle).await.signal, 9);
+    assert_eq!(wait_for_exit(&handle).await.signal, 9);
     let handle = host.start("other", ignoring).await;
     handle.kill().await.unwrap();
-    assert_eq!(ended(&handle).await.signal, 9);
+    assert_eq!(wait_for_exit(&handle).await.signal, 9);
 }
 
 #[tokio::test]
@@ -109,13 +109,13 @@ async fn a_task_that_is_being_stopped_gets_the_signal_once() {
     let host = Host::new();
     let script = "trap 'echo saving' INT; trap 'exit 5' USR1; echo ready; while :; do sleep 0.01; done";
     let handle = host.start("web", script).await;
-    until("the traps are set", || host.stdout("web") == "ready\n").await;
+    wait_until("the traps are set", || host.stdout("web") == "ready\n").await;
     handle.stop(2, Duration::from_secs(1000)).await.unwrap();
-    until("it has the signal", || host.stdout("web") == "ready\nsaving\n").await;
+    wait_until("the task has received the signal", || host.stdout("web") == "ready\nsaving\n").await;
     // A restarted agent would send this second stop.
     handle.stop(2, Duration::from_secs(1000)).await.unwrap();
     handle.signal(libc::SIGUSR1).await.unwrap();
-    assert_eq!(ended(&handle).await.exit_code, 5);
+    assert_eq!(wait_for_exit(&handle).await.exit_code, 5);
     assert_eq!(host.stdout("web"), "ready\nsaving\n");
 }
 
@@ -125,15 +125,18 @@ async fn a_task_whose_executor_hangs_gets_its_signal_all_the_same_and_once() {
     let message = host.temp_dir.join("said");
     let traps = format!("trap 'echo saving >> {}' INT; trap 'exit 5' USR1", message.display());
     let handle = host.start("web", &format!("{traps}; echo ready; while :; do sleep 0.01; done")).await;
-    until("the traps are set", || host.stdout("web") == "ready\n").await;
+    wait_until("the traps are set", || host.stdout("web") == "ready\n").await;
     let executor = executor_of(&host, "web");
     // Simulate an executor blocked on the log disk.
     nomadd_executor::process::kill(executor, libc::SIGSTOP).unwrap();
     assert_eq!(handle.stop(2, Duration::from_secs(1000)).await, Err(SignalError::NoAnswer));
-    until("it has the signal", || std::fs::read_to_string(&message).is_ok_and(|message| message == "saving\n")).await;
+    wait_until("the task has received the signal", || {
+        std::fs::read_to_string(&message).is_ok_and(|message| message == "saving\n")
+    })
+    .await;
     nomadd_executor::process::kill(executor, libc::SIGCONT).unwrap();
     handle.signal(libc::SIGUSR1).await.unwrap();
-    assert_eq!(ended(&handle).await.exit_code, 5);
+    assert_eq!(wait_for_exit(&handle).await.exit_code, 5);
     assert_eq!(std::fs::read_to_string(&message).unwrap(), "saving\n");
 }
 
@@ -150,7 +153,7 @@ async fn a_task_exits_even_if_another_process_keeps_writing_to_its_pipe() {
         while output.write_all(&text).is_ok() {}
     });
     handle.kill().await.unwrap();
-    assert_eq!(ended(&handle).await.signal, 9);
+    assert_eq!(wait_for_exit(&handle).await.signal, 9);
     writer.join().unwrap();
 }
 
@@ -158,9 +161,9 @@ async fn a_task_exits_even_if_another_process_keeps_writing_to_its_pipe() {
 async fn sigterm_to_an_executor_stops_its_task_gracefully() {
     let host = Host::new();
     let handle = host.start("web", "trap 'exit 6' INT; echo ready; while :; do sleep 0.01; done").await;
-    until("the trap is set", || host.stdout("web") == "ready\n").await;
+    wait_until("the trap is set", || host.stdout("web") == "ready\n").await;
     nomadd_executor::process::kill(executor_of(&host, "web"), libc::SIGTERM).unwrap();
-    assert_eq!(ended(&handle).await.exit_code, 6);
+    assert_eq!(wait_for_exit(&handle).await.exit_code, 6);
 }
 
 #[tokio::test]
@@ -169,13 +172,13 @@ async fn a_task_interrupted_by_the_host_fails_even_with_exit_code_0() {
     let script = "trap 'exit 0' INT; echo ready; while :; do sleep 0.01; done";
     for (task, by_host, expected) in [("host", true, (143, 15)), ("agent", false, (0, 0))] {
         let handle = host.start(task, script).await;
-        until("the trap is set", || host.stdout(task) == "ready\n").await;
+        wait_until("the trap is set", || host.stdout(task) == "ready\n").await;
         if by_host {
             nomadd_executor::process::kill(executor_of(&host, task), libc::SIGTERM).unwrap();
         } else {
             handle.stop(2, Duration::from_secs(1000)).await.unwrap();
         }
-        let status = ended(&handle).await;
+        let status = wait_for_exit(&handle).await;
         assert_eq!((status.exit_code, status.signal), expected, "{task}");
     }
 }
@@ -186,7 +189,7 @@ async fn the_socket_is_removed_before_the_exit_is_reported() {
     // The next run's cgroups would have the same paths and must not be removed with these.
     for _ in 0..50 {
         let handle = host.start("web", "exit 0").await;
-        ended(&handle).await;
+        wait_for_exit(&handle).await;
         assert!(!host.state("web").join(nomadd_executor::SOCKET_FILE).exists());
     }
 }

@@ -17,7 +17,7 @@ use nomadd_supervisor::{
 };
 
 /// A timeout that no passing test reaches.
-pub const LIMIT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Builds the executor and the launcher once, because cargo does not build other packages' binaries for tests.
 pub fn executor() -> PathBuf {
@@ -27,9 +27,9 @@ pub fn executor() -> PathBuf {
             return PathBuf::from(named);
         }
         let program = std::env::current_exe().unwrap();
-        let temp_dir = program.parent().unwrap().parent().unwrap();
+        let target_dir = program.parent().unwrap().parent().unwrap();
         // `make test` has already built the binary, and other tests are using it.
-        if !temp_dir.ends_with("ci") {
+        if !target_dir.ends_with("ci") {
             let mut cargo = Command::new(env!("CARGO"));
             cargo.args(["build", "--quiet", "--bins", "--package", "nomadd-executor", "--package", "nomadd-launcher"]);
             if !cfg!(debug_assertions) {
@@ -37,7 +37,7 @@ pub fn executor() -> PathBuf {
             }
             assert!(cargo.current_dir(env!("CARGO_MANIFEST_DIR")).status().unwrap().success());
         }
-        let path = temp_dir.join("nomadd-executor");
+        let path = target_dir.join("nomadd-executor");
         assert!(path.is_file(), "no {}", path.display());
         path
     };
@@ -70,7 +70,7 @@ impl Host {
     }
 
     /// Simulates an agent restart.
-    pub fn again(&self) -> Self {
+    pub fn restarted(&self) -> Self {
         Self::at(self.temp_dir.clone(), &self.parent)
     }
 
@@ -108,7 +108,7 @@ impl Host {
             umask: 0o022,
             state_directory: self.state(task),
             kill_signal: 2,
-            kill_timeout: LIMIT,
+            kill_timeout: TIMEOUT,
         }
     }
 
@@ -117,7 +117,7 @@ impl Host {
     }
 
     pub async fn start_error(&self, spec: ProcessSpec) -> StartError {
-        let error = within(self.direct.start(spec.clone())).await.unwrap_err();
+        let error = with_timeout(self.direct.start(spec.clone())).await.unwrap_err();
         assert!(self.cgroups(&spec.id.task).is_empty(), "a failed start leaves no cgroup");
         error
     }
@@ -134,11 +134,11 @@ impl Host {
 
     /// Returns true and prints a notice if cgroups are unavailable.
     pub fn skip_without_cgroups(&self) -> bool {
-        let none = self.direct.cgroup_version() == 0;
-        if none {
+        let is_unavailable = self.direct.cgroup_version() == 0;
+        if is_unavailable {
             eprintln!("SKIPPED: no cgroup can be made here");
         }
-        none
+        is_unavailable
     }
 
     /// The cgroup directories of a task that exist.
@@ -171,11 +171,11 @@ impl Drop for Host {
             return;
         }
         // A failed test leaves its tasks running.
-        let own = |directory| Cgroup { directory, owner: Owner::Task, settings: Vec::new() };
+        let task_cgroup = |directory| Cgroup { directory, owner: Owner::Task, settings: Vec::new() };
         for root in self.roots() {
             let parent = root.join(&self.parent);
             let tasks = fs::read_dir(&parent).into_iter().flatten().flatten().map(|entry| entry.path());
-            cgroup::remove(&tasks.filter(|path| path.is_dir()).map(own).collect::<Vec<_>>());
+            cgroup::remove(&tasks.filter(|path| path.is_dir()).map(task_cgroup).collect::<Vec<_>>());
             drop(fs::remove_dir(parent));
         }
         drop(fs::remove_dir_all(&self.temp_dir));
@@ -194,19 +194,19 @@ pub fn numbers(text: &str) -> Vec<i32> {
     text.split_whitespace().filter_map(|number| number.parse().ok()).collect()
 }
 
-pub async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(LIMIT, future).await.expect("it takes too long")
+pub async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, future).await.expect("timed out")
 }
 
-pub async fn ended(handle: &Handle) -> ExitStatus {
-    within(handle.wait()).await
+pub async fn wait_for_exit(handle: &Handle) -> ExitStatus {
+    with_timeout(handle.wait()).await
 }
 
 /// Polls until the condition holds.
-pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < LIMIT, "never: {what}");
+        assert!(start.elapsed() < TIMEOUT, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -44,24 +44,24 @@ pub enum Checksum {
 impl Checksum {
     /// Reads `ALGORITHM:HEX`, `HEX` or `file:URL`.
     pub fn parse(text: &str) -> Result<Self, SourceError> {
-        let wrong = |reason: &str| option_error("checksum", reason);
+        let invalid = |reason: &str| option_error("checksum", reason);
         let forms = "must be md5, sha1, sha256 or sha512, a colon and the sum, or file: and an http(s) URL";
         let Some((name, value)) = text.trim().split_once(':') else {
-            return Sum::of_hex(text.trim()).map(Self::Sum).ok_or_else(|| wrong(forms));
+            return Sum::from_hex(text.trim()).map(Self::Sum).ok_or_else(|| invalid(forms));
         };
         if name == "file" && (value.starts_with("http://") || value.starts_with("https://")) {
             return Ok(Self::List(value.to_owned()));
         }
         let known = ALGORITHMS.into_iter().find(|(_, known, _)| known.eq_ignore_ascii_case(name));
-        let (algorithm, name, digits) = known.ok_or_else(|| wrong(forms))?;
-        let sum = Sum::of_hex(value.trim()).filter(|sum| sum.algorithm == algorithm);
-        sum.map(Self::Sum).ok_or_else(|| wrong(&format!("must have {digits} hexadecimal digits after {name}:")))
+        let (algorithm, name, digits) = known.ok_or_else(|| invalid(forms))?;
+        let sum = Sum::from_hex(value.trim()).filter(|sum| sum.algorithm == algorithm);
+        sum.map(Self::Sum).ok_or_else(|| invalid(&format!("must have {digits} hexadecimal digits after {name}:")))
     }
 }
 
 impl Sum {
     /// Infers the algorithm from the sum's length.
-    fn of_hex(hex: &str) -> Option<Self> {
+    fn from_hex(hex: &str) -> Option<Self> {
         let (algorithm, ..) = ALGORITHMS.into_iter().find(|(.., digits)| *digits == hex.len())?;
         hex.bytes().all(|byte| byte.is_ascii_hexdigit()).then(|| Self { algorithm, hex: hex.to_ascii_lowercase() })
     }
@@ -75,20 +75,20 @@ impl Sum {
         let lines = text.trim_start_matches(['\u{feff}', '\u{fffd}']).split(['\n', '\r']);
         let entries: Vec<(Self, &str)> = lines.filter_map(entry).collect();
         let exact = entries.iter().find(|(_, file)| file.trim_start_matches("./") == name);
-        let below =
+        let by_basename =
             || entries.iter().find(|(_, file)| matches!(*file, "" | "-") || file.rsplit('/').next() == Some(name));
-        exact.or_else(below).map(|(sum, _)| sum.clone())
+        exact.or_else(by_basename).map(|(sum, _)| sum.clone())
     }
 }
 
 fn entry(line: &str) -> Option<(Sum, &str)> {
     let line = line.trim();
     let (hex, file) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-    if let Some(sum) = Sum::of_hex(hex) {
+    if let Some(sum) = Sum::from_hex(hex) {
         return Some((sum, file.trim_start().trim_start_matches('*')));
     }
     let (head, hex) = line.rsplit_once('=')?;
-    Some((Sum::of_hex(hex.trim())?, head.trim_end().strip_suffix(')')?.split_once('(')?.1))
+    Some((Sum::from_hex(hex.trim())?, head.trim_end().strip_suffix(')')?.split_once('(')?.1))
 }
 
 #[cfg(test)]
@@ -97,10 +97,12 @@ mod tests {
 
     #[test]
     fn lists_are_read_as_tools_and_editors_write_them() {
-        let (ours, other) = ("AB".repeat(32), "cd".repeat(32));
-        let gnu = format!("{other}  old/a b.zip\r\n{ours} *./a b.zip\r\n");
-        let utf16: Vec<u8> = format!("\u{feff}{ours}  a b.zip\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let texts = [gnu, format!("\u{feff}{ours}\n"), format!("SHA256 (x) = {other}\nSHA256 (dist/a b.zip) = {ours}")];
+        let (expected, other) = ("AB".repeat(32), "cd".repeat(32));
+        let gnu = format!("{other}  old/a b.zip\r\n{expected} *./a b.zip\r\n");
+        let utf16: Vec<u8> =
+            format!("\u{feff}{expected}  a b.zip\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let texts =
+            [gnu, format!("\u{feff}{expected}\n"), format!("SHA256 (x) = {other}\nSHA256 (dist/a b.zip) = {expected}")];
         for list in texts.map(String::into_bytes).into_iter().chain([utf16]) {
             assert_eq!(Sum::find(&list, "a b.zip"), Some(Sum { algorithm: Algorithm::Sha256, hex: "ab".repeat(32) }));
         }

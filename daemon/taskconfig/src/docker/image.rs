@@ -50,16 +50,16 @@ impl ImageSource {
                 return Err(config.error("image_pull_policy", &reason));
             }
         };
-        let default_value = policy.is_empty() && reference.is_latest();
+        let is_floating_tag = policy.is_empty() && reference.is_latest();
         let load = Some(config.text("load")).filter(|path| !path.is_empty());
         // A stored image with this tag is the registry's, not the archive's. A digest identifies the same image in
         // both.
-        let is_other = load.is_some() && reference.digest().is_none();
+        let may_differ_from_stored = load.is_some() && reference.digest().is_none();
         Ok(Self {
             task_auth,
             insecure,
             soft_fail: config.is_true("auth_soft_fail"),
-            force_pull: force_pull || default_value || is_other || config.is_true("force_pull"),
+            force_pull: force_pull || is_floating_tag || may_differ_from_stored || config.is_true("force_pull"),
             load,
             timeout: config.time("image_pull_timeout"),
             reference,
@@ -84,8 +84,9 @@ mod tests {
 
     #[test]
     fn an_archive_is_read_whatever_the_host_has_by_its_images_tag() {
-        let force_pull =
-            |config: Value| ImageSource::read(&Reader::of("docker", &keys::KEYS, &config).unwrap()).unwrap().force_pull;
+        let force_pull = |config: Value| {
+            ImageSource::read(&Reader::interpolated("docker", &keys::KEYS, &config).unwrap()).unwrap().force_pull
+        };
         assert!(force_pull(json!({"image": "redis:7", "load": "image.tar"})));
         assert!(!force_pull(json!({"image": "redis:7"})));
         let pinned = format!("redis@{}", Digest::of(b"x"));

@@ -180,10 +180,11 @@ pub fn reject_unsupported(config: &Reader<'_>) -> Result<(), ConfigError> {
     for option in config.texts("security_opt") {
         let known = ["no-new-privileges", "seccomp=unconfined", "apparmor=unconfined", "label=disable"];
         let switch = ["no-new-privileges=true", "no-new-privileges=false"];
-        let plain = option.replacen(':', "=", 1);
-        let profile =
-            ["seccomp=", "apparmor="].iter().any(|key| plain.strip_prefix(key).is_some_and(|name| !name.is_empty()));
-        if !profile && !known.contains(&&*plain) && !switch.contains(&&*plain) {
+        let normalized = option.replacen(':', "=", 1);
+        let profile = ["seccomp=", "apparmor="]
+            .iter()
+            .any(|key| normalized.strip_prefix(key).is_some_and(|name| !name.is_empty()));
+        if !profile && !known.contains(&&*normalized) && !switch.contains(&&*normalized) {
             let known = known.join(", ");
             let reason = format!(
                 "contains {option:?}; supported are {known}, no-new-privileges=false, apparmor=PROFILE and \

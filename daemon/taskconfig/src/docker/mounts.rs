@@ -118,9 +118,9 @@ pub fn read(config: &Reader<'_>) -> Result<Vec<(&'static str, MountConfig)>, Con
 }
 
 impl MountConfig {
-    fn new(source: MountSource, inside: &str) -> Result<Self, String> {
+    fn new(source: MountSource, container_path: &str) -> Result<Self, String> {
         let nosuid = matches!(source, MountSource::Tmpfs(_));
-        Ok(Self { source, target: target(inside)?, readonly: false, nosuid, noexec: false })
+        Ok(Self { source, target: target(container_path)?, readonly: false, nosuid, noexec: false })
     }
 
     /// Applies an option that every kind of mount takes, and returns whether it is one.
@@ -140,11 +140,11 @@ impl MountConfig {
 /// Parses `HOST:CONTAINER[:OPTIONS]`. If the task sets a volume driver, a source without a slash is a volume name.
 fn volume(text: &str, has_driver: bool) -> Result<MountConfig, String> {
     let mut parts = text.split(':');
-    let (Some(source), Some(inside), options) = (parts.next(), parts.next(), parts.next()) else {
+    let (Some(source), Some(container_path), options) = (parts.next(), parts.next(), parts.next()) else {
         return Err(format!("contains {text:?}, which is not HOST:CONTAINER or HOST:CONTAINER:OPTIONS"));
     };
     let mut path = HostPath { create: true, ..host_path(source)? };
-    let mut mount = MountConfig::new(MountSource::Path(path.clone()), inside)?;
+    let mut mount = MountConfig::new(MountSource::Path(path.clone()), container_path)?;
     let mut copy = true;
     for option in options.unwrap_or_default().split(',') {
         match option {
@@ -175,11 +175,11 @@ fn volume(text: &str, has_driver: bool) -> Result<MountConfig, String> {
 
 /// `CONTAINER[:OPTIONS]`.
 fn tmpfs(text: &str) -> Result<MountConfig, String> {
-    let (inside, options) = text.split_once(':').unwrap_or((text, ""));
+    let (container_path, options) = text.split_once(':').unwrap_or((text, ""));
     let mut tmpfs = Tmpfs::default();
-    let mut mount = MountConfig::new(MountSource::Tmpfs(tmpfs), inside)?;
+    let mut mount = MountConfig::new(MountSource::Tmpfs(tmpfs), container_path)?;
     for option in options.split(',') {
-        let wrong = || {
+        let invalid = || {
             format!(
                 "has the option {option:?} in {text:?}; ro, noexec, size=16m, mode=1777, uid=0 and gid=0 are \
                  supported"
@@ -188,15 +188,16 @@ fn tmpfs(text: &str) -> Result<MountConfig, String> {
         match option.split_once('=') {
             None if mount.set_flag(option) || matches!(option, "notmpcopyup" | "rprivate") => {}
             Some(("size", size)) => {
-                let size = parse_size(size).and_then(|size| u64::try_from(size).ok()).ok_or_else(wrong)?;
+                let size = parse_size(size).and_then(|size| u64::try_from(size).ok()).ok_or_else(invalid)?;
                 tmpfs.size = Some(size).filter(|size| *size > 0);
             }
             Some(("mode", mode)) => {
-                tmpfs.mode = Some(u32::from_str_radix(mode, 8).ok().filter(|mode| *mode <= 0o7777).ok_or_else(wrong)?);
+                tmpfs.mode =
+                    Some(u32::from_str_radix(mode, 8).ok().filter(|mode| *mode <= 0o7777).ok_or_else(invalid)?);
             }
-            Some(("uid", id)) => tmpfs.uid = id.parse().map_err(|_| wrong())?,
-            Some(("gid", id)) => tmpfs.gid = id.parse().map_err(|_| wrong())?,
-            _ => return Err(wrong()),
+            Some(("uid", id)) => tmpfs.uid = id.parse().map_err(|_| invalid())?,
+            Some(("gid", id)) => tmpfs.gid = id.parse().map_err(|_| invalid())?,
+            _ => return Err(invalid()),
         }
     }
     Ok(MountConfig { source: MountSource::Tmpfs(tmpfs), ..mount })
@@ -234,7 +235,7 @@ fn block(mount: &Reader<'_>) -> Result<MountConfig, String> {
         }
         "volume" | "" => {
             let name = (!source.is_empty()).then(|| volume_name(&source)).transpose()?;
-            let (mut copy, mut given) = (true, BTreeMap::new());
+            let (mut copy, mut driver_options) = (true, BTreeMap::new());
             for options in blocks("volume_options", &keys::VOLUME)? {
                 copy = !options.is_true("no_copy");
                 for driver in
@@ -248,12 +249,12 @@ fn block(mount: &Reader<'_>) -> Result<MountConfig, String> {
                              NFS and CIFS"
                         ));
                     }
-                    given = driver.map("options");
+                    driver_options = driver.map("options");
                 }
             }
-            match given.is_empty() {
+            match driver_options.is_empty() {
                 true => MountSource::Volume { name, copy },
-                false => MountSource::Filesystem { filesystem: filesystem(given)?, copy },
+                false => MountSource::Filesystem { filesystem: filesystem(driver_options)?, copy },
             }
         }
         other => return Err(format!("has the type {other:?}; use bind, tmpfs or volume")),
@@ -262,9 +263,9 @@ fn block(mount: &Reader<'_>) -> Result<MountConfig, String> {
 }
 
 /// The options of the volume driver `local`.
-fn filesystem(mut given: BTreeMap<String, String>) -> Result<Filesystem, String> {
-    let [kind, device, options] = ["type", "device", "o"].map(|name| given.remove(name).unwrap_or_default());
-    if let Some(other) = given.keys().next() {
+fn filesystem(mut driver_options: BTreeMap<String, String>) -> Result<Filesystem, String> {
+    let [kind, device, options] = ["type", "device", "o"].map(|name| driver_options.remove(name).unwrap_or_default());
+    if let Some(other) = driver_options.keys().next() {
         return Err(format!(
             "has the option {other:?} for the volume driver \"local\"; type, device and o are supported"
         ));

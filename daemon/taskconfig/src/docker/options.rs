@@ -32,7 +32,7 @@ pub fn check(config: &Reader<'_>) -> Result<(), ConfigError> {
     for key in ["pid_mode", "ipc_mode", "uts_mode", "cgroupns"] {
         share(config, key)?;
     }
-    users(config)?;
+    check_userns_mode(config)?;
     podman::check(config)?;
     network_mode(config)?;
     hostname(config)?;
@@ -64,7 +64,7 @@ pub fn share(config: &Reader<'_>, key: &str) -> Result<Mode, ConfigError> {
 }
 
 /// Validates `userns_mode`. Containers always use the host's user namespace.
-fn users(config: &Reader<'_>) -> Result<(), ConfigError> {
+fn check_userns_mode(config: &Reader<'_>) -> Result<(), ConfigError> {
     match config.text("userns_mode").as_str() {
         "" | "host" => Ok(()),
         other => Err(config.error(
@@ -119,7 +119,7 @@ pub enum SysctlNamespace {
 
 /// Reads `sysctl`: each parameter's value, and the namespace that must be private to set it.
 pub fn sysctl(config: &Reader<'_>) -> Result<BTreeMap<String, (String, SysctlNamespace)>, ConfigError> {
-    let place = |name: &str| {
+    let namespace_of = |name: &str| {
         let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-' | b'/');
         let ipc = ["kernel.msgmax", "kernel.msgmnb", "kernel.msgmni", "kernel.sem"].contains(&name)
             || name.starts_with("kernel.shm")
@@ -130,15 +130,15 @@ pub fn sysctl(config: &Reader<'_>) -> Result<BTreeMap<String, (String, SysctlNam
             _ => None,
         }
     };
-    let found = |(name, value): (String, String)| match place(&name) {
-        Some(of) => Ok((name, (value, of))),
-        None => Err(of_host(config, &name)),
+    let found = |(name, value): (String, String)| match namespace_of(&name) {
+        Some(namespace) => Ok((name, (value, namespace))),
+        None => Err(host_sysctl_error(config, &name)),
     };
     config.map("sysctl").into_iter().map(found).collect()
 }
 
 /// Returns the error for a sysctl that would affect the host.
-pub fn of_host(config: &Reader<'_>, name: &str) -> ConfigError {
+pub fn host_sysctl_error(config: &Reader<'_>, name: &str) -> ConfigError {
     let reason = format!(
         "sets {name:?}, which would affect the whole host: only sysctls of the container's own namespaces are allowed"
     );
@@ -151,15 +151,15 @@ pub fn devices(config: &Reader<'_>) -> Result<Vec<(String, String)>, ConfigError
     let blocks = blocks.map(|device| ["host_path", "container_path", "cgroup_permissions"].map(|key| device.text(key)));
     let texts = config.texts("devices").into_iter().map(|text| {
         let (host, rest) = text.split_once(':').unwrap_or((&text, ""));
-        let (inside, permissions) = match rest.split_once(':') {
+        let (container_path, permissions) = match rest.split_once(':') {
             Some(both) => both,
             None if rest.contains('/') => (rest, ""),
             None => ("", rest),
         };
-        [host, inside, permissions].map(str::to_owned)
+        [host, container_path, permissions].map(str::to_owned)
     });
     let mut devices = Vec::new();
-    for [host, inside, permissions] in blocks.chain(texts) {
+    for [host, container_path, permissions] in blocks.chain(texts) {
         // Device nodes created in a container never work, so `m` is ignored.
         let mut letters: Vec<char> = permissions.chars().filter(|letter| *letter != 'm').collect();
         letters.sort_unstable();
@@ -168,19 +168,19 @@ pub fn devices(config: &Reader<'_>) -> Result<Vec<(String, String)>, ConfigError
                 format!("is {permissions:?}; only rw and rwm are supported, and the device's file mode still applies");
             return Err(config.error("devices.cgroup_permissions", &reason));
         }
-        let inside = if inside.is_empty() { host.clone() } else { inside };
+        let container_path = if container_path.is_empty() { host.clone() } else { container_path };
         // CSI plugins ask for this, and a privileged container has all devices anyway.
-        if [&host, &inside].into_iter().all(|path| path.trim_end_matches('/') == "/dev") {
+        if [&host, &container_path].into_iter().all(|path| path.trim_end_matches('/') == "/dev") {
             if config.is_true("privileged") {
                 continue;
             }
             return Err(config.error("devices", "names all of /dev: list individual devices, or set privileged = true"));
         }
-        if [&host, &inside].into_iter().any(|path| !path.starts_with("/dev/") || path.contains("..")) {
-            let reason = format!("names {host:?} as {inside:?}; both must be below /dev");
+        if [&host, &container_path].into_iter().any(|path| !path.starts_with("/dev/") || path.contains("..")) {
+            let reason = format!("names {host:?} as {container_path:?}; both must be below /dev");
             return Err(config.error("devices", &reason));
         }
-        devices.push((host, inside));
+        devices.push((host, container_path));
     }
     Ok(devices)
 }

@@ -92,7 +92,7 @@ mod tests {
     fn podmans_forms_are_read() {
         let config = json!({"image": "x", "shm_size": "64m", "userns": "keep-id:uid=1000,gid=100",
             "devices": ["/dev/fuse", "/dev/net/tun:/dev/tun:rw", "/dev/kvm:rwm", {"host_path": "/dev/dri"}]});
-        let config = Reader::of("podman", &keys::KEYS, &config).unwrap();
+        let config = Reader::interpolated("podman", &keys::KEYS, &config).unwrap();
         assert_eq!(options::positive(&config, "shm_size"), Ok(Some(64 << 20)));
         assert_eq!(keep_id_user(&config), Ok(Some("1000:100".to_owned())));
         let inside: Vec<_> = options::devices(&config).unwrap().into_iter().map(|(_, inside)| inside).collect();

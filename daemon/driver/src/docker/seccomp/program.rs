@@ -87,12 +87,12 @@ impl Filter {
     pub fn program(&self) -> Result<Vec<Instruction>, String> {
         let Self { default, rules } = self;
         // As in libseccomp, the first unconditional rule for a call overrides all its other rules.
-        let mut plain: BTreeMap<u32, u32> = BTreeMap::new();
+        let mut unconditional: BTreeMap<u32, u32> = BTreeMap::new();
         for rule in rules.iter().filter(|rule| rule.conditions.is_empty()) {
-            plain.entry(rule.number).or_insert(rule.result);
+            unconditional.entry(rule.number).or_insert(rule.result);
         }
         let mut with_conditions: BTreeMap<u32, Vec<&Rule>> = BTreeMap::new();
-        for rule in rules.iter().filter(|rule| !plain.contains_key(&rule.number)) {
+        for rule in rules.iter().filter(|rule| !unconditional.contains_key(&rule.number)) {
             with_conditions.entry(rule.number).or_default().push(rule);
         }
         let mut program = vec![
@@ -114,7 +114,7 @@ impl Filter {
             program.extend([jump(libc::BPF_JEQ, *number, 1, 0), jump_always(block.len())]);
             program.extend(block);
         }
-        for (first, last, result) in ranges(&plain) {
+        for (first, last, result) in ranges(&unconditional) {
             program.extend([jump(libc::BPF_JGE, first, 0, 2), jump(libc::BPF_JGT, last, 1, 0), ret(result)]);
         }
         if *default == FORBIDDEN {
@@ -157,36 +157,36 @@ fn condition(condition: &Condition) -> Vec<Instruction> {
     let (low, high) = (ARGUMENTS + 8 * u32::from(*argument), ARGUMENTS + 8 * u32::from(*argument) + 4);
     let half = |offset, shift: u32| -> Vec<Instruction> {
         let mask = (mask >> shift) as u32;
-        let cut = (mask != u32::MAX).then(|| step(libc::BPF_ALU | libc::BPF_AND | libc::BPF_K, mask));
-        std::iter::once(load(offset)).chain(cut).collect()
+        let apply_mask = (mask != u32::MAX).then(|| step(libc::BPF_ALU | libc::BPF_AND | libc::BPF_K, mask));
+        std::iter::once(load(offset)).chain(apply_mask).collect()
     };
     let (upper, lower) = (half(high, 32), half(low, 0));
-    let (above, below) = ((value >> 32) as u32, *value as u32);
+    let (value_high, value_low) = ((value >> 32) as u32, *value as u32);
     let no = jump_always(0);
     // The number of instructions that compare the lower half.
     let rest = lower.len() as u8 + 2;
-    let (equal, greater, least) = (libc::BPF_JEQ, libc::BPF_JGT, libc::BPF_JGE);
+    let (equal, greater, greater_or_equal) = (libc::BPF_JEQ, libc::BPF_JGT, libc::BPF_JGE);
     let (first, last) = match comparison {
-        Comparison::Is => (vec![jump(equal, above, 1, 0), no], vec![jump(equal, below, 1, 0), no]),
-        Comparison::Not => (vec![jump(equal, above, 0, rest)], vec![jump(equal, below, 0, 1), no]),
+        Comparison::Is => (vec![jump(equal, value_high, 1, 0), no], vec![jump(equal, value_low, 1, 0), no]),
+        Comparison::Not => (vec![jump(equal, value_high, 0, rest)], vec![jump(equal, value_low, 0, 1), no]),
         Comparison::Above | Comparison::AtLeast => {
-            let code = if *comparison == Comparison::Above { greater } else { least };
-            let first = vec![jump(greater, above, rest + 2, 0), jump(equal, above, 1, 0), no];
-            (first, vec![jump(code, below, 1, 0), no])
+            let code = if *comparison == Comparison::Above { greater } else { greater_or_equal };
+            let first = vec![jump(greater, value_high, rest + 2, 0), jump(equal, value_high, 1, 0), no];
+            (first, vec![jump(code, value_low, 1, 0), no])
         }
         Comparison::Below | Comparison::AtMost => {
-            let code = if *comparison == Comparison::AtMost { greater } else { least };
-            let first = vec![jump(greater, above, 0, 1), no, jump(equal, above, 0, rest)];
-            (first, vec![jump(code, below, 0, 1), no])
+            let code = if *comparison == Comparison::AtMost { greater } else { greater_or_equal };
+            let first = vec![jump(greater, value_high, 0, 1), no, jump(equal, value_high, 0, rest)];
+            (first, vec![jump(code, value_low, 0, 1), no])
         }
     };
     [upper, first, lower, last].concat()
 }
 
 /// Groups consecutive system call numbers that have the same action.
-fn ranges(answers: &BTreeMap<u32, u32>) -> Vec<(u32, u32, u32)> {
+fn ranges(actions: &BTreeMap<u32, u32>) -> Vec<(u32, u32, u32)> {
     let mut ranges: Vec<(u32, u32, u32)> = Vec::new();
-    for (number, result) in answers {
+    for (number, result) in actions {
         match ranges.last_mut() {
             Some((_, last, same)) if *last + 1 == *number && same == result => *last = *number,
             _ => ranges.push((*number, *number, *result)),
@@ -209,32 +209,32 @@ pub mod testing {
                 (if offset % 8 == 0 { argument } else { argument >> 32 }) as u32
             }
         };
-        let (mut at, mut held) = (0_usize, 0_u32);
+        let (mut counter, mut accumulator) = (0_usize, 0_u32);
         loop {
-            let Instruction { code, yes, no, value } = program[at];
-            at += 1;
-            let is_so = match u32::from(code) {
+            let Instruction { code, yes, no, value } = program[counter];
+            counter += 1;
+            let is_taken = match u32::from(code) {
                 code if code & 0x07 == libc::BPF_RET => return value,
                 code if code & 0x07 == libc::BPF_LD => {
-                    held = data(value);
+                    accumulator = data(value);
                     continue;
                 }
                 code if code & 0x07 == libc::BPF_ALU => {
-                    held &= value;
+                    accumulator &= value;
                     continue;
                 }
                 code => match code & 0xf0 {
                     libc::BPF_JA => {
-                        at += value as usize;
+                        counter += value as usize;
                         continue;
                     }
-                    libc::BPF_JEQ => held == value,
-                    libc::BPF_JGE => held >= value,
-                    libc::BPF_JGT => held > value,
+                    libc::BPF_JEQ => accumulator == value,
+                    libc::BPF_JGE => accumulator >= value,
+                    libc::BPF_JGT => accumulator > value,
                     other => panic!("jump {other}"),
                 },
             };
-            at += usize::from(if is_so { yes } else { no });
+            counter += usize::from(if is_taken { yes } else { no });
         }
     }
 }

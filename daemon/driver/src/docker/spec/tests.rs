@@ -8,18 +8,18 @@ use serde_json::{Value, json};
 use super::*;
 use crate::testing::context;
 
-struct Given {
+struct Fixture {
     config: Value,
     image: ImageConfig,
     settings: DockerConfig,
     change: Box<dyn Fn(&mut TaskContext)>,
 }
 
-fn given(config: Value) -> Given {
-    Given { config, image: ImageConfig::default(), settings: DockerConfig::default(), change: Box::new(|_| ()) }
+fn with_config(config: Value) -> Fixture {
+    Fixture { config, image: ImageConfig::default(), settings: DockerConfig::default(), change: Box::new(|_| ()) }
 }
 
-impl Given {
+impl Fixture {
     fn process(mut self) -> Result<ProcessSpec, String> {
         let temp_dir = std::env::temp_dir().join(format!("nomadd-spec-{}-{:p}", std::process::id(), &self));
         let root = temp_dir.join("root");
@@ -28,13 +28,13 @@ impl Given {
         if self.config.get("command").is_none() && self.image.cmd.is_empty() {
             self.config["command"] = json!("/bin/true");
         }
-        let config = Reader::of("docker", &keys::KEYS, &self.config).unwrap();
+        let config = Reader::interpolated("docker", &keys::KEYS, &self.config).unwrap();
         keys::reject_unsupported(&config).map_err(|error| error.to_string())?;
         let store = Store::at(&temp_dir);
         let mut task = context(Value::Null);
         (self.change)(&mut task);
         let helper = Path::new("/no/helper");
-        let making = SpecInputs {
+        let inputs = SpecInputs {
             settings: &self.settings,
             store: &store,
             helper,
@@ -42,7 +42,7 @@ impl Given {
             image: &self.image,
             root: &root,
         };
-        let process = making.process(task).map_err(|error| error.to_string());
+        let process = inputs.process(task).map_err(|error| error.to_string());
         std::fs::remove_dir_all(&temp_dir).unwrap();
         process
     }
@@ -59,8 +59,8 @@ fn entrypoint_command_and_arguments_are_put_together_as_docker_does() {
         cmd: cmd.iter().map(|word| (*word).to_owned()).collect(),
         ..ImageConfig::default()
     };
-    let check = |config: Value, of_image: ImageConfig, expected: &[&str]| {
-        let spec = Given { image: of_image, ..given(config) }.process().unwrap();
+    let check = |config: Value, image_config: ImageConfig, expected: &[&str]| {
+        let spec = Fixture { image: image_config, ..with_config(config) }.process().unwrap();
         assert_eq!(spec.argv, expected.iter().map(OsString::from).collect::<Vec<_>>());
     };
     check(json!({}), image(&["/entry"], &["a", "b"]), &["/entry", "a", "b"]);
@@ -80,13 +80,14 @@ fn user_working_directory_and_env_default_to_the_images() {
         cmd: vec!["./run".into()],
         ..ImageConfig::default()
     };
-    let spec = Given { image: image.clone(), ..given(json!({})) }.process().unwrap();
+    let spec = Fixture { image: image.clone(), ..with_config(json!({})) }.process().unwrap();
     assert_eq!((spec.program, spec.working_directory), (PathBuf::from("/srv/./run"), PathBuf::from("/srv")));
     assert_eq!((spec.env["A"].as_str(), spec.env["KIND"].as_str(), spec.env["HOME"].as_str()), ("b", "image", "/"));
     let user = spec.container.unwrap().user;
     assert_eq!((user.uid, user.gid), (33, 34));
     let change = Box::new(|task: &mut TaskContext| task.user = Some("7".into()));
-    let spec = Given { image, change, ..given(json!({"work_dir": "/x", "group_add": ["50"]})) }.process().unwrap();
+    let spec =
+        Fixture { image, change, ..with_config(json!({"work_dir": "/x", "group_add": ["50"]})) }.process().unwrap();
     assert_eq!(spec.working_directory, PathBuf::from("/x"));
     let user = spec.container.unwrap().user;
     assert_eq!((user.uid, user.gid, user.groups), (7, 0, vec![50]));
@@ -94,24 +95,23 @@ fn user_working_directory_and_env_default_to_the_images() {
 
 #[test]
 fn a_container_is_confined_unless_the_task_is_allowed_more() {
-    let default_value = given(json!({})).container();
-    assert_eq!((default_value.seccomp, default_value.new_privileges), (Seccomp::Default, NewPrivileges::Deny));
+    let defaults = with_config(json!({})).container();
+    assert_eq!((defaults.seccomp, defaults.new_privileges), (Seccomp::Default, NewPrivileges::Deny));
     assert!(
-        default_value.masked_paths.len() > 5
-            && default_value.shm_size == DEFAULT_SHM_SIZE
-            && default_value.capabilities.len() == 13
+        defaults.masked_paths.len() > 5 && defaults.shm_size == DEFAULT_SHM_SIZE && defaults.capabilities.len() == 13
     );
-    let loose = given(json!({"security_opt": ["seccomp=unconfined", "no-new-privileges:false"], "cap_drop": ["all"]}));
-    let loose = loose.container();
-    assert_eq!((loose.seccomp, loose.new_privileges), (Seccomp::Off, NewPrivileges::Allow));
-    assert!(loose.capabilities.is_empty());
+    let unconfined =
+        with_config(json!({"security_opt": ["seccomp=unconfined", "no-new-privileges:false"], "cap_drop": ["all"]}));
+    let unconfined = unconfined.container();
+    assert_eq!((unconfined.seccomp, unconfined.new_privileges), (Seccomp::Off, NewPrivileges::Allow));
+    assert!(unconfined.capabilities.is_empty());
     let settings = DockerConfig { allow_privileged: true, ..DockerConfig::default() };
-    let all = Given { settings, ..given(json!({"privileged": true})) }.container();
+    let all = Fixture { settings, ..with_config(json!({"privileged": true})) }.container();
     assert!(all.privileged == Privileged::Yes && all.capabilities.len() == 41 && all.masked_paths.is_empty());
-    let of_host = |name: &str| all.devices.iter().any(|device| device.target == Path::new("/dev").join(name));
-    assert_eq!(of_host("fuse"), Path::new("/dev/fuse").exists());
-    assert!(!of_host("null") && !of_host("console") && !of_host("pts/0"));
-    let shared = given(json!({"pid_mode": "host", "ipc_mode": "host", "network_mode": "none", "hostname": "me"}));
+    let has_host_device = |name: &str| all.devices.iter().any(|device| device.target == Path::new("/dev").join(name));
+    assert_eq!(has_host_device("fuse"), Path::new("/dev/fuse").exists());
+    assert!(!has_host_device("null") && !has_host_device("console") && !has_host_device("pts/0"));
+    let shared = with_config(json!({"pid_mode": "host", "ipc_mode": "host", "network_mode": "none", "hostname": "me"}));
     let shared = shared.container();
     assert_eq!((shared.namespaces.pid, shared.namespaces.ipc), (Share::Host, Share::Host));
     assert_eq!((shared.namespaces.network, shared.hostname.as_deref()), (Network::None, Some("me")));
@@ -119,10 +119,10 @@ fn a_container_is_confined_unless_the_task_is_allowed_more() {
 
 #[test]
 fn every_user_may_listen_on_every_port_unless_the_job_says_otherwise() {
-    let from_start = |config: Value| given(config).container().ambient.into_iter().collect::<Vec<_>>();
-    assert_eq!(from_start(json!({})), ["CAP_NET_BIND_SERVICE"]);
+    let ambient_capabilities = |config: Value| with_config(config).container().ambient.into_iter().collect::<Vec<_>>();
+    assert_eq!(ambient_capabilities(json!({})), ["CAP_NET_BIND_SERVICE"]);
     for config in [json!({"network_mode": "host"}), json!({"network_mode": "none"}), json!({"cap_drop": ["all"]})] {
-        assert!(from_start(config.clone()).is_empty(), "{config}");
+        assert!(ambient_capabilities(config.clone()).is_empty(), "{config}");
     }
 }
 
@@ -138,20 +138,20 @@ fn mounts_are_ordered_outermost_first_and_task_directories_follow_no_links() {
         }];
     });
     let inner = json!({"mount": {"type": "tmpfs", "target": "/data/inner"}});
-    let mounts = Given { change, ..given(inner) }.container().mounts;
-    let place = |target: &str| mounts.iter().position(|mount| mount.target == Path::new(target)).unwrap();
-    assert!(place("/data") < place("/data/inner"));
+    let mounts = Fixture { change, ..with_config(inner) }.container().mounts;
+    let index_of = |target: &str| mounts.iter().position(|mount| mount.target == Path::new(target)).unwrap();
+    assert!(index_of("/data") < index_of("/data/inner"));
     // In the test context the allocation directory is /, the shared directory /tmp and the task directory /usr.
     for (target, path) in [("/alloc", "tmp"), ("/local", "usr/local"), ("/secrets", "usr/secrets")] {
         let source = Source::BindBeneath { directory: "/".into(), path: path.into() };
-        assert_eq!(mounts[place(target)].source, source);
+        assert_eq!(mounts[index_of(target)].source, source);
     }
 }
 
 #[test]
 fn a_read_only_etc_mount_keeps_its_own_files() {
     let names = |config: Value| {
-        let targets = given(config).container().mounts.into_iter().map(|mount| mount.target);
+        let targets = with_config(config).container().mounts.into_iter().map(|mount| mount.target);
         targets.filter(|target| target.starts_with("/etc")).collect::<Vec<_>>()
     };
     let files = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"].map(PathBuf::from);
@@ -168,12 +168,12 @@ fn an_image_volume_cannot_name_a_host_path() {
     let image = ImageConfig { volumes, ..ImageConfig::default() };
     let volumes = |config: Value| {
         let settings = DockerConfig { allow_privileged: true, ..DockerConfig::default() };
-        let mounts = Given { image: image.clone(), settings, ..given(config) }.container().mounts;
+        let mounts = Fixture { image: image.clone(), settings, ..with_config(config) }.container().mounts;
         let is_volume = |mount: &Mount| matches!(mount.source, Source::Bind { recursion: Recursion::Only, .. });
         mounts.into_iter().filter(is_volume).map(|mount| mount.target).collect::<Vec<_>>()
     };
     assert_eq!(volumes(json!({"readonly_rootfs": true})), [PathBuf::from("/data")]);
-    assert_eq!(volumes(json!({"privileged": true})), [PathBuf::from("/data")], "an overlay cannot be on another one");
+    assert_eq!(volumes(json!({"privileged": true})), [PathBuf::from("/data")], "overlays cannot be nested");
     assert!(volumes(json!({})).is_empty());
 }
 
@@ -182,7 +182,7 @@ fn limits_and_switches_are_as_the_task_says() {
     let config = json!({"ulimit": {"nofile": "10:20", "core": "0"}, "pids_limit": 50, "memory_hard_limit": 64,
         "cpuset_cpus": "0-1", "oom_score_adj": 5, "init": true, "readonly_rootfs": true, "shm_size": 1000,
         "logging": {"type": "none"}, "devices": [{"host_path": "/dev/zero", "container_path": "/dev/nothing"}]});
-    let spec = given(config).process().unwrap();
+    let spec = with_config(config).process().unwrap();
     let limits: Vec<_> = spec.rlimits.iter().map(|limit| (limit.number, limit.soft, limit.hard)).collect();
     assert_eq!(limits, [(libc::RLIMIT_CORE, 0, 0), (libc::RLIMIT_NOFILE, 10, 20)]);
     assert_eq!((spec.limits.pids, spec.limits.memory_max_bytes), (Some(50), Some(64 << 20)));
@@ -194,18 +194,18 @@ fn limits_and_switches_are_as_the_task_says() {
 
 #[test]
 fn a_ulimit_that_raises_priority_needs_cap_sys_nice() {
-    let asked = || given(json!({"ulimit": {"rtprio": "99"}}));
-    let refused = asked().process().unwrap_err();
+    let with_rtprio = || with_config(json!({"ulimit": {"rtprio": "99"}}));
+    let refused = with_rtprio().process().unwrap_err();
     assert!(refused.contains("preempt all other processes, but the agent's allow_caps"), "{refused}");
     let settings = DockerConfig { allow_caps: ["CAP_SYS_NICE"].into(), ..DockerConfig::default() };
-    assert_eq!(Given { settings, ..asked() }.process().unwrap().rlimits[0].hard, 99);
+    assert_eq!(Fixture { settings, ..with_rtprio() }.process().unwrap().rlimits[0].hard, 99);
 }
 
 #[test]
 fn cpu_hard_limit_caps_a_task_at_its_cpu() {
     let process = |config: Value, mhz: u64| {
         let change = Box::new(move |task: &mut TaskContext| task.limits.cpu_shares = mhz);
-        Given { change, ..given(config) }.process()
+        Fixture { change, ..with_config(config) }.process()
     };
     let quota = |config, mhz| process(config, mhz).map(|spec| (spec.limits.cpu_quota, spec.limits.cpu_period)).unwrap();
     // The test host has 2000 MHz cores.
@@ -222,7 +222,7 @@ fn an_image_ends_by_its_own_signal_unless_the_job_names_one() {
     let signal = |stop_signal: &str, signal_source| {
         let image = ImageConfig { stop_signal: stop_signal.to_owned(), ..ImageConfig::default() };
         let change = Box::new(move |task: &mut TaskContext| task.signal_source = signal_source);
-        Given { image, change, ..given(json!({})) }.process().map(|spec| spec.kill_signal)
+        Fixture { image, change, ..with_config(json!({})) }.process().map(|spec| spec.kill_signal)
     };
     assert_eq!(signal("SIGQUIT", SignalSource::Driver), Ok(libc::SIGQUIT));
     assert_eq!(signal("SIGRTMIN+3", SignalSource::Driver), Ok(37));
@@ -265,23 +265,23 @@ fn unsupported_configurations_are_rejected_with_the_reason() {
         (json!({"logging": {"type": "syslog"}}), "names the log driver \"syslog\""),
         (json!({"mac_address": "x"}), "remove"),
     ] {
-        let error = given(config).process().unwrap_err();
+        let error = with_config(config).process().unwrap_err();
         assert!(error.contains(reason), "{error}");
     }
     let mapped = |inside: i32| {
         let change = ports(&[("NOMAD_HOST_PORT_db", "3306")]);
-        Given { change, ..given(json!({"port_map": {"db": inside}})) }.process()
+        Fixture { change, ..with_config(json!({"port_map": {"db": inside}})) }.process()
     };
     assert!(mapped(3306).is_ok());
     assert!(mapped(80).unwrap_err().contains("use network { mode = \"bridge\" } with to = 80"));
-    let own = |led: &'static str| Given {
+    let in_group_network = |mapped_port: &'static str| Fixture {
         change: Box::new(move |task| {
             task.network.namespace = Some("/run/netns/x".into());
             task.env.insert("NOMAD_HOST_PORT_db".into(), "3306".into());
-            task.env.insert("NOMAD_PORT_db".into(), led.into());
+            task.env.insert("NOMAD_PORT_db".into(), mapped_port.into());
         }),
-        ..given(json!({"port_map": {"db": 80}, "sysctl": {"net.core.somaxconn": "1"}}))
+        ..with_config(json!({"port_map": {"db": 80}, "sysctl": {"net.core.somaxconn": "1"}}))
     };
-    assert_eq!(own("80").container().namespaces.network, Network::Path("/run/netns/x".into()));
-    assert!(own("3306").process().unwrap_err().contains("set to = 80 in"));
+    assert_eq!(in_group_network("80").container().namespaces.network, Network::Path("/run/netns/x".into()));
+    assert!(in_group_network("3306").process().unwrap_err().contains("set to = 80 in"));
 }

@@ -66,13 +66,13 @@ pub fn for_download(config: &ArtifactConfig) -> Result<(), Failure> {
     let named = VARIABLES.into_iter().filter_map(std::env::var_os).map(PathBuf::from);
     rules.extend(SYSTEM.map(PathBuf::from).into_iter().chain(home).chain(named).map(|path| (path, read)));
     for text in &config.filesystem_isolation_extra_paths {
-        let wrong = || {
+        let invalid_reason = || {
             format!(
                 "client.artifact.filesystem_isolation_extra_paths contains {text:?}, which is not of the form \
                  \"d:r:/path\""
             )
         };
-        rules.push(extra_path(text).ok_or_else(|| Failure::recoverable(wrong()))?);
+        rules.push(extra_path(text).ok_or_else(|| Failure::recoverable(invalid_reason()))?);
     }
     if !config.disable_filesystem_isolation {
         restrict(Ruleset::default(), rules).map_err(failed)?;

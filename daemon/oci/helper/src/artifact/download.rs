@@ -131,8 +131,8 @@ fn arrange(source: &Source, fetched: Fetched) -> Result<(), Failure> {
     if source.mode == Mode::File || is_directory(&path) {
         return relocate(&path, Path::new(RESULT)).map_err(failed);
     }
-    let own = path.file_name().filter(|_| fetched == Fetched::Tree).map(|name| name.to_string_lossy());
-    let name = source.filename.as_deref().or(own.as_deref()).unwrap_or(source.file_name());
+    let entry_name = path.file_name().filter(|_| fetched == Fetched::Tree).map(|name| name.to_string_lossy());
+    let name = source.filename.as_deref().or(entry_name.as_deref()).unwrap_or(source.file_name());
     if matches!(name, "" | "." | "..") || name.contains('/') {
         return Err(Failure::unrecoverable("the URL does not end in a file name; set the option filename"));
     }
@@ -195,11 +195,11 @@ fn scrub(reason: String, request: &ArtifactRequest, source: &Source) -> String {
     let url = reqwest::Url::parse(&source.url).ok();
     let password =
         url.as_ref().map(|url| url.password().unwrap_or(if url.scheme() == "ssh" { "" } else { url.username() }));
-    let of_url = password.into_iter().flat_map(|password| [password.to_owned(), decode(password)]);
+    let url_secrets = password.into_iter().flat_map(|password| [password.to_owned(), decode(password)]);
     let options =
         ["sshkey", "aws_access_key_secret", "aws_access_token"].into_iter().filter_map(|name| source.options.get(name));
     let headers = request.artifact.headers.values().filter_map(|value| value.split(' ').next_back()).map(str::to_owned);
-    let secrets = of_url.chain(options.cloned()).chain(headers).filter(|secret| secret.len() >= 6);
+    let secrets = url_secrets.chain(options.cloned()).chain(headers).filter(|secret| secret.len() >= 6);
     secrets.fold(reason, |reason, secret| reason.replace(&secret, "***"))
 }
 

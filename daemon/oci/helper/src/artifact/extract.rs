@@ -163,15 +163,17 @@ impl Writer<'_> {
         for part in name.parent().unwrap_or(Path::new("")) {
             path.push(part);
             match fs::symlink_metadata(&path) {
-                Ok(there) if there.is_dir() => {}
+                Ok(existing) if existing.is_dir() => {}
                 Ok(_) => return Err(refused(name, "its parent is a symbolic link or a file")),
                 Err(_) => self.count().and_then(|()| fs::create_dir(&path).map_err(failed))?,
             }
         }
         path.extend(name.file_name());
         match fs::symlink_metadata(&path) {
-            Ok(there) if there.is_dir() && !is_directory => return Err(refused(name, "a directory has the same name")),
-            Ok(there) if !there.is_dir() => fs::remove_file(&path).map_err(failed)?,
+            Ok(existing) if existing.is_dir() && !is_directory => {
+                return Err(refused(name, "a directory has the same name"));
+            }
+            Ok(existing) if !existing.is_dir() => fs::remove_file(&path).map_err(failed)?,
             _ => {}
         }
         Ok(path)
@@ -205,9 +207,9 @@ impl Writer<'_> {
 
 /// Creates a directory. The owner keeps full access, because it has yet to be filled and moved.
 fn directory(path: &Path, mode: u32) -> Result<(), Failure> {
-    let made =
+    let created =
         fs::create_dir_all(path).and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode & 0o777 | 0o700)));
-    made.map_err(|error| disk_failure(&error))
+    created.map_err(|error| disk_failure(&error))
 }
 
 fn link(name: &Path, target: &[u8]) -> Result<(), Failure> {

@@ -85,11 +85,11 @@ async fn get(client: &Client, mut url: Url, source: &Url, headers: &HeaderMap) -
     for _ in 0..=MAX_REDIRECTS {
         let is_upgrade =
             url.scheme() == "https" && url.host() == source.host() && (url.port(), source.port()) == (None, None);
-        let is_home = url.origin() == source.origin() || is_upgrade;
-        let allowed = headers.iter().filter(|(name, _)| is_home || [ACCEPT, USER_AGENT].contains(name));
+        let is_source_origin = url.origin() == source.origin() || is_upgrade;
+        let allowed = headers.iter().filter(|(name, _)| is_source_origin || [ACCEPT, USER_AGENT].contains(name));
         let allowed: HeaderMap = allowed.map(|(name, value)| (name.clone(), value.clone())).collect();
         let login = credentials(&url)
-            .or_else(|| credentials(source).filter(|_| is_home))
+            .or_else(|| credentials(source).filter(|_| is_source_origin))
             .or_else(|| netrc_login(&netrc, url.host_str()?, url.port()))
             .filter(|_| !allowed.contains_key(AUTHORIZATION));
         // This fails only for URLs without a host, and the request then fails anyway.
@@ -115,21 +115,21 @@ async fn get(client: &Client, mut url: Url, source: &Url, headers: &HeaderMap) -
 fn netrc_login(netrc: &str, host: &str, port: Option<u16>) -> Option<(String, String)> {
     let lines = netrc.trim_start_matches('\u{feff}').lines().filter(|line| !line.trim_start().starts_with('#'));
     let mut words = lines.flat_map(str::split_whitespace);
-    let (mut is_ours, mut user, mut password) = (false, "", "");
+    let (mut is_matching_host, mut user, mut password) = (false, "", "");
     while let Some(word) = words.next() {
         match word {
-            "machine" | "default" if is_ours => break,
+            "machine" | "default" if is_matching_host => break,
             "machine" => {
-                is_ours = words
+                is_matching_host = words
                     .next()
                     .is_some_and(|name| name == host || port.is_some_and(|port| name == format!("{host}:{port}")))
             }
-            "login" => user = words.next().filter(|_| is_ours).unwrap_or(user),
-            "password" => password = words.next().filter(|_| is_ours).unwrap_or(password),
+            "login" => user = words.next().filter(|_| is_matching_host).unwrap_or(user),
+            "password" => password = words.next().filter(|_| is_matching_host).unwrap_or(password),
             _ => {}
         }
     }
-    is_ours.then(|| (user.to_owned(), password.to_owned()))
+    is_matching_host.then(|| (user.to_owned(), password.to_owned()))
 }
 
 /// Describes a failed request for users, without its URL.

@@ -30,9 +30,9 @@ pub struct Destination {
 
 impl Destination {
     /// Rejects a path that lexically escapes the root. Links are checked when it is opened.
-    pub fn new(root: &Path, written: &Path) -> Result<Self, Failure> {
+    pub fn new(root: &Path, configured: &Path) -> Result<Self, Failure> {
         let mut path = PathBuf::new();
-        for part in written.strip_prefix(root).unwrap_or(written).components() {
+        for part in configured.strip_prefix(root).unwrap_or(configured).components() {
             match part {
                 Component::Normal(name) => path.push(name),
                 Component::CurDir => {}
@@ -54,15 +54,15 @@ impl Destination {
         let mut names = path.iter();
         let Some(first) = names.next() else { return self.root.try_clone() };
         let top = match create_directory(&self.root, first, owner)? {
-            Some(made) => made,
+            Some(created) => created,
             None => rustix::fs::openat(&self.root, first, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?,
         };
-        let (mut directory, mut so_far) = (top.try_clone()?, PathBuf::new());
+        let (mut directory, mut prefix) = (top.try_clone()?, PathBuf::new());
         for name in names {
-            so_far.push(name);
+            prefix.push(name);
             directory = match create_directory(&directory, name, owner)? {
-                Some(made) => made,
-                None => open_beneath(&top, &so_far, DIRECTORY)?,
+                Some(created) => created,
+                None => open_beneath(&top, &prefix, DIRECTORY)?,
             };
         }
         Ok(directory)
@@ -70,15 +70,15 @@ impl Destination {
 }
 
 /// Creates and opens a directory. Returns `None` if the name exists, and leaves its owner unchanged.
-fn create_directory(at: &OwnedFd, name: &OsStr, owner: Owner) -> io::Result<Option<OwnedFd>> {
-    match rustix::fs::mkdirat(at, name, Mode::from(0o755)) {
+fn create_directory(parent_fd: &OwnedFd, name: &OsStr, owner: Owner) -> io::Result<Option<OwnedFd>> {
+    match rustix::fs::mkdirat(parent_fd, name, Mode::from(0o755)) {
         Err(Errno::EXIST) => return Ok(None),
         other => other?,
     }
-    let made = rustix::fs::openat(at, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?;
-    rustix::fs::fchmod(&made, Mode::from(0o755))?;
-    set_owner(&made, owner)?;
-    Ok(Some(made))
+    let created = rustix::fs::openat(parent_fd, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?;
+    rustix::fs::fchmod(&created, Mode::from(0o755))?;
+    set_owner(&created, owner)?;
+    Ok(Some(created))
 }
 
 /// Moves `staged`, a file or a directory, to the destination. A directory is merged into one that is there.
@@ -131,24 +131,24 @@ fn inspect(top: &Path, owner: Owner, config: &ArtifactConfig) -> Result<(), Fail
     let mut pending = vec![top.to_owned()];
     while let Some(path) = pending.pop() {
         let metadata = fs::symlink_metadata(&path).map_err(failed)?;
-        let inside = path.strip_prefix(top).unwrap_or(&path);
+        let relative = path.strip_prefix(top).unwrap_or(&path);
         if metadata.is_dir() {
             for entry in fs::read_dir(&path).map_err(failed)? {
                 pending.push(entry.map_err(failed)?.path());
             }
         } else if metadata.is_symlink() {
             let target = fs::read_link(&path).map_err(failed)?;
-            if !config.disable_artifact_inspection && !stays_inside(top, inside, &target) {
+            if !config.disable_artifact_inspection && !stays_inside(top, relative, &target) {
                 return Err(Failure::recoverable(format!(
                     "artifact includes symlink that resolves outside of sandbox: {} leads to {}",
-                    display_path(inside),
+                    display_path(relative),
                     display_path(&target)
                 )));
             }
         } else if !metadata.is_file() || metadata.mode() & 0o6000 != 0 {
             return Err(Failure::recoverable(format!(
                 "its entry {} is a special or set-id file",
-                display_path(inside)
+                display_path(relative)
             )));
         }
         if let Some((uid, gid)) = owner {
@@ -162,16 +162,16 @@ fn inspect(top: &Path, owner: Owner, config: &ArtifactConfig) -> Result<(), Fail
 /// resolve now, because a missing directory could later be supplied as a link.
 fn stays_inside(top: &Path, link: &Path, target: &Path) -> bool {
     let parts = || target.components().filter(|part| *part != Component::CurDir);
-    let climbs = parts().take_while(|part| *part == Component::ParentDir).count();
-    if parts().skip(climbs).all(|part| matches!(part, Component::Normal(_))) {
-        return climbs < link.components().count();
+    let parent_count = parts().take_while(|part| *part == Component::ParentDir).count();
+    if parts().skip(parent_count).all(|part| matches!(part, Component::Normal(_))) {
+        return parent_count < link.components().count();
     }
     let top = rustix::fs::openat(CWD, top, DIRECTORY, Mode::empty());
     top.and_then(|top| open_beneath(&top, link, OFlags::PATH | OFlags::CLOEXEC)).is_ok()
 }
 
-fn is_directory(at: &OwnedFd, name: &OsStr) -> bool {
-    let found = rustix::fs::statat(at, name, AtFlags::SYMLINK_NOFOLLOW);
+fn is_directory(parent_fd: &OwnedFd, name: &OsStr) -> bool {
+    let found = rustix::fs::statat(parent_fd, name, AtFlags::SYMLINK_NOFOLLOW);
     found.is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Directory)
 }
 

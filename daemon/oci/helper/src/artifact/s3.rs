@@ -158,14 +158,14 @@ impl Bucket<'_> {
                 }
             }
             extract::check_count(objects.len() as u64, limit)?;
-            let before = std::mem::replace(
+            let previous_token = std::mem::replace(
                 &mut token,
                 element(&page, "NextContinuationToken").filter(|token| !token.is_empty()),
             );
             if token.is_none() {
                 return Ok(objects);
             }
-            if token == before {
+            if token == previous_token {
                 return Err(Failure::recoverable("the bucket's listing repeats itself"));
             }
         }

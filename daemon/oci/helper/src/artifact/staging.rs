@@ -20,8 +20,8 @@ impl Staging {
     /// Creates a staging directory and removes those left by killed helpers.
     pub fn new(root: &Path) -> io::Result<Self> {
         // Locking the root ensures that no other helper is between creating its directory and locking it.
-        let turn = File::open(root)?;
-        turn.lock()?;
+        let root_lock = File::open(root)?;
+        root_lock.lock()?;
         for entry in fs::read_dir(root)? {
             let entry = entry?;
             let name = entry.file_name();

@@ -22,7 +22,7 @@ const FIRST_REPORT: Duration = Duration::from_secs(2);
 
 /// Returns the free space monitor for the staging directory's disk.
 pub fn space() -> Result<Space, Failure> {
-    File::open(".").map(|directory| Space::of(directory, MIN_FREE_BYTES)).map_err(|error| disk_failure(&error))
+    File::open(".").map(|directory| Space::new(directory, MIN_FREE_BYTES)).map_err(|error| disk_failure(&error))
 }
 
 /// Fails if `bytes` exceeds a limit of the client. Zero means no limit.

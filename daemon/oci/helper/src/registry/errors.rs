@@ -15,7 +15,7 @@ use crate::tls;
 const MAX_BODY: u64 = 64 << 10;
 
 /// Converts an unsuccessful response.
-pub async fn of_response(response: Response, host: &str) -> RegistryFailure {
+pub async fn from_response(response: Response, host: &str) -> RegistryFailure {
     let status = response.status().as_u16();
     let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse::<u32>().ok());
     let body = tls::read_body(response, MAX_BODY).await.ok().flatten().unwrap_or_default();
@@ -40,7 +40,7 @@ pub async fn of_response(response: Response, host: &str) -> RegistryFailure {
 }
 
 /// Converts the error of a request that got no response.
-pub fn of_request(error: &reqwest::Error, host: &str) -> Failure {
+pub fn from_request_error(error: &reqwest::Error, host: &str) -> Failure {
     let cause = tls::root_cause(error);
     let what = match tls::tls_error(error) {
         Some(rustls::Error::InvalidMessage(_)) => {

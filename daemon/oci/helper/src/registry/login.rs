@@ -29,7 +29,7 @@ pub enum Challenge {
 
 impl Challenge {
     /// Parses a response's challenge. Prefers `Bearer` if both schemes are offered.
-    pub fn of(headers: &HeaderMap) -> Option<Self> {
+    pub fn from_headers(headers: &HeaderMap) -> Option<Self> {
         let mut all = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok()).peekable();
         all.peek()?;
         Some(all.find_map(Self::bearer).unwrap_or(Self::Basic))
@@ -96,7 +96,7 @@ async fn fetch_token<'a>(
         }
         _ => client.get(realm).query(&parameters),
     };
-    let failed = |error| errors::of_request(&error, registry);
+    let failed = |error| errors::from_request_error(&error, registry);
     let response = request.send().await.map_err(failed)?;
     if !response.status().is_success() {
         // Token services do not reliably distinguish a wrong password from their own failure.
@@ -130,8 +130,8 @@ mod tests {
             (r#"Basic realm="x""#, Challenge::Basic),
         ] {
             let headers = HeaderMap::from_iter([(WWW_AUTHENTICATE, HeaderValue::from_static(text))]);
-            assert_eq!(Challenge::of(&headers), Some(expected), "{text}");
+            assert_eq!(Challenge::from_headers(&headers), Some(expected), "{text}");
         }
-        assert_eq!(Challenge::of(&HeaderMap::new()), None);
+        assert_eq!(Challenge::from_headers(&HeaderMap::new()), None);
     }
 }

@@ -10,8 +10,8 @@ use nomadd_oci::Digest;
 use nomadd_oci::artifact::{Artifact, ArtifactConfig, ArtifactError, fetch_with};
 
 use crate::build::{Layer, gzip};
-use crate::support::{LIMIT, describe, run};
-use crate::web::{Web, reply};
+use crate::support::{TIMEOUT, describe_tree, run};
+use crate::web::{HttpServer, reply};
 
 pub const HELPER: &str = env!("CARGO_BIN_EXE_nomadd-image");
 
@@ -35,7 +35,7 @@ impl Allocation {
 
     pub fn read(&self, path: &str) -> String {
         fs::read_to_string(self.local(path))
-            .unwrap_or_else(|error| panic!("{path}: {error}: {:#?}", describe(self.temp_dir.path())))
+            .unwrap_or_else(|error| panic!("{path}: {error}: {:#?}", describe_tree(self.temp_dir.path())))
     }
 
     /// An artifact for a directory below `local`.
@@ -59,11 +59,11 @@ impl Allocation {
     }
 
     /// Asserts that the artifact fails with `reason`, leaks no secret and leaves no files.
-    pub async fn refuses(&self, artifact: &Artifact, reason: &str) {
-        let before = describe(self.temp_dir.path());
+    pub async fn assert_rejects(&self, artifact: &Artifact, reason: &str) {
+        let before = describe_tree(self.temp_dir.path());
         let error = self.fetch(artifact).await.expect_err(reason).to_string();
         assert!(error.contains(reason) && !error.contains("hunter2"), "{error}");
-        assert_eq!(describe(self.temp_dir.path()), before, "{error}");
+        assert_eq!(describe_tree(self.temp_dir.path()), before, "{error}");
     }
 
     fn has_staging(&self) -> bool {
@@ -73,10 +73,10 @@ impl Allocation {
 
 #[tokio::test]
 async fn a_file_lands_where_mode_and_options_say() {
-    let (allocation, web) = (Allocation::new(), Web::files([("/a%20b.txt", b"text".to_vec())]));
-    let url = web.url("/a%20b.txt");
+    let (allocation, server) = (Allocation::new(), HttpServer::files([("/a%20b.txt", b"text".to_vec())]));
+    let url = server.url("/a%20b.txt");
     allocation.get(&format!("{url}?sig=%2f&filename=named"), "", &[("v", "1 2")]).await;
-    assert_eq!((allocation.read("named"), web.requests()[0].query.as_str()), ("text".to_owned(), "sig=%2f&v=1%202"));
+    assert_eq!((allocation.read("named"), server.requests()[0].query.as_str()), ("text".to_owned(), "sig=%2f&v=1%202"));
     allocation.get(&url, "deep/er", &[]).await;
     assert_eq!(fs::metadata(allocation.local("deep/er/a b.txt")).unwrap().mode() & 0o777, 0o644);
     let file = Artifact { mode: "file".into(), owner: Some((33, 34)), ..allocation.artifact(&url, "own/file", &[]) };
@@ -85,24 +85,27 @@ async fn a_file_lands_where_mode_and_options_say() {
         .map(|path| fs::metadata(allocation.local(path)).map(|it| (it.uid(), it.gid())).unwrap());
     assert_eq!(owners, [(33, 34), (33, 34), (0, 0)]);
     allocation
-        .refuses(&Artifact { destination: "t/local/deep".into(), ..file }, "the destination names the file")
+        .assert_rejects(&Artifact { destination: "t/local/deep".into(), ..file }, "the destination names the file")
         .await;
-    allocation.refuses(&allocation.artifact(&web.url("/none?token=hunter2"), "x", &[]), "bad response code: 404").await;
+    allocation
+        .assert_rejects(&allocation.artifact(&server.url("/none?token=hunter2"), "x", &[]), "bad response code: 404")
+        .await;
 }
 
 #[tokio::test]
 async fn archives_of_the_usual_tools_are_unpacked_with_modes_times_and_inner_links() {
     let allocation = Allocation::new();
-    let made = tempfile::tempdir().unwrap();
+    let source_dir = tempfile::tempdir().unwrap();
     let script = "set -e; cd $0; mkdir -p app-1/bin app-1/empty; echo tool > app-1/bin/tool; chmod 4755 app-1/bin/tool
         touch -d @1000000000 app-1/bin/tool; ln -s ../bin/tool app-1/bin/alias; ln app-1/bin/tool app-1/hard; echo x > 'app-1/grüß e'
         tar cf a.tar app-1; tar czf a.tgz ./app-1; tar cjf a.tar.bz2 app-1; tar cJf a.tar.xz app-1; tar --zstd -cf a.tar.zst app-1
         TZ=UTC zip -qry a.zip app-1; echo one > one; for tool in gzip bzip2 xz 'zstd -q'; do $tool -k one; done; tar cf one.tar one";
-    run("sh", &["-c", script, made.path().to_str().unwrap()]);
-    let temp_dir = made.path().to_owned();
-    let web = Web::new(move |request, stream| reply(stream, 200, "", &fs::read(temp_dir.join(&request.path[1..]))?));
+    run("sh", &["-c", script, source_dir.path().to_str().unwrap()]);
+    let temp_dir = source_dir.path().to_owned();
+    let server =
+        HttpServer::new(move |request, stream| reply(stream, 200, "", &fs::read(temp_dir.join(&request.path[1..]))?));
     for name in ["a.tar", "a.tgz", "a.tar.bz2", "a.tar.xz", "a.tar.zst", "a.zip"] {
-        allocation.get(&web.url(&format!("/{name}//app-*")), name, &[]).await;
+        allocation.get(&server.url(&format!("/{name}//app-*")), name, &[]).await;
         let tool = fs::metadata(allocation.local(name).join("bin/tool")).unwrap();
         assert_eq!((tool.mode() & 0o7777, tool.mtime()), (0o755, 1_000_000_000), "{name}");
         let contents = ["bin/alias", "hard", "grüß e"].map(|path| allocation.read(&format!("{name}/{path}")));
@@ -110,19 +113,22 @@ async fn archives_of_the_usual_tools_are_unpacked_with_modes_times_and_inner_lin
         assert!(allocation.local(name).join("empty").is_dir() && allocation.local(name).join("bin/alias").is_symlink());
     }
     for name in ["one.gz", "one.bz2", "one.xz", "one.zst"] {
-        allocation.get(&web.url(&format!("/{name}")), name, &[]).await;
+        allocation.get(&server.url(&format!("/{name}")), name, &[]).await;
         assert_eq!(allocation.read(&format!("{name}/one")), "one\n");
     }
-    allocation.get(&web.url("/a.zip"), "", &[("archive", "false"), ("filename", "kept.zip")]).await;
-    assert_eq!(fs::read(allocation.local("kept.zip")).unwrap(), fs::read(made.path().join("a.zip")).unwrap());
-    let as_file = |name: &str| Artifact { mode: "file".into(), ..allocation.artifact(&web.url(name), "single", &[]) };
-    allocation.refuses(&as_file("/a.tar"), "exactly one file").await;
+    allocation.get(&server.url("/a.zip"), "", &[("archive", "false"), ("filename", "kept.zip")]).await;
+    assert_eq!(fs::read(allocation.local("kept.zip")).unwrap(), fs::read(source_dir.path().join("a.zip")).unwrap());
+    let as_file =
+        |name: &str| Artifact { mode: "file".into(), ..allocation.artifact(&server.url(name), "single", &[]) };
+    allocation.assert_rejects(&as_file("/a.tar"), "exactly one file").await;
     allocation.fetch(&as_file("/one.tar")).await.unwrap();
     assert_eq!(allocation.read("single"), "one\n");
     allocation
-        .refuses(&allocation.artifact(&web.url("/a.tar//nothing"), "x", &[]), "subdir \"nothing\" not found")
+        .assert_rejects(&allocation.artifact(&server.url("/a.tar//nothing"), "x", &[]), "subdir \"nothing\" not found")
         .await;
-    allocation.refuses(&allocation.artifact(&web.url("/one"), "x", &[("archive", "zip")]), "cannot be unpacked").await;
+    allocation
+        .assert_rejects(&allocation.artifact(&server.url("/one"), "x", &[("archive", "zip")]), "cannot be unpacked")
+        .await;
 }
 
 #[tokio::test]
@@ -130,7 +136,8 @@ async fn an_archive_is_merged_into_its_destination_also_on_another_file_system()
     let allocation = Allocation::new();
     let archive =
         Layer::new().file("d/new", b"new").file("d/old", b"replaced").symlink("d/link", "new").file("e/f", b"f").gzip();
-    let web = Web::files([("/a.tgz", archive), ("/clash.tgz", Layer::new().file("a", b"x").file("d", b"x").gzip())]);
+    let server =
+        HttpServer::files([("/a.tgz", archive), ("/clash.tgz", Layer::new().file("a", b"x").file("d", b"x").gzip())]);
     let memory = allocation.local("memory");
     fs::create_dir(&memory).unwrap();
     rustix::mount::mount("tmpfs", &memory, "tmpfs", rustix::mount::MountFlags::empty(), None).unwrap();
@@ -140,64 +147,69 @@ async fn an_archive_is_merged_into_its_destination_also_on_another_file_system()
         ["d/old", "d/kept"]
             .iter()
             .for_each(|path| fs::write(allocation.local(destination).join(path), "kept").unwrap());
-        let fetched = allocation.fetch(&allocation.artifact(&web.url("/a.tgz"), destination, &[])).await;
+        let fetched = allocation.fetch(&allocation.artifact(&server.url("/a.tgz"), destination, &[])).await;
         let read = |path| fs::read_to_string(allocation.local(destination).join(path)).unwrap_or_default();
         results.push((fetched, ["d/link", "d/old", "d/kept", "e/f"].map(read).join(" ")));
     }
     rustix::mount::unmount(&memory, rustix::mount::UnmountFlags::DETACH).unwrap();
     assert_eq!(results, vec![(Ok(()), "new replaced kept f".to_owned()); 2]);
-    allocation.refuses(&allocation.artifact(&web.url("/clash.tgz"), "disk", &[]), "where there is a directory").await;
+    allocation
+        .assert_rejects(&allocation.artifact(&server.url("/clash.tgz"), "disk", &[]), "where there is a directory")
+        .await;
 }
 
 #[tokio::test]
 async fn checksums_cover_the_download() {
     let allocation = Allocation::new();
     let sum = Digest::of(b"abc").hex();
-    let web = Web::files([
+    let server = HttpServer::files([
         ("/f", b"abc".to_vec()),
         ("/SUMS", format!("{}  g\r\n{sum}  f\r\n", "0".repeat(64)).into_bytes()),
         ("/g", b"abc".to_vec()),
     ]);
-    let (sha256, list) = (format!("sha256:{}", sum.to_uppercase()), format!("file:{}", web.url("/SUMS")));
+    let (sha256, list) = (format!("sha256:{}", sum.to_uppercase()), format!("file:{}", server.url("/SUMS")));
     for checksum in
         [&sha256, &sum, &list, "md5:900150983cd24fb0d6963f7d28e17f72", "sha1:a9993e364706816aba3e25717850c26c9cd0d89d"]
     {
-        allocation.get(&web.url("/f"), "", &[("checksum", checksum)]).await;
+        allocation.get(&server.url("/f"), "", &[("checksum", checksum)]).await;
     }
     for checksum in [format!("sha512:{}", "0".repeat(128)), list] {
         allocation
-            .refuses(&allocation.artifact(&web.url("/g"), "new", &[("checksum", &checksum)]), "checksums did not match")
+            .assert_rejects(
+                &allocation.artifact(&server.url("/g"), "new", &[("checksum", &checksum)]),
+                "checksums did not match",
+            )
             .await;
     }
 }
 
 #[tokio::test]
 async fn headers_and_passwords_go_to_the_sources_origin_alone() {
-    let (allocation, other) = (Allocation::new(), Web::files([("/f", b"there".to_vec())]));
+    let (allocation, other) = (Allocation::new(), HttpServer::files([("/f", b"there".to_vec())]));
     let target = other.url("/f");
-    let web = Web::new(move |request, stream| match request.path.as_str() {
+    let server = HttpServer::new(move |request, stream| match request.path.as_str() {
         "/f" => reply(stream, 302, "Location: /next\r\n", b""),
         "/next" => reply(stream, 307, &format!("Location: {target}\r\n"), b""),
         _ => reply(stream, 302, "Location: /loop\r\n", b""),
     });
-    let mut artifact = allocation.artifact(&format!("http://me:hunter2@{}/f?key=hunter2", web.address), "", &[]);
+    let mut artifact = allocation.artifact(&format!("http://me:hunter2@{}/f?key=hunter2", server.address), "", &[]);
     artifact.headers.insert("X-Token".into(), "hunter2\n".into());
     allocation.fetch(&artifact).await.unwrap();
-    assert_eq!((allocation.read("f"), web.requests().len()), ("there".to_owned(), 2));
-    for request in web.requests() {
+    assert_eq!((allocation.read("f"), server.requests().len()), ("there".to_owned(), 2));
+    for request in server.requests() {
         assert_eq!((request.header("x-token"), request.header("authorization")), ("hunter2", "Basic bWU6aHVudGVyMg=="));
     }
     let elsewhere = format!("{:?}", other.requests());
     assert!(!elsewhere.contains("hunter2") && !elsewhere.contains("authorization"), "{elsewhere}");
     artifact.source = artifact.source.replace("/f?", "/loop?");
-    allocation.refuses(&artifact, "stopped after 10 redirects").await;
+    allocation.assert_rejects(&artifact, "stopped after 10 redirects").await;
     artifact.headers.insert("X-Token".into(), "hunter2\r\nOther: x".into());
-    allocation.refuses(&artifact, "characters that HTTP does not allow").await;
+    allocation.assert_rejects(&artifact, "characters that HTTP does not allow").await;
 }
 
 /// `/endless` never ends, `/cut` ends early, `/huge` announces a terabyte, and all others hang.
-fn misbehaving() -> Web {
-    Web::new(|request, stream| match request.path.as_str() {
+fn misbehaving_server() -> HttpServer {
+    HttpServer::new(|request, stream| match request.path.as_str() {
         "/endless" => {
             stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
             loop {
@@ -215,28 +227,30 @@ fn misbehaving() -> Web {
 
 #[tokio::test]
 async fn a_download_that_hangs_has_no_end_or_is_cut_off_fails_and_leaves_nothing() {
-    let (mut allocation, web) = (Allocation::new(), misbehaving());
+    let (mut allocation, server) = (Allocation::new(), misbehaving_server());
     allocation.config.http_max_size = 1 << 20;
     for (path, reason) in
         [("/endless", "larger than 1048576 bytes"), ("/huge", "http_max_size"), ("/cut", "the connection was lost")]
     {
-        allocation.refuses(&allocation.artifact(&web.url(path), "new", &[]), reason).await;
+        allocation.assert_rejects(&allocation.artifact(&server.url(path), "new", &[]), reason).await;
     }
     (allocation.config.http_read_timeout, allocation.config.git_timeout) =
         (Duration::from_millis(300), Duration::from_millis(300));
     allocation
-        .refuses(
-            &allocation.artifact(&web.url("/hang"), "new", &[]),
+        .assert_rejects(
+            &allocation.artifact(&server.url("/hang"), "new", &[]),
             "within 300ms (client.artifact.http_read_timeout)",
         )
         .await;
-    allocation.refuses(&allocation.artifact(&format!("git::{}", web.url("/hang")), "new", &[]), "git_timeout").await;
+    allocation
+        .assert_rejects(&allocation.artifact(&format!("git::{}", server.url("/hang")), "new", &[]), "git_timeout")
+        .await;
 }
 
 #[tokio::test]
 async fn a_long_download_reports_progress_and_one_that_is_cancelled_leaves_nothing() {
     let allocation = Allocation::new();
-    let web = Web::new(|_, stream| {
+    let server = HttpServer::new(|_, stream| {
         stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 5000000\r\n\r\n")?;
         loop {
             stream.write_all(&[0; 10])?;
@@ -244,9 +258,9 @@ async fn a_long_download_reports_progress_and_one_that_is_cancelled_leaves_nothi
         }
     });
     let (sender, mut reports) = tokio::sync::mpsc::channel(8);
-    let artifact = allocation.artifact(&web.url("/slow"), "new", &[]);
+    let artifact = allocation.artifact(&server.url("/slow"), "new", &[]);
     tokio::select! {
-        ended = fetch_with(HELPER.as_ref(), &artifact, &allocation.config, |so_far| sender.try_send(so_far).unwrap()) => panic!("{ended:?}"),
+        ended = fetch_with(HELPER.as_ref(), &artifact, &allocation.config, |progress| sender.try_send(progress).unwrap()) => panic!("{ended:?}"),
         report = reports.recv() => assert_eq!(report.unwrap().to_string(), "0.0 of 5.0 MB"),
     }
     let cleaned = async {
@@ -254,7 +268,7 @@ async fn a_long_download_reports_progress_and_one_that_is_cancelled_leaves_nothi
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(LIMIT, cleaned).await.unwrap();
+    tokio::time::timeout(TIMEOUT, cleaned).await.unwrap();
     assert!(!allocation.local("new").exists());
 }
 
@@ -287,22 +301,26 @@ async fn archives_that_expand_without_bound_or_lead_outside_are_rejected() {
         ("/a.tgz", Layer::new().device("null", 1, 3).gzip(), "a device or a pipe"),
         ("/a.tgz", Layer::new().file("a", b"x").gzip().split_last().unwrap().1.to_vec(), "cannot be unpacked"),
     ] {
-        allocation.refuses(&allocation.artifact(&Web::files([(name, bytes)]).url(name), "new", &[]), reason).await;
+        allocation
+            .assert_rejects(&allocation.artifact(&HttpServer::files([(name, bytes)]).url(name), "new", &[]), reason)
+            .await;
     }
 }
 
 #[tokio::test]
 async fn a_destination_stays_in_the_allocation_whatever_links_a_task_has_made() {
-    let (allocation, web) = (Allocation::new(), Web::files([("/f", b"x".to_vec())]));
+    let (allocation, server) = (Allocation::new(), HttpServer::files([("/f", b"x".to_vec())]));
     let outside = allocation.temp_dir.path().join("outside");
     fs::create_dir(&outside).unwrap();
     symlink(&outside, allocation.local("absolute")).unwrap();
     symlink("../../../outside", allocation.local("relative")).unwrap();
     symlink("../..", allocation.local("around")).unwrap();
     for destination in ["absolute", "around", "relative/below", "../../../outside", outside.to_str().unwrap()] {
-        allocation.refuses(&allocation.artifact(&web.url("/f"), destination, &[]), "escapes alloc directory").await;
+        allocation
+            .assert_rejects(&allocation.artifact(&server.url("/f"), destination, &[]), "escapes alloc directory")
+            .await;
     }
     symlink(outside.join("f"), allocation.local("f")).unwrap();
-    allocation.get(&web.url("/f"), "", &[]).await;
+    allocation.get(&server.url("/f"), "", &[]).await;
     assert!(!allocation.local("f").is_symlink() && !outside.join("f").exists());
 }

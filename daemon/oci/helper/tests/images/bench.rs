@@ -13,38 +13,38 @@ use crate::support::{TestStore, run};
 #[ignore = "a measurement, of a minute"]
 async fn bench_a_large_image() {
     let megabytes: usize = std::env::var("BENCH_MB").map_or(500, |text| text.parse().unwrap());
-    let place = TestStore::new();
+    let fixture = TestStore::new();
     // Five layers of 256 KB files that are half compressible, like typical binaries.
     let mut seed = 1_u64;
     let mut file = vec![0_u8; 256 << 10];
     let layers = (0..5).map(|layer| {
-        let mut made = Layer::new();
+        let mut builder = Layer::new();
         for number in 0..megabytes * 4 / 5 {
-            for (at, byte) in file.iter_mut().enumerate() {
-                if at % 8 < 4 {
+            for (index, byte) in file.iter_mut().enumerate() {
+                if index % 8 < 4 {
                     seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                     *byte = (seed >> 56) as u8;
                 }
             }
-            made = made.file(&format!("f{layer}.{number}"), &file);
+            builder = builder.file(&format!("f{layer}.{number}"), &file);
         }
-        made.gzip()
+        builder.gzip()
     });
-    let made = image(layers.collect(), GZIP, json!({}));
-    let layout = build::layout(&place.path("layout"), &made, "1");
-    let registry = Registry::new(place.temp_dir.path(), None);
+    let built = image(layers.collect(), GZIP, json!({}));
+    let layout = build::layout(&fixture.path("layout"), &built, "1");
+    let registry = Registry::new(fixture.temp_dir.path(), None);
     let name = registry.push(&layout, "1", "large:1");
-    let (copied, bundle) = (place.path("copied"), place.path("bundle"));
-    let begun = Instant::now();
+    let (copied, bundle) = (fixture.path("copied"), fixture.path("bundle"));
+    let started_at = Instant::now();
     let (from, to) = (format!("docker://{name}"), format!("oci:{}:1", copied.display()));
     run("skopeo", &["copy", "--insecure-policy", "--src-tls-verify=false", &from, &to]);
     run("umoci", &["unpack", "--image", &format!("{}:1", copied.display()), bundle.to_str().unwrap()]);
-    let theirs = begun.elapsed().as_secs_f64();
-    let begun = Instant::now();
-    place.pull(&name).await.unwrap();
+    let baseline_seconds = started_at.elapsed().as_secs_f64();
+    let started_at = Instant::now();
+    fixture.pull(&name).await.unwrap();
     let row = json!({
         "name": format!("image of {megabytes} MB from a local registry, pulled and unpacked; skopeo and umoci before it"),
-        "unit": "s", "value": begun.elapsed().as_secs_f64(), "goal": theirs,
+        "unit": "s", "value": started_at.elapsed().as_secs_f64(), "goal": baseline_seconds,
     });
     println!("\n{row}");
 }

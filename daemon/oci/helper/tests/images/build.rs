@@ -110,29 +110,29 @@ pub fn image(layers: Vec<Vec<u8>>, kind: &str, config: Value) -> BuiltImage {
     let config = json!({"architecture": "amd64", "os": "linux", "config": config,
         "rootfs": {"type": "layers", "diff_ids": layers.iter().map(|layer| Digest::of(layer)).collect::<Vec<_>>()}});
     let config = config.to_string().into_bytes();
-    let described =
+    let descriptor =
         |kind: &str, bytes: &[u8]| json!({"mediaType": kind, "digest": Digest::of(bytes), "size": bytes.len()});
     let manifest = json!({"schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "config": described("application/vnd.oci.image.config.v1+json", &config),
-        "layers": layers.iter().map(|layer| described(kind, layer)).collect::<Vec<_>>()});
+        "config": descriptor("application/vnd.oci.image.config.v1+json", &config),
+        "layers": layers.iter().map(|layer| descriptor(kind, layer)).collect::<Vec<_>>()});
     BuiltImage { config, manifest: manifest.to_string().into_bytes(), layers }
 }
 
 /// An image of one gzipped layer.
-pub fn of(layer: Layer) -> BuiltImage {
+pub fn single_layer_image(layer: Layer) -> BuiltImage {
     image(vec![layer.gzip()], GZIP, json!({"Cmd": ["/bin/true"]}))
 }
 
 /// Writes an image as an OCI layout with a tag.
-pub fn layout(directory: &Path, made: &BuiltImage, tag: &str) -> PathBuf {
+pub fn layout(directory: &Path, built: &BuiltImage, tag: &str) -> PathBuf {
     let blobs = directory.join("blobs/sha256");
     fs::create_dir_all(&blobs).unwrap();
     fs::write(directory.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#).unwrap();
-    for bytes in made.layers.iter().chain([&made.config, &made.manifest]) {
+    for bytes in built.layers.iter().chain([&built.config, &built.manifest]) {
         fs::write(blobs.join(Digest::of(bytes).hex()), bytes).unwrap();
     }
     let index = json!({"schemaVersion": 2, "manifests": [{"mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "digest": Digest::of(&made.manifest), "size": made.manifest.len(),
+        "digest": Digest::of(&built.manifest), "size": built.manifest.len(),
         "annotations": {"org.opencontainers.image.ref.name": tag}}]});
     fs::write(directory.join("index.json"), index.to_string()).unwrap();
     directory.to_owned()

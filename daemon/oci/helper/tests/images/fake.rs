@@ -17,7 +17,7 @@ pub enum Response {
     /// Sends a status and a body.
     Status(u16, &'static str),
     /// Drops the connection after `after` bytes for the first `times` requests.
-    Breaking { bytes: Vec<u8>, after: usize, times: usize },
+    Disconnecting { bytes: Vec<u8>, after: usize, times: usize },
     /// Announces this many bytes and then hangs.
     Hanging(usize),
     /// Redirects to this URL.
@@ -25,29 +25,29 @@ pub enum Response {
     /// Sends an endless body.
     Endless,
     /// Sends the bytes only to requests with this header, and a challenge to others.
-    Guarded { header: String, challenge: String, bytes: Vec<u8> },
+    RequiresAuth { header: String, challenge: String, bytes: Vec<u8> },
 }
 
-pub struct Fake {
+pub struct FakeRegistry {
     pub address: SocketAddr,
     shared: Arc<Mutex<FakeState>>,
 }
 
 #[derive(Default)]
 struct FakeState {
-    answers: BTreeMap<String, Response>,
+    responses: BTreeMap<String, Response>,
     requests: Vec<(String, Vec<String>)>,
 }
 
-impl Fake {
+impl FakeRegistry {
     pub fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (address, shared) = (listener.local_addr().unwrap(), Arc::<Mutex<FakeState>>::default());
-        shared.lock().unwrap().answers.insert("/v2/".to_owned(), Response::Bytes(b"{}".to_vec()));
-        let serving = Arc::clone(&shared);
+        shared.lock().unwrap().responses.insert("/v2/".to_owned(), Response::Bytes(b"{}".to_vec()));
+        let server_state = Arc::clone(&shared);
         std::thread::spawn(move || {
             for stream in listener.incoming() {
-                let shared = Arc::clone(&serving);
+                let shared = Arc::clone(&server_state);
                 // Broken connections are expected in these tests.
                 std::thread::spawn(move || drop(serve(stream.unwrap(), &shared)));
             }
@@ -55,17 +55,17 @@ impl Fake {
         Self { address, shared }
     }
 
-    pub fn answer(&self, path: &str, answer: Response) {
-        self.shared.lock().unwrap().answers.insert(path.to_owned(), answer);
+    pub fn set_response(&self, path: &str, response: Response) {
+        self.shared.lock().unwrap().responses.insert(path.to_owned(), response);
     }
 
     /// Serves an image and returns its name.
-    pub fn put(&self, repository: &str, made: &BuiltImage) -> String {
-        for bytes in made.layers.iter().chain([&made.config]) {
-            self.answer(&blob(repository, bytes), Response::Bytes(bytes.clone()));
+    pub fn put(&self, repository: &str, built: &BuiltImage) -> String {
+        for bytes in built.layers.iter().chain([&built.config]) {
+            self.set_response(&blob(repository, bytes), Response::Bytes(bytes.clone()));
         }
-        for name in ["1".to_owned(), Digest::of(&made.manifest).to_string()] {
-            self.answer(&format!("/v2/{repository}/manifests/{name}"), Response::Bytes(made.manifest.clone()));
+        for name in ["1".to_owned(), Digest::of(&built.manifest).to_string()] {
+            self.set_response(&format!("/v2/{repository}/manifests/{name}"), Response::Bytes(built.manifest.clone()));
         }
         format!("{}/{repository}:1", self.address)
     }
@@ -110,26 +110,26 @@ fn serve(stream: TcpStream, shared: &Mutex<FakeState>) -> std::io::Result<()> {
             let value = header.to_ascii_lowercase();
             value.strip_prefix("range: bytes=")?.strip_suffix('-')?.parse::<usize>().ok()
         });
-        let answer = {
+        let response = {
             let mut shared = shared.lock().unwrap();
             let requested = if is_head { format!("HEAD {path}") } else { path.clone() };
             shared.requests.push((requested, headers.clone()));
-            let answer = shared.answers.get(&path).cloned().unwrap_or(Response::Status(404, "{}"));
-            if let Some(Response::Breaking { times, .. }) = shared.answers.get_mut(&path) {
+            let response = shared.responses.get(&path).cloned().unwrap_or(Response::Status(404, "{}"));
+            if let Some(Response::Disconnecting { times, .. }) = shared.responses.get_mut(&path) {
                 *times = times.saturating_sub(1);
             }
-            answer
+            response
         };
-        if is_head && let Response::Bytes(bytes) = &answer {
+        if is_head && let Response::Bytes(bytes) = &response {
             write!(writer, "HTTP/1.1 200 OK\r\nDocker-Content-Digest: {}\r\n\r\n", Digest::of(bytes))?;
             continue;
         }
         let head = |status: &str, length: usize| format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n");
-        match answer {
-            Response::Bytes(bytes) => part(&mut writer, &bytes, offset)?,
+        match response {
+            Response::Bytes(bytes) => send_range(&mut writer, &bytes, offset)?,
             Response::Status(status, text) => write!(writer, "{}{text}", head(&format!("{status} no"), text.len()))?,
-            Response::Breaking { bytes, times: 0, .. } => part(&mut writer, &bytes, offset)?,
-            Response::Breaking { bytes, after, .. } => {
+            Response::Disconnecting { bytes, times: 0, .. } => send_range(&mut writer, &bytes, offset)?,
+            Response::Disconnecting { bytes, after, .. } => {
                 writer.write_all(head("200 OK", bytes.len()).as_bytes())?;
                 writer.write_all(&bytes[..after])?;
                 return Ok(());
@@ -148,11 +148,11 @@ fn serve(stream: TcpStream, shared: &Mutex<FakeState>) -> std::io::Result<()> {
                     writer.write_all(&[b' '; 1 << 16])?;
                 }
             }
-            Response::Guarded { header, challenge, bytes } => match headers
+            Response::RequiresAuth { header, challenge, bytes } => match headers
                 .iter()
-                .any(|is| is.eq_ignore_ascii_case(&header))
+                .any(|sent| sent.eq_ignore_ascii_case(&header))
             {
-                true => part(&mut writer, &bytes, offset)?,
+                true => send_range(&mut writer, &bytes, offset)?,
                 false => {
                     write!(writer, "HTTP/1.1 401 no\r\nWWW-Authenticate: {challenge}\r\nContent-Length: 0\r\n\r\n")?;
                 }
@@ -162,11 +162,11 @@ fn serve(stream: TcpStream, shared: &Mutex<FakeState>) -> std::io::Result<()> {
 }
 
 /// Sends the requested range.
-fn part(writer: &mut TcpStream, bytes: &[u8], offset: Option<usize>) -> std::io::Result<()> {
+fn send_range(writer: &mut TcpStream, bytes: &[u8], offset: Option<usize>) -> std::io::Result<()> {
     match offset.filter(|offset| *offset < bytes.len()) {
         Some(offset) => {
-            let (all, rest) = (bytes.len(), &bytes[offset..]);
-            let range = format!("Content-Range: bytes {offset}-{}/{all}", all - 1);
+            let (total, rest) = (bytes.len(), &bytes[offset..]);
+            let range = format!("Content-Range: bytes {offset}-{}/{total}", total - 1);
             write!(writer, "HTTP/1.1 206 part\r\n{range}\r\nContent-Length: {}\r\n\r\n", rest.len())?;
             writer.write_all(rest)
         }

@@ -10,16 +10,16 @@ use nomadd_oci::Limits;
 use nomadd_oci::root::{self, Layering};
 use serde_json::json;
 
-use crate::build::{BuiltImage, GZIP, Layer, gzip, image, of};
-use crate::fake::{Fake, Response, blob};
-use crate::support::{PullOptions, TestStore, reason};
+use crate::build::{BuiltImage, GZIP, Layer, gzip, image, single_layer_image};
+use crate::fake::{FakeRegistry, Response, blob};
+use crate::support::{PullOptions, TestStore, error_message};
 
 /// A file outside the store that must not change.
 struct Outside(PathBuf);
 
 impl Outside {
-    fn new(place: &TestStore) -> Self {
-        let path = place.path("outside");
+    fn new(fixture: &TestStore) -> Self {
+        let path = fixture.path("outside");
         fs::write(&path, "mine").unwrap();
         Self(path)
     }
@@ -29,118 +29,130 @@ impl Outside {
     }
 }
 
-async fn refused(layer: Layer, expected: &str) {
-    refused_image(&of(layer), Limits::default(), expected).await;
+async fn assert_layer_rejected(layer: Layer, expected: &str) {
+    assert_image_rejected(&single_layer_image(layer), Limits::default(), expected).await;
 }
 
-async fn refused_image(made: &BuiltImage, limits: Limits, expected: &str) {
-    let (place, fake) = (TestStore::new(), Fake::new());
-    let outside = Outside::new(&place);
-    let mut options = PullOptions::of(fake.put("bad", made));
+async fn assert_image_rejected(built: &BuiltImage, limits: Limits, expected: &str) {
+    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let outside = Outside::new(&fixture);
+    let mut options = PullOptions::new(fake.put("bad", built));
     options.limits = Limits { min_free_bytes: 0, ..limits };
-    let reason = reason(place.pull_with(options, |_| ()).await);
+    let reason = error_message(fixture.pull_with(options, |_| ()).await);
     assert!(reason.contains(expected), "{expected}: {reason}");
     assert!(!reason.contains('\n'), "one line: {reason:?}");
-    place.assert_no_trace();
+    fixture.assert_no_trace();
     outside.assert_unharmed();
 }
 
 #[tokio::test]
 async fn paths_that_escape_the_image_are_rejected() {
-    refused(Layer::new().file("../outside", b"x"), "\"../outside\" is rejected: its path escapes the image").await;
-    refused(Layer::new().file("a/../../outside", b"x"), "escapes the image").await;
-    refused(Layer::new().directory("a").link("a/x", "../../outside"), "escapes the image").await;
-    refused(Layer::new().link("x", "etc/shadow"), "a hard link to \"/etc/shadow\", which the layer does not have")
-        .await;
-    refused(Layer::new().file(".wh...", b""), "it is a whiteout without a valid name").await;
+    assert_layer_rejected(
+        Layer::new().file("../outside", b"x"),
+        "\"../outside\" is rejected: its path escapes the image",
+    )
+    .await;
+    assert_layer_rejected(Layer::new().file("a/../../outside", b"x"), "escapes the image").await;
+    assert_layer_rejected(Layer::new().directory("a").link("a/x", "../../outside"), "escapes the image").await;
+    assert_layer_rejected(
+        Layer::new().link("x", "etc/shadow"),
+        "a hard link to \"/etc/shadow\", which the layer does not have",
+    )
+    .await;
+    assert_layer_rejected(Layer::new().file(".wh...", b""), "it is a whiteout without a valid name").await;
 }
 
 #[tokio::test]
 async fn overlayfs_attributes_and_invalid_layers_are_rejected() {
     let redirect = Layer::new().attribute("trusted.overlay.redirect", b"/etc").directory("a");
-    refused(redirect, "reserved for overlayfs").await;
-    refused(Layer::new().file("a", b"x").file("a/b", b"x"), "its parent is a file").await;
+    assert_layer_rejected(redirect, "reserved for overlayfs").await;
+    assert_layer_rejected(Layer::new().file("a", b"x").file("a/b", b"x"), "its parent is a file").await;
     let nothing = image(vec![b"this is no archive at all".to_vec()], GZIP, json!({}));
-    refused_image(&nothing, Limits::default(), "it is damaged or truncated").await;
+    assert_image_rejected(&nothing, Limits::default(), "it is damaged or truncated").await;
     let wasm = image(vec![Layer::new().tar()], "application/wasm", json!({}));
-    refused_image(&wasm, Limits::default(), "has the unsupported media type \"application/wasm\"").await;
+    assert_image_rejected(&wasm, Limits::default(), "has the unsupported media type \"application/wasm\"").await;
     let tar = Layer::new().file("a", &[7; 4000]).tar();
     let cut = image(vec![gzip(&tar[..1500])], GZIP, json!({}));
-    refused_image(&cut, Limits::default(), "it is damaged or truncated").await;
+    assert_image_rejected(&cut, Limits::default(), "it is damaged or truncated").await;
     let half = gzip(&tar);
     let half = image(vec![half[..half.len() / 2].to_vec()], GZIP, json!({}));
-    refused_image(&half, Limits::default(), "it is damaged or truncated").await;
+    assert_image_rejected(&half, Limits::default(), "it is damaged or truncated").await;
 }
 
 #[tokio::test]
 async fn layers_that_would_fill_the_host_are_rejected() {
     // 64 MB of zeros compress to a few kilobytes.
-    let bomb = of(Layer::new().file("zeros", &vec![0; 64 << 20]));
+    let bomb = single_layer_image(Layer::new().file("zeros", &vec![0; 64 << 20]));
     let limits = Limits { layer_bytes: 10 << 20, ..Limits::default() };
-    refused_image(&bomb, limits, "with it the layer is larger than 10 MB unpacked").await;
+    assert_image_rejected(&bomb, limits, "with it the layer is larger than 10 MB unpacked").await;
     let mut many = Layer::new();
     for number in 0..2000 {
         many = many.file(&format!("f{number}"), b"");
     }
     let limits = Limits { layer_entries: 1000, ..Limits::default() };
-    refused_image(&of(many), limits, "it has more than 1000 files").await;
+    assert_image_rejected(&single_layer_image(many), limits, "it has more than 1000 files").await;
     let mut nested = Layer::new();
     for number in 0..30 {
         nested = nested.file(&format!("{number}/{}f", "d/".repeat(40)), b"");
     }
-    refused_image(&of(nested), limits, "it has more than 1000 files").await;
-    assert!(Limits::default().layer_entries < 1_000_000, "a layer of so many files is refused");
+    assert_image_rejected(&single_layer_image(nested), limits, "it has more than 1000 files").await;
+    assert!(Limits::default().layer_entries < 1_000_000, "the default limit is below a million entries");
     let deep = Layer::new().file(&"d/".repeat(45), b"");
-    refused_image(&of(deep), Limits { layers: 0, ..Limits::default() }, "it has 1 layers; the limit is 0").await;
+    assert_image_rejected(
+        &single_layer_image(deep),
+        Limits { layers: 0, ..Limits::default() },
+        "it has 1 layers; the limit is 0",
+    )
+    .await;
     let empty = image(vec![gzip(&vec![0_u8; 1 << 20]); 1], GZIP, json!({}));
-    let (place, fake) = (TestStore::new(), Fake::new());
-    place.pull(&fake.put("empty", &empty)).await.expect("an empty layer is one");
+    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    fixture.pull(&fake.put("empty", &empty)).await.expect("an empty layer is valid");
 }
 
 #[tokio::test]
 async fn a_file_with_many_names_stays_one_file_in_a_copy() {
-    let (place, fake) = (TestStore::new(), Fake::new());
+    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
     let mut layer = Layer::new().directory("a").file("a/large", &vec![7; 6 << 20]);
     for number in 0..200 {
         layer = layer.link(&format!("a/l{number}"), "a/large");
     }
-    let manifest = place.pull(&fake.put("links", &of(layer))).await.unwrap();
-    let image = place.image(&manifest);
-    let made = root::make(&place.store, "x", &image, place.puller.helper(), Layering::Copy).unwrap();
-    let link = fs::metadata(made.path.join("a/l199")).unwrap();
-    assert_eq!((link.nlink(), link.ino()), (201, fs::metadata(made.path.join("a/large")).unwrap().ino()));
-    root::release(&place.store, "x").unwrap();
+    let manifest = fixture.pull(&fake.put("links", &single_layer_image(layer))).await.unwrap();
+    let image = fixture.image(&manifest);
+    let rootfs = root::make(&fixture.store, "x", &image, fixture.puller.helper(), Layering::Copy).unwrap();
+    let link = fs::metadata(rootfs.path.join("a/l199")).unwrap();
+    assert_eq!((link.nlink(), link.ino()), (201, fs::metadata(rootfs.path.join("a/large")).unwrap().ino()));
+    root::release(&fixture.store, "x").unwrap();
 }
 
 #[tokio::test]
 async fn content_that_does_not_match_its_digest_is_rejected() {
-    let (place, fake) = (TestStore::new(), Fake::new());
-    let (good, other) = (of(Layer::new().file("a", b"good")), Layer::new().file("a", b"evil").gzip());
+    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (good, other) = (single_layer_image(Layer::new().file("a", b"good")), Layer::new().file("a", b"evil").gzip());
     let name = fake.put("swapped", &good);
-    fake.answer(&blob("swapped", &good.layers[0]), Response::Bytes(other));
-    let mut options = PullOptions::of(&name);
+    fake.set_response(&blob("swapped", &good.layers[0]), Response::Bytes(other));
+    let mut options = PullOptions::new(&name);
     // A short blob counts as an interrupted download.
     options.idle_timeout = Duration::from_secs(3);
-    let reason_of = reason(place.pull_with(options, |_| ()).await);
-    assert!(reason_of.contains("its content has the digest sha256:") || reason_of.contains("bytes"), "{reason_of}");
-    place.assert_no_trace();
+    let message = error_message(fixture.pull_with(options, |_| ()).await);
+    assert!(message.contains("its content has the digest sha256:") || message.contains("bytes"), "{message}");
+    fixture.assert_no_trace();
 
     let name = fake.put("config", &good);
-    fake.answer(&blob("config", &good.config), Response::Bytes(vec![b'{'; good.config.len()]));
-    let reason_of = reason(place.pull(&name).await);
-    assert!(reason_of.contains("its configuration"), "{reason_of}");
+    fake.set_response(&blob("config", &good.config), Response::Bytes(vec![b'{'; good.config.len()]));
+    let message = error_message(fixture.pull(&name).await);
+    assert!(message.contains("its configuration"), "{message}");
 
     let digest = nomadd_oci::Digest::of(b"something else");
-    fake.answer(&format!("/v2/config/manifests/{digest}"), Response::Bytes(good.manifest.clone()));
-    let reason_of = reason(place.pull(&format!("{}/config@{digest}", fake.address)).await);
-    assert!(reason_of.contains("does not match the digest"), "{reason_of}");
-    place.assert_no_trace();
+    fake.set_response(&format!("/v2/config/manifests/{digest}"), Response::Bytes(good.manifest.clone()));
+    let message = error_message(fixture.pull(&format!("{}/config@{digest}", fake.address)).await);
+    assert!(message.contains("does not match the digest"), "{message}");
+    fixture.assert_no_trace();
 }
 
 #[tokio::test]
 async fn links_devices_and_odd_names_stay_in_the_layer() {
-    let (place, fake) = (TestStore::new(), Fake::new());
-    let outside = Outside::new(&place);
+    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let outside = Outside::new(&fixture);
     let absolute = outside.0.to_str().unwrap();
     let dir = outside.0.parent().unwrap().to_str().unwrap();
     let layer = Layer::new()
@@ -154,9 +166,9 @@ async fn links_devices_and_odd_names_stay_in_the_layer() {
         .device("disk", 8, 0)
         .fifo("pipe")
         .file("two\nlines", b"x");
-    let manifest = place.pull(&fake.put("odd", &of(layer))).await.unwrap();
+    let manifest = fixture.pull(&fake.put("odd", &single_layer_image(layer))).await.unwrap();
     outside.assert_unharmed();
-    let layer = place.image(&manifest).directories[0].clone();
+    let layer = fixture.image(&manifest).directories[0].clone();
     assert_eq!(fs::read_to_string(layer.join("direct")).unwrap(), "theirs");
     assert_eq!(fs::read_to_string(layer.join(&absolute[1..])).unwrap(), "theirs");
     assert!(layer.join("two\nlines").is_file());
@@ -165,52 +177,53 @@ async fn links_devices_and_odd_names_stay_in_the_layer() {
 #[tokio::test]
 async fn a_configuration_that_the_agent_would_not_read_is_rejected() {
     let long = |length| image(vec![Layer::new().file("a", b"x").gzip()], GZIP, json!({"User": "x".repeat(length)}));
-    refused_image(&long(1 << 20), Limits::default(), "bytes is longer than 1 MB").await;
-    let (place, fake) = (TestStore::new(), Fake::new());
-    let manifest = place.pull(&fake.put("long", &long(1_000_000))).await.unwrap();
-    assert_eq!(place.image(&manifest).config.user.len(), 1_000_000);
+    assert_image_rejected(&long(1 << 20), Limits::default(), "bytes is longer than 1 MB").await;
+    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let manifest = fixture.pull(&fake.put("long", &long(1_000_000))).await.unwrap();
+    assert_eq!(fixture.image(&manifest).config.user.len(), 1_000_000);
 }
 
 #[tokio::test]
 async fn an_endless_manifest_fails_only_the_pull() {
-    let (place, fake) = (TestStore::new(), Fake::new());
-    fake.answer("/v2/endless/manifests/1", Response::Endless);
-    let reason = reason(place.pull(&format!("{}/endless:1", fake.address)).await);
+    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    fake.set_response("/v2/endless/manifests/1", Response::Endless);
+    let reason = error_message(fixture.pull(&format!("{}/endless:1", fake.address)).await);
     assert!(reason.contains("longer than the limit of 1 MB"), "{reason}");
-    place.assert_no_trace();
+    fixture.assert_no_trace();
 }
 
 #[tokio::test]
 async fn a_full_disk_fails_a_pull_and_a_retry_succeeds_after_space_is_freed() {
-    let (place, _mounted) = on_disk(c"size=6m,mode=0755");
-    let fake = Fake::new();
-    let noise: Vec<u8> = (0..24_u64 << 20).map(|at| (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect();
-    let mut options = PullOptions::of(fake.put("large", &of(Layer::new().file("noise", &noise))));
+    let (fixture, _mounted) = store_on_tmpfs(c"size=6m,mode=0755");
+    let fake = FakeRegistry::new();
+    let noise: Vec<u8> =
+        (0..24_u64 << 20).map(|index| (index.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect();
+    let mut options = PullOptions::new(fake.put("large", &single_layer_image(Layer::new().file("noise", &noise))));
     options.idle_timeout = Duration::from_secs(60);
-    let reason = reason(place.pull_with(options, |_| ()).await);
+    let reason = error_message(fixture.pull_with(options, |_| ()).await);
     assert!(reason.contains("the disk of the image store is full"), "{reason}");
-    place.assert_no_trace();
-    place.pull(&fake.put("little", &of(Layer::new().file("a", b"x")))).await.unwrap();
+    fixture.assert_no_trace();
+    fixture.pull(&fake.put("little", &single_layer_image(Layer::new().file("a", b"x")))).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_layer_of_many_small_files_leaves_inodes_to_the_host() {
-    let (place, _mounted) = on_disk(c"size=64m,nr_inodes=2200,mode=0755");
-    let fake = Fake::new();
+    let (fixture, _mounted) = store_on_tmpfs(c"size=64m,nr_inodes=2200,mode=0755");
+    let fake = FakeRegistry::new();
     let mut many = Layer::new();
     // The files fit, but would leave less than a tenth of the inodes free.
     for number in 0..2100 {
         many = many.file(&format!("f{number}"), b"");
     }
-    let mut options = PullOptions::of(fake.put("many", &of(many)));
+    let mut options = PullOptions::new(fake.put("many", &single_layer_image(many)));
     options.limits.min_free_bytes = 4 << 20;
-    let reason = reason(place.pull_with(options, |_| ()).await);
+    let reason = error_message(fixture.pull_with(options, |_| ()).await);
     assert!(reason.contains("or out of inodes"), "{reason}");
-    place.assert_no_trace();
+    fixture.assert_no_trace();
 }
 
 /// Creates a store on its own tmpfs.
-fn on_disk(options: &CStr) -> (TestStore, Unmount) {
+fn store_on_tmpfs(options: &CStr) -> (TestStore, Unmount) {
     let dir = tempfile::tempdir().unwrap();
     let disk = dir.path().join("disk");
     fs::create_dir(&disk).unwrap();

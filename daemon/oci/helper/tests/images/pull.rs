@@ -10,9 +10,9 @@ use nomadd_oci::root::{self, Layering};
 use nomadd_oci::{Digest, Progress};
 use serde_json::json;
 
-use crate::build::{GZIP, Layer, image, of};
-use crate::fake::Fake;
-use crate::support::{LIMIT, PullOptions, TestStore, describe, reason, run, script};
+use crate::build::{GZIP, Layer, image, single_layer_image};
+use crate::fake::FakeRegistry;
+use crate::support::{PullOptions, TIMEOUT, TestStore, describe_tree, error_message, run, write_script};
 
 /// Debian's registry on a free loopback port.
 pub struct Registry {
@@ -25,8 +25,8 @@ impl Registry {
         Self::with(temp_dir, tls, "")
     }
 
-    /// Starts the registry with `more` appended to its configuration.
-    pub fn with(temp_dir: &Path, tls: Option<(&Path, &Path)>, more: &str) -> Self {
+    /// Starts the registry with `extra_config` appended to its configuration.
+    pub fn with(temp_dir: &Path, tls: Option<(&Path, &Path)>, extra_config: &str) -> Self {
         // Ports below the ephemeral range cannot be taken by a connection between the check and the bind.
         static NEXT: AtomicU16 = AtomicU16::new(19_000);
         let mut ports = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed));
@@ -36,7 +36,7 @@ impl Registry {
             tls.map(|(cert, key)| format!("  tls:\n    certificate: {}\n    key: {}\n", cert.display(), key.display()));
         let storage = temp_dir.join("registry");
         let config = format!(
-            "version: 0.1\nlog:\n  level: error\nstorage:\n  filesystem:\n    rootdirectory: {}\nhttp:\n  addr: {address}\n{}{more}",
+            "version: 0.1\nlog:\n  level: error\nstorage:\n  filesystem:\n    rootdirectory: {}\nhttp:\n  addr: {address}\n{}{extra_config}",
             storage.display(),
             tls.unwrap_or_default()
         );
@@ -45,9 +45,9 @@ impl Registry {
         let mut command = Command::new("docker-registry");
         command.arg("serve").arg(&path).stdout(Stdio::null()).stderr(Stdio::null());
         let child = command.spawn().expect("docker-registry (of Debian's package of that name)");
-        let begun = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         while std::net::TcpStream::connect(&address).is_err() {
-            assert!(begun.elapsed() < Duration::from_secs(60), "the registry does not listen");
+            assert!(started_at.elapsed() < Duration::from_secs(60), "the registry does not listen");
             std::thread::sleep(Duration::from_millis(20));
         }
         Self { child, address }
@@ -108,32 +108,32 @@ line'; touch -d @1000000000 etc/shadow; chmod 1777 run";
 
 #[tokio::test]
 async fn an_image_is_pulled_and_its_root_is_what_umoci_makes_of_it() {
-    let place = TestStore::new();
-    let (layout, expected) = layout(place.temp_dir.path());
-    let registry = Registry::new(place.temp_dir.path(), None);
+    let fixture = TestStore::new();
+    let (layout, expected) = layout(fixture.temp_dir.path());
+    let registry = Registry::new(fixture.temp_dir.path(), None);
     let name = registry.push(&layout, "1", "some/image:1");
     let mut reported: Vec<Progress> = Vec::new();
-    let manifest = place.pull_with(PullOptions::of(&name), |progress| reported.push(progress)).await.unwrap();
+    let manifest = fixture.pull_with(PullOptions::new(&name), |progress| reported.push(progress)).await.unwrap();
     let last = reported.last().unwrap();
     assert!(last.layers_done == last.layers && last.layers >= 2 && last.bytes_done == last.bytes, "{reported:?}");
-    let image = place.image(&manifest);
+    let image = fixture.image(&manifest);
     assert_eq!((image.config.cmd.as_slice(), image.config.user.as_str()), (&["/bin/sh".to_owned()][..], "33"));
-    let expected = describe(&expected);
+    let expected = describe_tree(&expected);
     for layering in [Layering::Overlay, Layering::Copy] {
-        let made = root::make(&place.store, "a.task", &image, place.puller.helper(), layering).unwrap();
-        assert_eq!(made.layering, layering);
-        assert_eq!(describe(&made.path), expected);
-        fs::write(made.path.join("bin/new"), "x").unwrap();
-        root::release(&place.store, "a.task").unwrap();
-        assert!(!made.path.exists());
+        let rootfs = root::make(&fixture.store, "a.task", &image, fixture.puller.helper(), layering).unwrap();
+        assert_eq!(rootfs.layering, layering);
+        assert_eq!(describe_tree(&rootfs.path), expected);
+        fs::write(rootfs.path.join("bin/new"), "x").unwrap();
+        root::release(&fixture.store, "a.task").unwrap();
+        assert!(!rootfs.path.exists());
     }
-    assert!(!image.directories[0].join("bin/new").exists(), "layers stay as they are");
-    assert_eq!(fs::read_dir(place.store.root().join("tmp")).unwrap().count(), 0);
+    assert!(!image.directories[0].join("bin/new").exists(), "layers are not modified");
+    assert_eq!(fs::read_dir(fixture.store.root().join("tmp")).unwrap().count(), 0);
 }
 
 #[tokio::test]
 async fn owners_capabilities_and_opaque_directories_match_the_layers() {
-    let (place, fake) = (TestStore::new(), Fake::new());
+    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
     // A version 2 file capability with `cap_net_raw` effective.
     let capability = [1, 0, 0, 2, 0, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let first = Layer::new()
@@ -145,69 +145,74 @@ async fn owners_capabilities_and_opaque_directories_match_the_layers() {
         .file("odd/one", b"1")
         .file("odd/two", b"2");
     let second = Layer::new().directory("odd").file("odd/.wh..wh..opq", b"").file("odd/three", b"3");
-    let made = image(vec![first.gzip(), second.gzip()], GZIP, json!({}));
-    let manifest = place.pull(&fake.put("layers", &made)).await.unwrap();
+    let built = image(vec![first.gzip(), second.gzip()], GZIP, json!({}));
+    let manifest = fixture.pull(&fake.put("layers", &built)).await.unwrap();
     for layering in [Layering::Overlay, Layering::Copy] {
-        let made = root::make(&place.store, "x", &place.image(&manifest), place.puller.helper(), layering).unwrap();
-        assert_eq!(made.layering, layering);
-        let files = describe(&made.path);
+        let rootfs =
+            root::make(&fixture.store, "x", &fixture.image(&manifest), fixture.puller.helper(), layering).unwrap();
+        assert_eq!(rootfs.layering, layering);
+        let files = describe_tree(&rootfs.path);
         assert!(files["etc/shadow"].starts_with("100640 33:34 "), "{files:#?}");
         assert!(files["ping"].ends_with(&format!(" capability {capability:?}")), "{files:#?}");
         let names: Vec<&str> = files.keys().map(String::as_str).filter(|name| name.starts_with("odd/")).collect();
         assert_eq!(names, ["odd/three"], "{layering:?}");
-        root::release(&place.store, "x").unwrap();
+        root::release(&fixture.store, "x").unwrap();
     }
 }
 
 #[tokio::test]
 async fn an_image_with_a_repeated_layer_is_mounted_as_an_overlay() {
-    let (place, fake) = (TestStore::new(), Fake::new());
+    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
     let twice = Layer::new().file("a", b"first").gzip();
     let between = Layer::new().file("a", b"second").file("b", b"x").gzip();
-    let made = image(vec![twice.clone(), between, twice], GZIP, json!({}));
-    let manifest = place.pull(&fake.put("twice", &made)).await.unwrap();
+    let built = image(vec![twice.clone(), between, twice], GZIP, json!({}));
+    let manifest = fixture.pull(&fake.put("twice", &built)).await.unwrap();
     for layering in [Layering::Overlay, Layering::Copy] {
-        let made = root::make(&place.store, "x", &place.image(&manifest), place.puller.helper(), layering).unwrap();
-        assert_eq!(made.layering, layering);
-        assert_eq!((fs::read(made.path.join("a")).unwrap(), made.path.join("b").exists()), (b"first".to_vec(), true));
-        root::release(&place.store, "x").unwrap();
+        let rootfs =
+            root::make(&fixture.store, "x", &fixture.image(&manifest), fixture.puller.helper(), layering).unwrap();
+        assert_eq!(rootfs.layering, layering);
+        assert_eq!(
+            (fs::read(rootfs.path.join("a")).unwrap(), rootfs.path.join("b").exists()),
+            (b"first".to_vec(), true)
+        );
+        root::release(&fixture.store, "x").unwrap();
     }
 }
 
 #[tokio::test]
 async fn a_layer_from_a_failed_pull_is_synced_with_the_image_that_reuses_it() {
-    let (place, fake) = (TestStore::new(), Fake::new());
-    let name = fake.put("left", &of(Layer::new().file("a", b"x")));
+    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let name = fake.put("left", &single_layer_image(Layer::new().file("a", b"x")));
     for _ in 0..2 {
-        let manifest = place.pull(&name).await.unwrap();
-        let note = place.image(&manifest).directories[0].with_file_name("synced");
+        let manifest = fixture.pull(&name).await.unwrap();
+        let sync_marker = fixture.image(&manifest).directories[0].with_file_name("synced");
         // The helper writes the sync marker after it has reported the image as ready.
-        let noted = async {
-            while !note.exists() {
+        let marker_written = async {
+            while !sync_marker.exists() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(LIMIT, noted).await.expect("the layer is noted as written to the disk");
+        tokio::time::timeout(TIMEOUT, marker_written).await.expect("the layer gets its sync marker");
         // Simulate a layer left by an interrupted pull.
-        fs::remove_file(&note).unwrap();
+        fs::remove_file(&sync_marker).unwrap();
     }
 }
 
 #[tokio::test]
 async fn an_image_is_found_by_its_digest_and_in_another_way_it_is_absent() {
-    let place = TestStore::new();
-    let (layout, _) = layout(place.temp_dir.path());
-    let registry = Registry::new(place.temp_dir.path(), None);
+    let fixture = TestStore::new();
+    let (layout, _) = layout(fixture.temp_dir.path());
+    let registry = Registry::new(fixture.temp_dir.path(), None);
     let name = registry.push(&layout, "1", "some/image:1");
-    let manifest = place.pull(&name).await.unwrap();
+    let manifest = fixture.pull(&name).await.unwrap();
     let by_digest = format!("{}/some/image@{manifest}", registry.address);
-    assert_eq!(place.pull(&by_digest).await.unwrap(), manifest);
+    assert_eq!(fixture.pull(&by_digest).await.unwrap(), manifest);
     for (name, expected) in [
         ("some/image:2".to_owned(), "has no such image"),
         ("other/image:1".to_owned(), "has no such image"),
         (format!("some/image@{}", Digest::of(b"x")), "has no such image"),
     ] {
-        let reason = reason(place.pull(&format!("{}/{name}", registry.address)).await);
+        let reason = error_message(fixture.pull(&format!("{}/{name}", registry.address)).await);
         assert!(reason.contains(expected), "{reason}");
     }
 }
@@ -215,7 +220,7 @@ async fn an_image_is_found_by_its_digest_and_in_another_way_it_is_absent() {
 #[tokio::test]
 async fn only_a_registry_with_a_trusted_certificate_is_accepted() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let at = |name: &str| temp_dir.path().join(name).to_str().unwrap().to_owned();
+    let path_of = |name: &str| temp_dir.path().join(name).to_str().unwrap().to_owned();
     run(
         "openssl",
         &[
@@ -233,20 +238,20 @@ async fn only_a_registry_with_a_trusted_certificate_is_accepted() {
             "-addext",
             "basicConstraints=critical,CA:FALSE",
             "-keyout",
-            &at("key"),
+            &path_of("key"),
             "-out",
-            &at("cert"),
+            &path_of("cert"),
         ],
     );
     let (layout, _) = layout(temp_dir.path());
-    let registry = Registry::new(temp_dir.path(), Some((Path::new(&at("cert")), Path::new(&at("key")))));
+    let registry = Registry::new(temp_dir.path(), Some((Path::new(&path_of("cert")), Path::new(&path_of("key")))));
     let name = registry.push(&layout, "1", "some/image:1");
     // This variable selects the host's trusted certificates.
     let wrapper = temp_dir.path().join("helper");
     let helper = env!("CARGO_BIN_EXE_nomadd-image");
-    script(&wrapper, &format!("SSL_CERT_FILE={} exec {helper} \"$@\"", at("cert")));
-    let place = TestStore::new();
-    let reason = reason(place.pull(&name).await);
+    write_script(&wrapper, &format!("SSL_CERT_FILE={} exec {helper} \"$@\"", path_of("cert")));
+    let fixture = TestStore::new();
+    let reason = error_message(fixture.pull(&name).await);
     assert!(reason.contains("the registry 127.0.0.1") && reason.contains("certificate"), "{reason}");
     let store = temp_dir.path().join("images");
     let trusting = TestStore::with_helper(temp_dir, &store, wrapper);

@@ -12,13 +12,13 @@ use ring::hmac;
 
 use crate::artifacts::{Allocation, HELPER};
 use crate::build::Layer;
-use crate::support::{run, script};
-use crate::web::{Request, Web, reply};
+use crate::support::{run, write_script};
+use crate::web::{HttpServer, Request, reply};
 
 /// Serves the repositories of a directory by `git http-backend`, to `me` with the password `hunter2`.
-fn git_server(temp_dir: &Path) -> Web {
+fn git_server(temp_dir: &Path) -> HttpServer {
     let temp_dir = temp_dir.to_owned();
-    Web::new(move |request, stream| {
+    HttpServer::new(move |request, stream| {
         if request.header("authorization") != "Basic bWU6aHVudGVyMg==" {
             return reply(stream, 401, "WWW-Authenticate: Basic realm=\"git\"\r\n", b"");
         }
@@ -39,14 +39,14 @@ fn git_server(temp_dir: &Path) -> Web {
 #[tokio::test]
 async fn a_repository_is_cloned_at_its_ref_with_submodules_and_without_its_password() {
     let (allocation, repositories) = (Allocation::new(), tempfile::tempdir().unwrap());
-    let made = "set -e; cd $0; git() { command git -c user.name=t -c user.email=t@example.test -c protocol.file.allow=always \"$@\"; }
+    let setup_script = "set -e; cd $0; git() { command git -c user.name=t -c user.email=t@example.test -c protocol.file.allow=always \"$@\"; }
         new() { git init -qb main $1; cd $1; }; save() { git add -A; git commit -qm x; }
         (new lib; echo lib > file; save); (new linked; ln -s /etc out; save); (new local; git submodule -q add $0/lib lib; save)
         new app; mkdir conf; echo one > conf/v; save; git tag v1; git rev-parse HEAD
         git checkout -qb next; echo next > conf/v; save; git checkout -q main; echo two > conf/v; git submodule -q add ../lib lib; save";
-    let commit = run("sh", &["-c", made, repositories.path().to_str().unwrap()]);
-    let web = git_server(repositories.path());
-    let url = format!("git::http://me:hunter2@{}", web.address);
+    let commit = run("sh", &["-c", setup_script, repositories.path().to_str().unwrap()]);
+    let server = git_server(repositories.path());
+    let url = format!("git::http://me:hunter2@{}", server.address);
     allocation.get(&format!("{url}/app"), "", &[]).await;
     assert_eq!([allocation.read("conf/v"), allocation.read("lib/file")], ["two\n", "lib\n"]);
     assert!(!allocation.read(".git/config").contains("hunter2") && !allocation.read(".git/config").contains("bWU6"));
@@ -60,11 +60,11 @@ async fn a_repository_is_cloned_at_its_ref_with_submodules_and_without_its_passw
     }
     for (source, reason) in [
         (format!("{url}/app?ref=none"), "git failed"),
-        (format!("git::http://me:hunter2x@{}/app", web.address), "git failed"),
+        (format!("git::http://me:hunter2x@{}/app", server.address), "git failed"),
         (format!("{url}/linked"), "resolves outside of sandbox"),
         (format!("{url}/local"), "git failed"),
     ] {
-        allocation.refuses(&allocation.artifact(&source, "new", &[]), reason).await;
+        allocation.assert_rejects(&allocation.artifact(&source, "new", &[]), reason).await;
     }
 }
 
@@ -78,9 +78,9 @@ async fn a_download_has_no_capabilities_and_sees_only_what_the_client_allows() {
     let probe = format!(
         "mkdir tree; echo \"$*\" > tree/arguments; cat {secret} > tree/secret; echo x > {written_path}; touch tree/file; chown 1 tree/file; cp sshkey tree; true"
     );
-    script(&tools.path().join("git"), &probe);
+    write_script(&tools.path().join("git"), &probe);
     allocation.helper = tools.path().join("helper");
-    script(&allocation.helper, &format!("PATH={}:$PATH exec {HELPER} \"$@\"", tools.path().display()));
+    write_script(&allocation.helper, &format!("PATH={}:$PATH exec {HELPER} \"$@\"", tools.path().display()));
     allocation.config.filesystem_isolation_extra_paths = vec![format!("d:rx:{}", tools.path().display())];
     let source = "git::https://me:hunter2@git.example.test/r";
     allocation.get(source, "a", &[("sshkey", "aHVudGVyMg==")]).await;
@@ -123,10 +123,10 @@ fn is_signed(request: &Request) -> Option<bool> {
 }
 
 /// The bucket `b`, which lists one key on each page.
-fn s3_server() -> Web {
+fn s3_server() -> HttpServer {
     let archive = Layer::new().file("inner", b"unpacked").gzip();
     let keys = ["a.tgz", "dir/", "dir/a&b +ü", "dir/sub/c", "directory", "up/../x"];
-    Web::new(move |request, stream| {
+    HttpServer::new(move |request, stream| {
         if is_signed(request) != Some(true) {
             return reply(
                 stream,
@@ -166,11 +166,11 @@ fn s3_server() -> Web {
 
 #[tokio::test]
 async fn objects_and_prefixes_come_from_a_store_that_verifies_the_signature() {
-    let (mut allocation, web) = (Allocation::new(), s3_server());
+    let (mut allocation, server) = (Allocation::new(), s3_server());
     // Keep the developer's own AWS credentials out of the test.
     allocation.helper = allocation.temp_dir.path().join("helper");
-    script(&allocation.helper, &format!("HOME={} exec {HELPER} \"$@\"", allocation.temp_dir.path().display()));
-    let source = |key: &str| format!("s3::{}?region=eu-north-1", web.url(&format!("/b/{key}")));
+    write_script(&allocation.helper, &format!("HOME={} exec {HELPER} \"$@\"", allocation.temp_dir.path().display()));
+    let source = |key: &str| format!("s3::{}?region=eu-north-1", server.url(&format!("/b/{key}")));
     let keys = [("aws_access_key_id", "id"), ("aws_access_key_secret", "hunter2"), ("aws_access_token", "session")];
     allocation.get(&source("a.tgz"), "", &keys).await;
     allocation.get(&(source("directory") + "&version=7"), "", &keys).await;
@@ -178,16 +178,19 @@ async fn objects_and_prefixes_come_from_a_store_that_verifies_the_signature() {
     let contents = ["inner", "directory", "all/a&b +ü", "all/sub/c"].map(|path| allocation.read(path));
     assert_eq!(contents, ["unpacked", "directory7", "dir/a&b +ü", "dir/sub/c"]);
     assert_eq!(fs::read_dir(allocation.local("all")).unwrap().count(), 2);
-    assert!(web.requests().iter().all(|request| request.header("x-amz-security-token") == "session"));
+    assert!(server.requests().iter().all(|request| request.header("x-amz-security-token") == "session"));
     let artifact =
         |key: &str, options: &[(&str, &str)]| -> Artifact { allocation.artifact(&source(key), "new", options) };
-    allocation.refuses(&artifact("none", &keys), "404 (NoSuchKey)").await;
-    allocation.refuses(&artifact("up", &keys), "escapes the artifact").await;
+    allocation.assert_rejects(&artifact("none", &keys), "404 (NoSuchKey)").await;
+    allocation.assert_rejects(&artifact("up", &keys), "escapes the artifact").await;
     allocation
-        .refuses(&artifact("a.tgz", &[keys[0], ("aws_access_key_secret", "hunter2x")]), "403 (SignatureDoesNotMatch)")
+        .assert_rejects(
+            &artifact("a.tgz", &[keys[0], ("aws_access_key_secret", "hunter2x")]),
+            "403 (SignatureDoesNotMatch)",
+        )
         .await;
-    allocation.refuses(&artifact("a.tgz", &[]), "the request had no credentials").await;
-    allocation.refuses(&artifact("a.tgz", &[("aws_profile", "ci")]), "no keys for the profile \"ci\"").await;
+    allocation.assert_rejects(&artifact("a.tgz", &[]), "the request had no credentials").await;
+    allocation.assert_rejects(&artifact("a.tgz", &[("aws_profile", "ci")]), "no keys for the profile \"ci\"").await;
     fs::create_dir(allocation.temp_dir.path().join(".aws")).unwrap();
     fs::write(
         allocation.temp_dir.path().join(".aws/credentials"),

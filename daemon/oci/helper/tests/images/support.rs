@@ -12,7 +12,7 @@ use nomadd_oci::wire::{RegistryAccess, Request};
 use nomadd_oci::{Credentials, Digest, Image, Limits, Platform, Progress, PullError, Puller, Reference, Store};
 
 /// A timeout that no passing test reaches.
-pub const LIMIT: Duration = Duration::from_secs(300);
+pub const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A store in a temporary directory that is removed on drop.
 pub struct TestStore {
@@ -32,7 +32,7 @@ pub struct PullOptions {
 }
 
 impl PullOptions {
-    pub fn of(name: impl Into<String>) -> Self {
+    pub fn new(name: impl Into<String>) -> Self {
         let limits = Limits { min_free_bytes: 0, ..Limits::default() };
         Self {
             name: name.into(),
@@ -69,7 +69,7 @@ impl TestStore {
     }
 
     pub async fn pull(&self, name: &str) -> Result<Digest, PullError> {
-        self.pull_with(PullOptions::of(name), |_| ()).await
+        self.pull_with(PullOptions::new(name), |_| ()).await
     }
 
     pub async fn pull_with(&self, options: PullOptions, progress: impl FnMut(Progress)) -> Result<Digest, PullError> {
@@ -83,21 +83,21 @@ impl TestStore {
             idle_timeout_ms: idle_timeout.as_millis() as u64,
             limits,
         };
-        self.puller.pull(&request, None, force_pull, LIMIT, progress).await
+        self.puller.pull(&request, None, force_pull, TIMEOUT, progress).await
     }
 
     pub async fn load(&self, archive: &Path, name: &str) -> Result<Digest, PullError> {
-        self.load_within(Limits { min_free_bytes: 0, ..Limits::default() }, archive, name).await
+        self.load_with_limits(Limits { min_free_bytes: 0, ..Limits::default() }, archive, name).await
     }
 
-    pub async fn load_within(&self, limits: Limits, archive: &Path, name: &str) -> Result<Digest, PullError> {
+    pub async fn load_with_limits(&self, limits: Limits, archive: &Path, name: &str) -> Result<Digest, PullError> {
         let request = Request::Load {
             store: self.store.root().to_owned(),
             reference: Reference::parse(name).unwrap().to_string(),
             platform: Platform::host(),
             limits,
         };
-        self.puller.pull(&request, Some(fs::File::open(archive).unwrap()), true, LIMIT, |_| ()).await
+        self.puller.pull(&request, Some(fs::File::open(archive).unwrap()), true, TIMEOUT, |_| ()).await
     }
 
     pub fn image(&self, manifest: &Digest) -> Image {
@@ -112,30 +112,30 @@ impl TestStore {
 
     /// Asserts that a rejected image left only its manifest and config, and that garbage collection removes those.
     pub fn assert_no_trace(&self) {
-        assert_eq!(self.left(&["layers", "tmp"]), [] as [PathBuf; 0]);
-        let begun = Instant::now();
+        assert_eq!(self.entries_in(&["layers", "tmp"]), [] as [PathBuf; 0]);
+        let started_at = Instant::now();
         // A process forked by another test briefly holds this test's locks.
-        while self.collect().is_none() || !self.left(&["names", "blobs"]).is_empty() {
-            assert!(begun.elapsed() < LIMIT, "{:?}", self.left(&["names", "blobs"]));
+        while self.collect().is_none() || !self.entries_in(&["names", "blobs"]).is_empty() {
+            assert!(started_at.elapsed() < TIMEOUT, "{:?}", self.entries_in(&["names", "blobs"]));
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
     /// Lists the entries of these store directories.
-    pub fn left(&self, directories: &[&str]) -> Vec<PathBuf> {
-        let entries = directories.iter().flat_map(|temp_dir| fs::read_dir(self.store.root().join(temp_dir)).unwrap());
+    pub fn entries_in(&self, directories: &[&str]) -> Vec<PathBuf> {
+        let entries = directories.iter().flat_map(|directory| fs::read_dir(self.store.root().join(directory)).unwrap());
         entries.map(|entry| entry.unwrap().path()).collect()
     }
 }
 
 /// Returns the message of a failed pull.
-pub fn reason(result: Result<Digest, PullError>) -> String {
-    result.expect_err("the pull is refused").to_string()
+pub fn error_message(result: Result<Digest, PullError>) -> String {
+    result.expect_err("the pull should fail").to_string()
 }
 
 /// Creates an executable shell script. A child process writes it, because a process forked by another test could
 /// inherit the write descriptor and make execution fail with `ETXTBSY`.
-pub fn script(path: &Path, text: &str) {
+pub fn write_script(path: &Path, text: &str) {
     let draft = path.with_extension("draft");
     fs::write(&draft, format!("#!/bin/sh\n{text}\n")).unwrap();
     run("install", &["-m", "755", draft.to_str().unwrap(), path.to_str().unwrap()]);
@@ -151,11 +151,11 @@ pub fn run(program: &str, arguments: &[&str]) -> String {
 }
 
 /// Describes a tree: file types, modes, owners, links, devices, contents, attributes and file timestamps.
-pub fn describe(root: &Path) -> BTreeMap<String, String> {
+pub fn describe_tree(root: &Path) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     let mut directories = vec![root.to_owned()];
-    while let Some(temp_dir) = directories.pop() {
-        for entry in fs::read_dir(&temp_dir).unwrap() {
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(&directory).unwrap() {
             let path = entry.unwrap().path();
             let metadata = fs::symlink_metadata(&path).unwrap();
             let kind = metadata.file_type();

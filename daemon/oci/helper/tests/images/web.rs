@@ -21,28 +21,28 @@ impl Request {
     }
 }
 
-pub struct Web {
+pub struct HttpServer {
     /// `127.0.0.1:PORT`.
     pub address: String,
     requests: Arc<Mutex<Vec<Request>>>,
 }
 
-impl Web {
-    pub fn new(answer: impl Fn(&Request, &mut TcpStream) -> io::Result<()> + Send + Sync + 'static) -> Self {
+impl HttpServer {
+    pub fn new(handler: impl Fn(&Request, &mut TcpStream) -> io::Result<()> + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let web = Self { address: listener.local_addr().unwrap().to_string(), requests: Arc::default() };
-        let (requests, answer) = (Arc::clone(&web.requests), Arc::new(answer));
+        let server = Self { address: listener.local_addr().unwrap().to_string(), requests: Arc::default() };
+        let (requests, handler) = (Arc::clone(&server.requests), Arc::new(handler));
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
-                let (requests, answer) = (Arc::clone(&requests), Arc::clone(&answer));
+                let (requests, handler) = (Arc::clone(&requests), Arc::clone(&handler));
                 std::thread::spawn(move || {
                     let request = read(&stream)?;
                     requests.lock().unwrap().push(request.clone());
-                    answer(&request, &mut stream).ok()
+                    handler(&request, &mut stream).ok()
                 });
             }
         });
-        web
+        server
     }
 
     /// Serves files by their paths.

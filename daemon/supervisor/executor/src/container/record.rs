@@ -12,7 +12,7 @@ use super::{
 use crate::record::{Record, RecordError};
 
 /// The key that is present only for a dynamic user.
-const OWN_USER: &str = "container_user_own";
+const DYNAMIC_USER: &str = "container_user_own";
 const ACCESS: [(Access, &str); 2] = [(Access::ReadWrite, "rw"), (Access::ReadOnly, "ro")];
 const PROPAGATION: [(Propagation, &str); 3] = [
     (Propagation::Private, "private"),
@@ -36,8 +36,8 @@ fn word<T: PartialEq>(words: &[(T, &'static str)], value: &T) -> &'static str {
 /// Adds one line. A NUL inside a field could inject later fields, such as a mount's host path, so such a line is
 /// written empty and every reader rejects it.
 fn push_fields(record: &mut Record, key: &str, fields: &[&[u8]]) {
-    let are_whole = fields.iter().all(|field| !field.contains(&0));
-    record.push_bytes(key, &if are_whole { fields.join(&0) } else { Vec::new() });
+    let are_nul_free = fields.iter().all(|field| !field.contains(&0));
+    record.push_bytes(key, &if are_nul_free { fields.join(&0) } else { Vec::new() });
 }
 
 fn bytes(path: &Path) -> &[u8] {
@@ -55,7 +55,7 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    fn of(key: &'static str, value: &'a [u8]) -> Self {
+    fn new(key: &'static str, value: &'a [u8]) -> Self {
         Self { key, fields: value.split(|byte| *byte == 0).rev().collect() }
     }
 
@@ -91,7 +91,7 @@ impl<'a> Fields<'a> {
 }
 
 fn require<'a>(record: &'a Record, key: &'static str) -> Result<Fields<'a>, RecordError> {
-    record.bytes(key).map(|value| Fields::of(key, value)).ok_or(RecordError::Missing(key))
+    record.bytes(key).map(|value| Fields::new(key, value)).ok_or(RecordError::Missing(key))
 }
 
 fn paths(record: &Record, key: &str) -> Vec<PathBuf> {
@@ -129,7 +129,7 @@ impl Mount {
 
     /// Reads every mount of a record under the given key.
     pub fn all_from(record: &Record, key: &'static str) -> Result<Vec<Self>, RecordError> {
-        record.all(key).map(|value| Self::from_fields(Fields::of(key, value))).collect()
+        record.all(key).map(|value| Self::from_fields(Fields::new(key, value))).collect()
     }
 
     fn from_fields(mut fields: Fields<'_>) -> Result<Self, RecordError> {
@@ -202,11 +202,11 @@ impl Network {
 
 impl ContainerUser {
     fn push_to(&self, record: &mut Record) {
-        let Self { uid, gid, groups, is_own } = self;
+        let Self { uid, gid, groups, is_dynamic } = self;
         let numbers: Vec<String> = [uid, gid].into_iter().chain(groups).map(u32::to_string).collect();
         record.push("container_user", numbers.join(" "));
-        if *is_own {
-            record.push(OWN_USER, "yes");
+        if *is_dynamic {
+            record.push(DYNAMIC_USER, "yes");
         }
     }
 
@@ -215,9 +215,12 @@ impl ContainerUser {
         let text = record.text(key).ok_or(RecordError::Missing(key))?;
         let numbers: Option<Vec<u32>> = text.split(' ').map(|number| number.parse().ok()).collect();
         match numbers.as_deref() {
-            Some([uid, gid, groups @ ..]) => {
-                Ok(Self { uid: *uid, gid: *gid, groups: groups.to_vec(), is_own: record.text(OWN_USER).is_some() })
-            }
+            Some([uid, gid, groups @ ..]) => Ok(Self {
+                uid: *uid,
+                gid: *gid,
+                groups: groups.to_vec(),
+                is_dynamic: record.text(DYNAMIC_USER).is_some(),
+            }),
             _ => Err(RecordError::Invalid(key, text)),
         }
     }
@@ -331,12 +334,12 @@ impl ContainerSpec {
         let names = |key| record.all(key).map(|name| String::from_utf8_lossy(name).into_owned()).collect();
         let mut sysctl = std::collections::BTreeMap::new();
         for value in record.all("container_sysctl") {
-            let mut fields = Fields::of("container_sysctl", value);
+            let mut fields = Fields::new("container_sysctl", value);
             sysctl.insert(fields.text()?, fields.text()?);
         }
         let mut devices = Vec::new();
         for value in record.all("container_device") {
-            let mut fields = Fields::of("container_device", value);
+            let mut fields = Fields::new("container_device", value);
             devices.push(Device { host: fields.path()?, target: fields.path()? });
         }
         Ok(Some(Self {
@@ -366,7 +369,7 @@ impl ContainerSpec {
             init: require(record, "container_init")?.word(&INIT)?,
             streams: match record.bytes("container_streams") {
                 None => Streams::default(),
-                Some(value) => Fields::of("container_streams", value).word(&STREAMS)?,
+                Some(value) => Fields::new("container_streams", value).word(&STREAMS)?,
             },
             search: paths(record, "container_search"),
             pivot: require(record, "container_pivot")?.word(&PIVOT)?,
@@ -392,21 +395,21 @@ mod tests {
         spec.namespaces.network = Network::Path("/run/netns/x".into());
         spec.hostname = Some("h".into());
         spec.apparmor = Some("p".into());
-        spec.user = ContainerUser { uid: 1, gid: 2, groups: vec![3, 4], is_own: true };
+        spec.user = ContainerUser { uid: 1, gid: 2, groups: vec![3, 4], is_dynamic: true };
         spec.ambient.insert("CAP_CHOWN".into());
         spec.sysctl.insert("net.core.somaxconn".into(), "1 2".into());
         spec.devices.push(Device { host: "/dev/fuse".into(), target: "/dev/f".into() });
         spec.search = vec!["/local".into()];
         (spec.init, spec.pivot, spec.seccomp) = (Init::Small, Pivot::Chroot, Seccomp::Default);
-        let through = |spec: &ContainerSpec| {
+        let round_trip = |spec: &ContainerSpec| {
             let mut record = Record::new("x");
             spec.push_to(&mut record);
             ContainerSpec::from_record(&Record::decode(&record.encode()).unwrap()).unwrap()
         };
-        assert_eq!(through(&spec), Some(spec.clone()));
+        assert_eq!(round_trip(&spec), Some(spec.clone()));
         let step = Instruction { code: 0x15, yes: 10, no: 92, value: 0x0a5c_0000 };
         (spec.streams, spec.seccomp) = (Streams::Terminal, Seccomp::Program(vec![step; 3]));
-        assert_eq!(through(&spec), Some(spec));
+        assert_eq!(round_trip(&spec), Some(spec));
         assert_eq!(ContainerSpec::from_record(&Record::new("x")), Ok(None));
     }
 
@@ -419,11 +422,11 @@ mod tests {
             |spec| spec.namespaces.network = Network::Path("/a\0b".into()),
             |spec| drop(spec.sysctl.insert("a\0b".into(), "c".into())),
         ];
-        for (place, change) in changes.into_iter().enumerate() {
+        for (index, change) in changes.into_iter().enumerate() {
             let (mut spec, mut record) = (ContainerSpec::new("/r"), Record::new("x"));
             change(&mut spec);
             spec.push_to(&mut record);
-            assert!(ContainerSpec::from_record(&record).is_err(), "{place}");
+            assert!(ContainerSpec::from_record(&record).is_err(), "{index}");
         }
     }
 

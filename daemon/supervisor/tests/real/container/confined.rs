@@ -45,7 +45,7 @@ async fn a_custom_seccomp_filter_need_not_allow_the_calls_of_setup_and_init() {
     // A shell that starts no programs does not need these calls.
     let calls = [libc::SYS_close_range, libc::SYS_prctl, libc::SYS_rt_sigtimedwait, libc::SYS_wait4];
     let mut program = vec![step(0x20, 0, 0, 0)];
-    program.extend((0..).zip(calls).map(|(place, call)| step(0x15, 4 - place, 0, call as u32)));
+    program.extend((0..).zip(calls).map(|(index, call)| step(0x15, 4 - index, 0, call as u32)));
     program.push(step(0x06, 0, 0, libc::SECCOMP_RET_ALLOW));
     program.push(step(0x06, 0, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32));
     let change = |container: &mut ContainerSpec| {
@@ -55,7 +55,7 @@ async fn a_custom_seccomp_filter_need_not_allow_the_calls_of_setup_and_init() {
     let script = "while :; do while read -r name value; do case $name$value in \
         CapEff:0000000000000020) bounded=yes ;; Seccomp:2) [ \"$bounded\" ] && echo bounded && exit 0 ;; \
         esac; done < /proc/1/status; done";
-    assert_eq!(within(run(&host, script, change)).await, "bounded\n");
+    assert_eq!(with_timeout(run(&host, script, change)).await, "bounded\n");
 }
 
 #[tokio::test]
@@ -69,7 +69,7 @@ async fn a_setuid_binary_from_another_task_grants_no_privileges() {
     fs::copy("/usr/bin/id", shared.join("id")).unwrap();
     fs::set_permissions(shared.join("id"), fs::Permissions::from_mode(0o4755)).unwrap();
     let change = |container: &mut ContainerSpec| {
-        container.user = ContainerUser { uid: 1, gid: 1, groups: Vec::new(), is_own: false };
+        container.user = ContainerUser { uid: 1, gid: 1, groups: Vec::new(), is_dynamic: false };
         container.mounts.push(Mount::beneath(&host.temp_dir, &shared, "/alloc"));
     };
     assert_eq!(run(&host, "/alloc/id -u", change).await, "1\n");
@@ -116,9 +116,9 @@ async fn mounts_below_a_shared_volume_do_not_reach_the_host() {
     let host = Host::new();
     let data = host.temp_dir.join("data");
     fs::create_dir_all(data.join("below")).unwrap();
-    let place = data.to_str().unwrap();
-    mount(&["mount", "--bind", place, place]);
-    mount(&["mount", "--make-shared", place]);
+    let mount_point = data.to_str().unwrap();
+    mount(&["mount", "--bind", mount_point, mount_point]);
+    mount(&["mount", "--make-shared", mount_point]);
     let change = |container: &mut ContainerSpec| {
         let shared = Mount::bind(&data, "/data", Access::ReadWrite);
         container.mounts.push(Mount { propagation: Propagation::Bidirectional, ..shared });
@@ -127,7 +127,7 @@ async fn mounts_below_a_shared_volume_do_not_reach_the_host() {
     };
     let out = run(&host, "touch /data/below/file; ls /data/below", change).await;
     let is_seen = data.join("below/file").exists();
-    mount(&["umount", "-R", place]);
+    mount(&["umount", "-R", mount_point]);
     assert!(out == "file\n" && !is_seen, "{out}");
 }
 
@@ -202,8 +202,8 @@ async fn a_container_cannot_write_to_the_binary_that_started_it() {
         }
     };
     assert!(read_only(executor_of(&host, "web")));
-    within(handle.destroy()).await;
+    with_timeout(handle.destroy()).await;
     let handle = host.start("plain", "sleep 1000").await;
-    assert!(!read_only(executor_of(&host, "plain")), "a task of the host needs no such care");
-    within(handle.destroy()).await;
+    assert!(!read_only(executor_of(&host, "plain")), "the executor of a host task is not sealed");
+    with_timeout(handle.destroy()).await;
 }

@@ -38,7 +38,7 @@ async fn a_launcher_that_is_killed_half_way_leaves_nothing_and_is_named() {
     let killer = async {
         let has_root =
             |pid| fs::read_to_string(format!("/proc/{pid}/mountinfo")).is_ok_and(|it| it.contains("root-web"));
-        until("the root is mounted", || launcher_of(&host).is_some_and(has_root)).await;
+        wait_until("the root is mounted", || launcher_of(&host).is_some_and(has_root)).await;
         let pid = launcher_of(&host).unwrap();
         kill(pid, libc::SIGKILL).unwrap();
         pid
@@ -55,7 +55,7 @@ async fn a_launcher_that_is_killed_after_it_has_forked_takes_the_container_along
     if skip() || host.skip_without_cgroups() {
         return;
     }
-    let deadline = std::time::Instant::now() + crate::support::LIMIT;
+    let deadline = std::time::Instant::now() + crate::support::TIMEOUT;
     // The window lasts only milliseconds, so repeat the start until it is hit.
     loop {
         assert!(std::time::Instant::now() < deadline, "no launcher was caught with a child");
@@ -70,13 +70,13 @@ async fn a_launcher_that_is_killed_after_it_has_forked_takes_the_container_along
                 }
                 Vec::new()
             });
-            let start = within(host.direct.start(spec(&host, "web", "exec sleep 1000", |_| ())));
+            let start = with_timeout(host.direct.start(spec(&host, "web", "exec sleep 1000", |_| ())));
             let started = tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(start));
             done.store(true, std::sync::atomic::Ordering::Relaxed);
             (started, killer.join().unwrap())
         });
         match started {
-            Ok(handle) => within(handle.destroy()).await,
+            Ok(handle) => with_timeout(handle.destroy()).await,
             Err(error) => {
                 assert_eq!(error.chain(), "nomadd-launcher failed: it was killed by signal 9");
                 return assert_nothing_is_left(&host, &seen);
@@ -100,7 +100,7 @@ async fn a_failure_in_libcontainer_names_its_cause_and_spares_other_tasks() {
         assert_nothing_is_left(&host, &[]);
     }
     assert!(alive(other.pid().unwrap()));
-    within(other.destroy()).await;
+    with_timeout(other.destroy()).await;
 }
 
 #[tokio::test]
@@ -109,11 +109,11 @@ async fn without_the_launcher_only_tasks_that_need_it_fail() {
         return;
     }
     let host = Host::new();
-    let alone = host.temp_dir.join("nomadd-executor");
-    program(&alone, &fs::read(executor()).unwrap());
-    let config = Config { cgroup_parent: host.parent.clone(), executor: Some(alone), ..Config::default() };
+    let lone_executor = host.temp_dir.join("nomadd-executor");
+    program(&lone_executor, &fs::read(executor()).unwrap());
+    let config = Config { cgroup_parent: host.parent.clone(), executor: Some(lone_executor), ..Config::default() };
     let direct = Direct::new(&config, Runtime::real(2)).unwrap();
-    assert!(ended(&direct.start(host.spec("plain", "true")).await.unwrap()).await.is_success());
+    assert!(wait_for_exit(&direct.start(host.spec("plain", "true")).await.unwrap()).await.is_success());
     let error = direct.start(spec(&host, "web", "true", |_| ())).await.unwrap_err().chain();
     assert!(error.contains("nomadd-launcher is missing") && error.contains("cargo install"), "{error}");
 }
@@ -129,7 +129,7 @@ async fn a_container_may_be_limited_to_one_process_and_reads_its_limits_but_cann
     let mut spec = spec(&host, "web", script, |_| ());
     spec.limits.pids = Some(1);
     let handle = host.direct.start(spec).await.unwrap();
-    assert!(ended(&handle).await.is_success() && !handle.conditions().borrow().pids_exhausted);
+    assert!(wait_for_exit(&handle).await.is_success() && !handle.conditions().borrow().pids_exhausted);
     assert_eq!(host.stdout("web"), "1\nkept\n");
 }
 
@@ -141,7 +141,7 @@ async fn output_that_is_discarded_can_be_written() {
     let host = Host::new();
     let mut spec = spec(&host, "web", "echo out && echo err >&2", |_| ());
     spec.log.disabled = true;
-    assert!(ended(&host.direct.start(spec).await.unwrap()).await.is_success());
+    assert!(wait_for_exit(&host.direct.start(spec).await.unwrap()).await.is_success());
 }
 
 #[tokio::test]
@@ -178,13 +178,13 @@ async fn mounts_below_a_volume_stay_on_the_host_and_are_read_only_with_it() {
     }
     let host = Host::new();
     let data = host.temp_dir.join("data");
-    let (below, own) = (data.join("below"), data.join("own"));
-    [&below, &own].into_iter().for_each(|path| fs::create_dir_all(path).unwrap());
-    let place = data.to_str().unwrap();
-    mount(&["mount", "--bind", place, place]);
-    mount(&["mount", "--make-shared", place]);
-    mount(&["mount", "-t", "tmpfs", "x", below.to_str().unwrap()]);
-    fs::write(below.join("file"), "").unwrap();
+    let (submount, task_mount) = (data.join("below"), data.join("own"));
+    [&submount, &task_mount].into_iter().for_each(|path| fs::create_dir_all(path).unwrap());
+    let mount_point = data.to_str().unwrap();
+    mount(&["mount", "--bind", mount_point, mount_point]);
+    mount(&["mount", "--make-shared", mount_point]);
+    mount(&["mount", "-t", "tmpfs", "x", submount.to_str().unwrap()]);
+    fs::write(submount.join("file"), "").unwrap();
     let change = |container: &mut ContainerSpec| {
         container.capabilities.insert("CAP_SYS_ADMIN".into());
         container.mounts.push(Mount::bind(&data, "/ro", Access::ReadOnly));
@@ -194,8 +194,8 @@ async fn mounts_below_a_volume_stay_on_the_host_and_are_read_only_with_it() {
     let script =
         "rm /ro/below/file 2>/dev/null || echo read-only; mount -t tmpfs x /shared/own && touch /shared/own/seen";
     let out = timeout(Duration::from_secs(60), run(&host, script, change)).await;
-    let found = [below.join("file").exists(), own.join("seen").exists()];
-    mount(&["umount", "-R", place]);
+    let found = [submount.join("file").exists(), task_mount.join("seen").exists()];
+    mount(&["umount", "-R", mount_point]);
     assert_eq!((out.unwrap().as_str(), found), ("read-only\n", [true, true]));
 }
 

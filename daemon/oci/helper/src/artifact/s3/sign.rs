@@ -22,19 +22,19 @@ impl Keys {
     /// Returns the credentials of the first source that has any. Without credentials, requests are anonymous.
     pub fn find(options: &BTreeMap<String, String>) -> Result<Option<Self>, Failure> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let of_job = Self::read(["aws_access_key_id", "aws_access_key_secret", "aws_access_token"], |name| {
+        let job_keys = Self::read(["aws_access_key_id", "aws_access_key_secret", "aws_access_token"], |name| {
             options.get(name).cloned()
         });
         let profile = options.get("aws_profile");
-        let of_agent = Self::read(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"], variable);
-        if let Some(keys) = of_job.or(of_agent.filter(|_| profile.is_none())) {
+        let agent_keys = Self::read(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"], variable);
+        if let Some(keys) = job_keys.or(agent_keys.filter(|_| profile.is_none())) {
             return Ok(Some(keys));
         }
-        let default_value = || Some(Path::new(&variable("HOME")?).join(".aws/credentials"));
-        let file = variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from).or_else(default_value);
+        let default_file = || Some(Path::new(&variable("HOME")?).join(".aws/credentials"));
+        let file = variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from).or_else(default_file);
         let text = file.as_deref().map(crate::credentials::read_optional).unwrap_or_default();
         let named = profile.cloned().or_else(|| variable("AWS_PROFILE"));
-        match (Self::of_profile(&text, named.as_deref().unwrap_or("default")), named) {
+        match (Self::from_profile(&text, named.as_deref().unwrap_or("default")), named) {
             (None, Some(name)) => Err(Failure::recoverable(format!(
                 "the agent's ~/.aws/credentials has no keys for the profile {name:?}"
             ))),
@@ -46,7 +46,7 @@ impl Keys {
         Some(Self { id: get(id)?, secret: get(secret)?, token: get(token) })
     }
 
-    fn of_profile(text: &str, profile: &str) -> Option<Self> {
+    fn from_profile(text: &str, profile: &str) -> Option<Self> {
         let header = format!("[{profile}]");
         let lines = text
             .trim_start_matches('\u{feff}')
@@ -103,9 +103,9 @@ mod tests {
             aws_secret_access_key = wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY\r\n";
         let url = Url::parse("https://examplebucket.s3.amazonaws.com/test.txt").unwrap();
         let mut headers = BTreeMap::from([("range".to_owned(), "bytes=0-9".to_owned())]);
-        Keys::of_profile(file, "example").unwrap().sign(&url, "us-east-1", "2013-05-24T00:00:00.5Z", &mut headers);
+        Keys::from_profile(file, "example").unwrap().sign(&url, "us-east-1", "2013-05-24T00:00:00.5Z", &mut headers);
         let expected = "Signature=f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41";
         assert!(headers["authorization"].ends_with(expected), "{headers:?}");
-        assert!(Keys::of_profile(file, "other").is_none());
+        assert!(Keys::from_profile(file, "other").is_none());
     }
 }
