@@ -165,7 +165,7 @@ fn parse_key(text: &str) -> anyhow::Result<KeyPair> {
 }
 
 /// Creates a key pair and signs its certificate with the CA.
-pub fn sign(ca: &str, ca_key: &str, wanted: &CertificateRequest) -> anyhow::Result<CertificateAndKey> {
+pub fn sign(ca: &str, ca_key: &str, request: &CertificateRequest) -> anyhow::Result<CertificateAndKey> {
     let ca_block = certificate_block(ca)?;
     let (_, parent) =
         X509Certificate::from_der(&ca_block.contents).context("the certificate of the CA cannot be read")?;
@@ -178,15 +178,15 @@ pub fn sign(ca: &str, ca_key: &str, wanted: &CertificateRequest) -> anyhow::Resu
     }
     let issuer = Issuer::from_ca_cert_pem(ca, ca_key)?;
     let mut params = CertificateParams::default();
-    set_validity(&mut params, wanted.days)?;
+    set_validity(&mut params, request.days)?;
     params.serial_number = Some(SerialNumber::from_slice(&random_serial()?.to_be_bytes()));
     params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, wanted.name.as_str());
-    for name in &wanted.names {
+    params.distinguished_name.push(DnType::CommonName, request.name.as_str());
+    for name in &request.names {
         let name = Ia5String::try_from(name.as_str()).with_context(|| format!("{name:?} is not a DNS name"))?;
         params.subject_alt_names.push(SanType::DnsName(name));
     }
-    params.subject_alt_names.extend(wanted.addresses.iter().copied().map(SanType::IpAddress));
+    params.subject_alt_names.extend(request.addresses.iter().copied().map(SanType::IpAddress));
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
@@ -255,8 +255,8 @@ pub fn info(text: &str) -> anyhow::Result<Info> {
     let (mut names, mut addresses, mut permitted) = (Vec::new(), Vec::new(), Vec::new());
     for extension in certificate.extensions() {
         match extension.parsed_extension() {
-            ParsedExtension::SubjectAlternativeName(found) => {
-                for name in &found.general_names {
+            ParsedExtension::SubjectAlternativeName(value) => {
+                for name in &value.general_names {
                     match name {
                         GeneralName::DNSName(name) => names.push((*name).to_owned()),
                         GeneralName::IPAddress(bytes) => addresses.extend(address(bytes)),
@@ -264,8 +264,8 @@ pub fn info(text: &str) -> anyhow::Result<Info> {
                     }
                 }
             }
-            ParsedExtension::NameConstraints(found) => {
-                for zone in found.permitted_subtrees.iter().flatten() {
+            ParsedExtension::NameConstraints(value) => {
+                for zone in value.permitted_subtrees.iter().flatten() {
                     if let GeneralName::DNSName(name) = zone.base {
                         permitted.push(name.to_owned());
                     }
@@ -328,21 +328,21 @@ mod tests {
 
     #[test]
     fn a_ca_key_written_by_nomad_or_openssl_can_sign() {
-        let made = ca(&Subject::default(), 10, &[]).unwrap();
-        let der = first_pem_block(&made.key).unwrap().contents;
+        let authority = ca(&Subject::default(), 10, &[]).unwrap();
+        let der = first_pem_block(&authority.key).unwrap().contents;
         // The last 109 bytes of the PKCS 8 structure are the SEC 1 key.
         let sec1 = &der[der.len() - 109..];
         assert_eq!(sec1_to_pkcs8(sec1)[..3], [0x30, 0x81, 0x87]);
         let text = base64::engine::general_purpose::STANDARD.encode(sec1);
         let parameters = "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
         let key = format!("{parameters}-----BEGIN EC PRIVATE KEY-----\n{text}\n-----END EC PRIVATE KEY-----\n");
-        let wanted = CertificateRequest { name: "x".to_owned(), names: Vec::new(), addresses: Vec::new(), days: 1 };
-        assert!(sign(&made.certificate, &key, &wanted).is_ok());
+        let request = CertificateRequest { name: "x".to_owned(), names: Vec::new(), addresses: Vec::new(), days: 1 };
+        assert!(sign(&authority.certificate, &key, &request).is_ok());
         let other = ca(&Subject::default(), 10, &[]).unwrap();
-        let error = sign(&other.certificate, &key, &wanted).err().unwrap();
+        let error = sign(&other.certificate, &key, &request).err().unwrap();
         assert!(error.to_string().contains("does not match the CA"), "{error}");
-        let child = sign(&made.certificate, &key, &wanted).unwrap();
-        assert!(sign(&child.certificate, &child.key, &wanted).is_err(), "a certificate that is no CA signed");
+        let child = sign(&authority.certificate, &key, &request).unwrap();
+        assert!(sign(&child.certificate, &child.key, &request).is_err(), "only a CA can sign");
     }
 
     #[test]
@@ -356,18 +356,18 @@ mod tests {
             ("O", "A, B & Sons".to_owned()),
         ];
         let subject = Subject { common_name: "Ours".to_owned(), others };
-        let made = ca(&subject, 10, &["nomad".to_owned(), "localhost".to_owned()]).unwrap();
-        let shown = info(&made.certificate).unwrap();
+        let authority = ca(&subject, 10, &["nomad".to_owned(), "localhost".to_owned()]).unwrap();
+        let details = info(&authority.certificate).unwrap();
         let expected = "CN=Ours,O=A\\, B & Sons,STREET=101 Second Street,L=San Francisco,ST=CA,POSTALCODE=94105,C=US";
-        assert_eq!(shown.subject, expected);
-        assert_eq!(shown.permitted, ["nomad", "localhost"]);
-        let wanted = CertificateRequest {
+        assert_eq!(details.subject, expected);
+        assert_eq!(details.permitted, ["nomad", "localhost"]);
+        let request = CertificateRequest {
             name: "server.global.nomad".to_owned(),
             names: vec!["server.global.nomad".to_owned()],
             addresses: vec!["127.0.0.1".parse().unwrap(), "::1".parse().unwrap()],
             days: 1,
         };
-        let child = info(&sign(&made.certificate, &made.key, &wanted).unwrap().certificate).unwrap();
+        let child = info(&sign(&authority.certificate, &authority.key, &request).unwrap().certificate).unwrap();
         assert_eq!((child.issuer.as_str(), child.names.len(), child.addresses.len()), ("Ours", 1, 2));
     }
 

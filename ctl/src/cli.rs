@@ -51,7 +51,7 @@ pub fn run(arguments: Vec<String>) -> ExitCode {
         }
     };
     let global = &cli.global;
-    let red = !global.no_color && (global.force_color || std::io::stderr().is_terminal());
+    let use_color = !global.no_color && (global.force_color || std::io::stderr().is_terminal());
     let result =
         Context::new(&cli.global, cli.command.needs()).and_then(|context| runtime.block_on(cli.command.run(context)));
     if global.ui && result.is_ok() && !crate::hint::has_page() {
@@ -64,7 +64,7 @@ pub fn run(arguments: Vec<String>) -> ExitCode {
         Err(failure) => {
             let (code, message) = (failure.code, failure.to_string());
             if !message.is_empty() {
-                let message = if red { format!("\u{1b}[91m{message}\u{1b}[0m") } else { message };
+                let message = if use_color { format!("\u{1b}[91m{message}\u{1b}[0m") } else { message };
                 eprintln!("{message}");
             }
             ExitCode::from(code)
@@ -88,11 +88,11 @@ fn parse(mut arguments: Vec<String>) -> Result<Cli, clap::Error> {
             _ => String::new(),
         };
         let (name, value) = (text(ContextKind::InvalidArg), text(ContextKind::InvalidValue));
-        let written = format!("{}={value}", name.split([' ', '=', '[']).next().unwrap_or_default());
-        let Some(at) = arguments.iter().position(|word| *word == written) else { return Err(error) };
+        let argument = format!("{}={value}", name.split([' ', '=', '[']).next().unwrap_or_default());
+        let Some(index) = arguments.iter().position(|word| *word == argument) else { return Err(error) };
         match value.as_str() {
-            "true" | "1" | "t" | "T" | "TRUE" | "True" => arguments[at].truncate(written.len() - value.len() - 1),
-            "false" | "0" | "f" | "F" | "FALSE" | "False" => drop(arguments.remove(at)),
+            "true" | "1" | "t" | "T" | "TRUE" | "True" => arguments[index].truncate(argument.len() - value.len() - 1),
+            "false" | "0" | "f" | "F" | "FALSE" | "False" => drop(arguments.remove(index)),
             _ => return Err(error),
         }
     }
@@ -100,16 +100,16 @@ fn parse(mut arguments: Vec<String>) -> Result<Cli, clap::Error> {
 
 /// Adds a second dash to long flags, up to `--` or the start of a child command.
 fn normalize_flags(arguments: Vec<String>) -> Vec<String> {
-    let command = child_command_start(&arguments).unwrap_or(usize::MAX);
-    let mut plain = false;
-    let words = arguments.into_iter().enumerate().map(|(at, word)| {
-        plain |= word == "--" || at >= command;
+    let command_start = child_command_start(&arguments).unwrap_or(usize::MAX);
+    let mut is_past_flags = false;
+    let words = arguments.into_iter().enumerate().map(|(index, word)| {
+        is_past_flags |= word == "--" || index >= command_start;
         // As in Nomad, -v means -version only as the first argument. Subcommands may define their own -v.
-        if at == 1 && word == "-v" {
+        if index == 1 && word == "-v" {
             return "--version".to_owned();
         }
         match word.strip_prefix('-') {
-            Some(rest) if !plain && is_long(rest) => format!("--{rest}"),
+            Some(rest) if !is_past_flags && is_long(rest) => format!("--{rest}"),
             // `-t=…` and `-n=5`: clap takes short flags with `=`, too.
             _ => word,
         }
@@ -145,20 +145,20 @@ fn child_command_start(arguments: &[String]) -> Option<usize> {
         "backoff",
         "max-retry",
     ];
-    let word = |at: usize| arguments.get(at).map(String::as_str);
+    let word = |index: usize| arguments.get(index).map(String::as_str);
     // Finds the next argument that is not a flag. Flags may precede each subcommand.
-    let after_flags = |mut at: usize| {
-        while let Some(flag) = word(at)?.strip_prefix('-') {
-            at += if FLAGS_WITH_VALUE.contains(&flag.trim_start_matches('-')) { 2 } else { 1 };
+    let after_flags = |mut index: usize| {
+        while let Some(flag) = word(index)?.strip_prefix('-') {
+            index += if FLAGS_WITH_VALUE.contains(&flag.trim_start_matches('-')) { 2 } else { 1 };
         }
-        Some(at)
+        Some(index)
     };
-    let mut at = after_flags(1)?;
-    let command = if word(at) == Some("var") { "lock" } else { "exec" };
-    if matches!(word(at), Some("alloc" | "var")) {
-        at = after_flags(at + 1)?;
+    let mut index = after_flags(1)?;
+    let command = if word(index) == Some("var") { "lock" } else { "exec" };
+    if matches!(word(index), Some("alloc" | "var")) {
+        index = after_flags(index + 1)?;
     }
-    let subject = after_flags(at + 1).filter(|_| word(at) == Some(command))?;
+    let subject = after_flags(index + 1).filter(|_| word(index) == Some(command))?;
     Some(subject + 1)
 }
 
@@ -179,17 +179,17 @@ fn report_usage_error(mut error: clap::Error, arguments: &[String]) -> ExitCode 
             ExitCode::FAILURE
         }
         ErrorKind::InvalidSubcommand => {
-            let top = arguments.get(1).is_some_and(|word| tree().find_subcommand(word).is_none());
-            if top
+            let is_top_level = arguments.get(1).is_some_and(|word| tree().find_subcommand(word).is_none());
+            if is_top_level
                 && let Some(ContextValue::String(group)) = error.get(ContextKind::InvalidSubcommand)
-                && let Some(what) = unsupported_feature(group)
+                && let Some(feature) = unsupported_feature(group)
             {
-                eprintln!("{} {group} is not supported: nomadd has no {what}", program());
+                eprintln!("{} {group} is not supported: nomadd has no {feature}", program());
                 return ExitCode::FAILURE;
             }
             suggest(&mut error, arguments);
             eprint!("{error}");
-            ExitCode::from(if top { 127 } else { 1 })
+            ExitCode::from(if is_top_level { 127 } else { 1 })
         }
         _ => {
             eprint!("{error}");
@@ -203,8 +203,8 @@ fn report_usage_error(mut error: clap::Error, arguments: &[String]) -> ExitCode 
 fn suggest(error: &mut clap::Error, arguments: &[String]) {
     let Some(ContextValue::String(invalid)) = error.get(ContextKind::InvalidSubcommand) else { return };
     let tree = tree();
-    let within = arguments.iter().skip(1).take_while(|word| *word != invalid);
-    let group = within.fold(&tree, |group, word| group.find_subcommand(word).unwrap_or(group));
+    let parent_words = arguments.iter().skip(1).take_while(|word| *word != invalid);
+    let group = parent_words.fold(&tree, |group, word| group.find_subcommand(word).unwrap_or(group));
     let known = group.get_subcommands().filter(|command| !command.is_hide_set()).map(clap::Command::get_name);
     let suggestion = nomadd_text::nearest(invalid, known).map(str::to_owned);
     error.remove(ContextKind::SuggestedSubcommand);

@@ -151,7 +151,7 @@ impl Context {
             (Err(_), Needs::Nothing) => Global::default().client()?,
         };
         let terminal = std::io::stdout().is_terminal();
-        let wanted = global.force_color || (terminal && std::env::var_os("NO_COLOR").is_none());
+        let wants_color = global.force_color || (terminal && std::env::var_os("NO_COLOR").is_none());
         client.region = global.region.clone().unwrap_or_default();
         client.namespace =
             global.namespace.clone().or_else(|| std::env::var("NOMAD_NAMESPACE").ok()).unwrap_or_default();
@@ -162,14 +162,14 @@ impl Context {
         Ok(Self {
             client,
             tls: global.tls(),
-            color: wanted && !global.no_color,
+            color: wants_color && !global.no_color,
             terminal,
             open_ui: global.ui,
             namespace_flag: global.namespace.clone(),
         })
     }
     /// Returns the context with another agent address.
-    pub fn at(mut self, address: &str) -> Result<Self, Failure> {
+    pub fn with_address(mut self, address: &str) -> Result<Self, Failure> {
         let Client { address, tls, basic, .. } = client(address, &self.tls)?;
         self.client = Client { address, tls, basic, ..self.client };
         Ok(self)

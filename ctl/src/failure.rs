@@ -60,8 +60,8 @@ impl Failure {
         }
     }
     /// A usage error, followed by a pointer to the command's help.
-    pub fn usage(expected_message: &str, command: &str) -> Self {
-        Self::new(format!("{expected_message}\nFor additional help try '{} {command} -help'", program()))
+    pub fn usage(message: &str, command: &str) -> Self {
+        Self::new(format!("{message}\nFor additional help try '{} {command} -help'", program()))
     }
 }
 
@@ -130,12 +130,12 @@ mod tests {
     fn an_unreachable_agent_and_a_missing_leader_come_with_advice() {
         let address = "http://10.0.0.1:4646".parse().unwrap();
         let error = std::io::ErrorKind::ConnectionRefused.into();
-        let nobody = ApiError::Unreachable { request: "Get".to_owned(), address, error };
+        let unreachable = ApiError::Unreachable { request: "Get".to_owned(), address, error };
         let no_leader = ApiError::Status { status: 500, body: "No cluster leader".to_owned() };
-        for (error, helps) in [(nobody, "systemctl status nomadd"), (no_leader, "server members")] {
+        for (error, advice) in [(unreachable, "systemctl status nomadd"), (no_leader, "server members")] {
             let message = Failure::request("querying jobs", &error).message;
             let (first, next) = message.split_once('\n').unwrap();
-            assert!(first.starts_with("Error querying jobs: ") && next.contains(helps), "{message}");
+            assert!(first.starts_with("Error querying jobs: ") && next.contains(advice), "{message}");
         }
     }
 

@@ -30,8 +30,8 @@ pub async fn web_ui(context: &Context, subject: &str, page: &str) {
     HAS_PAGE.store(true, Ordering::Relaxed);
     let url = format!("{}/ui{page}", context.client.address);
     if are_links_wanted(context).await {
-        let lead = context.paint("1;35", &format!("==> View {subject} in the Web UI:"));
-        eprintln!("\n\n{lead} {}", context.paint("34", &printable(&url)));
+        let label = context.paint("1;35", &format!("==> View {subject} in the Web UI:"));
+        eprintln!("\n\n{label} {}", context.paint("34", &printable(&url)));
     }
     if context.open_ui
         && let Err(error) = browser::open(&url).await

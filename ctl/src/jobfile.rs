@@ -93,7 +93,7 @@ pub async fn read(path: &str, flags: &Flags) -> Result<JobFile, Failure> {
     }
     let invalid = |text: String| Failure::new(format!("Error getting job struct: {text}"));
     let name = redact_url(path);
-    let text = if remote::is_address(path) { remote::fetch(path).await } else { content(path) };
+    let text = if remote::is_url(path) { remote::fetch(path).await } else { read_local(path) };
     let text = text.map_err(|text| invalid(format!("Error getting jobfile from {name:?}: {text}")))?;
     let has_variables = !(flags.variables.is_empty() && flags.variable_files.is_empty());
     let is_json = flags.json || nomadd_jobspec::is_api_json(&text);
@@ -108,7 +108,7 @@ pub async fn read(path: &str, flags: &Flags) -> Result<JobFile, Failure> {
 }
 
 /// Reads the text of a local job file.
-fn content(path: &str) -> Result<String, String> {
+fn read_local(path: &str) -> Result<String, String> {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.into());
     crate::input::text(path, SIZE_LIMIT).map_err(|error| match error.io_kind() {
         Some(ErrorKind::NotFound) => format!("source path error: stat {}: {error}", absolute.display()),
@@ -164,8 +164,8 @@ fn from_hcl(path: &str, text: String, flags: &Flags) -> Result<JobFile, String> 
         parsed.variables.contains_key(name).then(|| (name.to_owned(), value.clone()))
     });
     let variable_flags: BTreeMap<String, String> = from_environment.chain(options.variables.flags.clone()).collect();
-    let of_files: Vec<&str> = options.variables.files.iter().map(|(_, text)| text.as_str()).collect();
-    let variables = of_files.join("\n");
+    let file_texts: Vec<&str> = options.variables.files.iter().map(|(_, text)| text.as_str()).collect();
+    let variables = file_texts.join("\n");
     let submission = JobSubmission { format: format.to_owned(), source: text, variable_flags, variables };
     let name = Some(name.to_owned());
     Ok(JobFile { name, job: parsed.job, submission: Some(submission), warnings: parsed.warnings })

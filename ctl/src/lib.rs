@@ -30,7 +30,7 @@ use failure::Failure;
 pub fn main() -> ExitCode {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        let Some(error) = panic.payload_as_str().and_then(print_error) else { return default_hook(panic) };
+        let Some(error) = panic.payload_as_str().and_then(parse_print_panic) else { return default_hook(panic) };
         let Failure { code, message } = Failure::from_write_error(&error);
         if !message.is_empty() {
             // Not `eprintln!`, which would panic in turn: standard error may be on the same full disk.
@@ -42,7 +42,7 @@ pub fn main() -> ExitCode {
 }
 
 /// Recovers the I/O error from the panic message of a failed `print!`.
-fn print_error(panic: &str) -> Option<std::io::Error> {
+fn parse_print_panic(panic: &str) -> Option<std::io::Error> {
     let (_, number) = panic.strip_prefix("failed printing to ")?.rsplit_once("(os error ")?;
     Some(std::io::Error::from_raw_os_error(number.strip_suffix(')')?.parse().ok()?))
 }

@@ -34,7 +34,7 @@ pub struct MonitorResult {
 impl MonitorResult {
     /// Returns the exit code: 1 if the deployment did not succeed, and without a deployment 2 if placement failed.
     pub fn code(self) -> u8 {
-        match self.deployment.map(|rollout| rollout.own) {
+        match self.deployment.map(|rollout| rollout.status) {
             Some(DeploymentStatus::Successful) => 0,
             Some(_) => 1,
             None if self.unplaced => 2,
@@ -55,7 +55,7 @@ pub async fn watch(context: &Context, id: &str, length: IdLength) -> Result<Moni
         head(context, &format!("Monitoring evaluation {:?}", length.id(&id)));
         let (evaluation, unplaced) = watch_one(context, &id, length).await?;
         if !evaluation.waiting_groups.is_empty() || !evaluation.failed_groups.is_empty() {
-            let client = &find::within(context, &evaluation.namespace).client;
+            let client = &find::with_namespace(context, &evaluation.namespace).client;
             let unmet = dependencies::unmet(&job::read::dependencies(client, &evaluation.job_id).await?);
             unmet.iter().for_each(|message| detail(message));
         }
@@ -87,7 +87,7 @@ pub async fn watch(context: &Context, id: &str, length: IdLength) -> Result<Moni
 
 /// Monitors one evaluation until it is terminal.
 async fn watch_one(context: &Context, id: &str, length: IdLength) -> Result<(Evaluation, bool), Failure> {
-    let mut seen = Reported::default();
+    let mut reported = Reported::default();
     let mut index = 0;
     loop {
         let path = format!("/v1/evaluation/{}", nomadd_api::segment(id));
@@ -95,16 +95,16 @@ async fn watch_one(context: &Context, id: &str, length: IdLength) -> Result<(Eva
         if index > 0 {
             request = request.query("index", index).query("wait", "1s");
         }
-        let response = retry::call::<Evaluation>(context, request, |error| unknown(id, error)).await?;
+        let response = retry::call::<Evaluation>(context, request, |error| evaluation_failure(id, error)).await?;
         index = response.meta.index;
         let request = Request::get(format!("{path}/allocations"));
         let failed = |error: &ApiError| Failure::request("reading allocations", error);
         let allocations = retry::call::<Option<Vec<AllocationListStub>>>(context, request, failed).await?;
-        for line in seen.update(&response.value, &allocations.value.unwrap_or_default(), length) {
+        for line in reported.update(&response.value, &allocations.value.unwrap_or_default(), length) {
             detail(&line);
         }
         if response.value.status.is_terminal() {
-            finished(context, &response.value, length);
+            print_final_status(context, &response.value, length);
             let unplaced = !response.value.failed_tg_allocs.is_empty() || !response.value.failed_groups.is_empty();
             return Ok((response.value, unplaced));
         }
@@ -115,7 +115,7 @@ async fn watch_one(context: &Context, id: &str, length: IdLength) -> Result<(Eva
     }
 }
 
-fn unknown(id: &str, error: &ApiError) -> Failure {
+fn evaluation_failure(id: &str, error: &ApiError) -> Failure {
     if error.is_not_found() {
         return Failure::new(format!("No evaluation with id {id:?} found"));
     }
@@ -123,7 +123,7 @@ fn unknown(id: &str, error: &ApiError) -> Failure {
 }
 
 /// Prints the final status of an evaluation and its placement failures.
-fn finished(context: &Context, evaluation: &Evaluation, length: IdLength) {
+fn print_final_status(context: &Context, evaluation: &Evaluation, length: IdLength) {
     let mut line =
         format!("Evaluation {:?} finished with status {:?}", length.id(evaluation.id), evaluation.status.as_str());
     if evaluation.failed_tg_allocs.is_empty() {
@@ -183,13 +183,13 @@ impl Reported {
         }
         for allocation in allocations {
             let id = length.id(allocation.id);
-            let place = || format!("node {:?}, group {:?}", length.id(allocation.node_id), &*allocation.task_group);
+            let placement = || format!("node {:?}, group {:?}", length.id(allocation.node_id), &*allocation.task_group);
             match self.allocations.insert(allocation.id, allocation.client_status) {
                 None if allocation.create_index < evaluation.create_index => {
-                    lines.push(format!("Allocation {id:?} modified: {}", place()));
+                    lines.push(format!("Allocation {id:?} modified: {}", placement()));
                 }
                 None if allocation.desired_status == DesiredStatus::Run => {
-                    lines.push(format!("Allocation {id:?} created: {}", place()));
+                    lines.push(format!("Allocation {id:?} created: {}", placement()));
                 }
                 Some(before) if before != allocation.client_status => {
                     let description = match allocation.client_description.as_str() {
@@ -235,11 +235,11 @@ mod tests {
 
     #[test]
     fn every_change_is_reported_once_in_nomads_words() {
-        let mut seen = Reported::default();
+        let mut reported = Reported::default();
         let short = IdLength::Short;
         let updates =
             [allocation("01d10cc4", 11, "pending", ""), allocation("9404ea8f", 5, "running", "Tasks are running")];
-        let lines = seen.update(&evaluation("pending", ""), &updates, short);
+        let lines = reported.update(&evaluation("pending", ""), &updates, short);
         assert_eq!(
             lines,
             [
@@ -251,20 +251,20 @@ mod tests {
         let updates = [allocation("01d10cc4", 11, "running", "Tasks are running"), updates[1].clone()];
         let done = evaluation("complete", "042095bf-0000-0000-0000-000000000000");
         assert_eq!(
-            seen.update(&done, &updates, short),
+            reported.update(&done, &updates, short),
             [
                 "Evaluation within deployment: \"042095bf\"",
                 "Allocation \"01d10cc4\" status changed: \"pending\" -> \"running\" (Tasks are running)",
                 "Evaluation status changed: \"pending\" -> \"complete\"",
             ]
         );
-        assert!(seen.update(&done, &updates, short).is_empty());
+        assert!(reported.update(&done, &updates, short).is_empty());
     }
 
     #[test]
     fn the_deployment_decides_the_exit_code_before_placements_do() {
         let code = |unplaced, deployment: Option<DeploymentStatus>| {
-            MonitorResult { unplaced, deployment: deployment.map(|own| Rollout { own, rollback: None }) }.code()
+            MonitorResult { unplaced, deployment: deployment.map(|status| Rollout { status, rollback: None }) }.code()
         };
         assert_eq!(code(true, None), 2);
         assert_eq!(code(false, None), 0);

@@ -76,7 +76,7 @@ impl Fields {
         self
     }
 
-    fn inner(&self, (position, entries): (Position, BTreeMap<String, Entry>)) -> Self {
+    fn nested(&self, (position, entries): (Position, BTreeMap<String, Entry>)) -> Self {
         Self { position, numbers: self.numbers, entries, known: Vec::new() }
     }
 
@@ -139,7 +139,7 @@ impl Fields {
             _ => None,
         };
         match parsed {
-            Some(span) => Ok(Some(span)),
+            Some(duration) => Ok(Some(duration)),
             None => Err(parse_failure(
                 &entry.position,
                 format!("{key} must be a duration such as \"24h\", not {}", entry.node.shown()),
@@ -150,13 +150,13 @@ impl Fields {
     /// Takes a list of strings.
     pub fn texts(&mut self, key: &'static str) -> Result<Option<Vec<String>>, Failure> {
         let Some(entry) = self.take(key) else { return Ok(None) };
-        let refuse = |node: &Node| {
+        let type_error = |node: &Node| {
             parse_failure(&entry.position, format!("{key} must be a list of strings, not {}", node.word()))
         };
-        let Node::List(items) = &entry.node else { return Err(refuse(&entry.node)) };
+        let Node::List(items) = &entry.node else { return Err(type_error(&entry.node)) };
         let text = |item: &Entry| match &item.node {
             Node::Text(text) => Ok(text.clone()),
-            other => Err(refuse(other)),
+            other => Err(type_error(other)),
         };
         items.iter().map(text).collect::<Result<_, _>>().map(Some)
     }
@@ -192,7 +192,7 @@ impl Fields {
     /// Takes a nested block.
     pub fn block(&mut self, key: &'static str) -> Result<Option<Self>, Failure> {
         let Some(entry) = self.take(key) else { return Ok(None) };
-        Ok(Some(self.inner(one_block(key, entry)?)))
+        Ok(Some(self.nested(one_block(key, entry)?)))
     }
 
     /// Takes a block that may be repeated.
@@ -201,7 +201,7 @@ impl Fields {
             Some(Entry { node: Node::List(items), .. }) => items,
             other => Vec::from_iter(other),
         };
-        entries.into_iter().map(|entry| Ok(self.inner(one_block(key, entry)?))).collect()
+        entries.into_iter().map(|entry| Ok(self.nested(one_block(key, entry)?))).collect()
     }
 
     /// Takes a block with one label, and returns the label and the keys.
@@ -209,7 +209,7 @@ impl Fields {
         let Some(entry) = self.take(key) else { return Ok(None) };
         let (position, mut block) = one_block(key, entry)?;
         match (block.pop_first(), block.is_empty()) {
-            (Some((label, inner)), true) => Ok(Some((label, self.inner(one_block(key, inner)?)))),
+            (Some((label, inner)), true) => Ok(Some((label, self.nested(one_block(key, inner)?)))),
             (None, _) => Err(parse_failure(&position, format!("{key} needs a name: {key} \"NAME\" {{ … }}"))),
             (_, false) => Err(parse_failure(&position, format!("only one {key} is allowed per file"))),
         }
@@ -229,9 +229,9 @@ impl Fields {
     pub fn finish(self) -> Result<(), Failure> {
         let Some((key, entry)) = self.entries.first_key_value() else { return Ok(()) };
         let known = || self.known.iter().copied();
-        let near = nomadd_text::nearest(&snake_case(key), known())
+        let suggestion = nomadd_text::nearest(&snake_case(key), known())
             .or_else(|| known().find(|known| key.len() > 3 && known.starts_with(key.as_str())));
-        let hint = match near {
+        let hint = match suggestion {
             Some(known) => format!("; did you mean {known:?}?"),
             None => format!("; the keys are {}", self.known.join(", ")),
         };

@@ -64,10 +64,11 @@ fn zone(variable: Option<&str>) -> TimeZone {
         Some(name) => name.trim_start_matches(':'),
     };
     let path = Path::new("/usr/share/zoneinfo").join(name);
-    let inside = !name.is_empty() && !Path::new(name).components().any(|step| step == Component::ParentDir);
-    let file = inside.then(|| crate::input::file(path, MAX_ZONE_BYTES).ok()).flatten();
-    let read = file.and_then(|bytes| TimeZone::tzif(name, &bytes).ok());
-    read.or_else(|| TimeZone::posix(name).ok()).unwrap_or(TimeZone::UTC)
+    let is_safe_path =
+        !name.is_empty() && !Path::new(name).components().any(|component| component == Component::ParentDir);
+    let file = is_safe_path.then(|| crate::input::file(path, MAX_ZONE_BYTES).ok()).flatten();
+    let from_file = file.and_then(|bytes| TimeZone::tzif(name, &bytes).ok());
+    from_file.or_else(|| TimeZone::posix(name).ok()).unwrap_or(TimeZone::UTC)
 }
 
 /// RFC 3339 with seconds in UTC; `N/A` when there is no time.
@@ -80,13 +81,13 @@ pub fn in_zone(time: Time, zone: &TimeZone) -> String {
     zoned(time, zone, "%Y-%m-%dT%H:%M:%S%:z")
 }
 
-fn zoned(time: Time, zone: &TimeZone, form: &str) -> String {
+fn zoned(time: Time, zone: &TimeZone, format: &str) -> String {
     let Ok(timestamp) = Timestamp::from_nanosecond(i128::from(time.0)) else { return "N/A".to_owned() };
     if time == Time::default() {
         return "N/A".to_owned();
     }
     let zoned = timestamp.to_zoned_datetime(zone.clone());
-    let text = zoned.strftime(form).to_string();
+    let text = zoned.strftime(format).to_string();
     text.strip_suffix("+00:00").map_or(text.clone(), |utc| format!("{utc}Z"))
 }
 
@@ -95,23 +96,27 @@ pub fn ago(time: Time, now: Time) -> String {
     if time == Time::default() {
         return "N/A".to_owned();
     }
-    let span = now.since(time);
-    if span.0 < 0 { format!("{} from now", two_units(Duration(-span.0))) } else { format!("{} ago", two_units(span)) }
+    let duration = now.since(time);
+    if duration.0 < 0 {
+        format!("{} from now", two_units(Duration(-duration.0)))
+    } else {
+        format!("{} ago", two_units(duration))
+    }
 }
 
 /// Formats a duration with at most two units: `1mo2d`, `3h5m`, `2m`, `0s`.
-pub fn two_units(span: Duration) -> String {
+pub fn two_units(duration: Duration) -> String {
     const UNITS: &[(u64, &str)] =
         &[(31_536_000, "y"), (2_592_000, "mo"), (86_400, "d"), (3600, "h"), (60, "m"), (1, "s")];
-    let mut seconds = span.0.unsigned_abs() / 1_000_000_000;
+    let mut seconds = duration.0.unsigned_abs() / 1_000_000_000;
     let mut text = String::new();
-    let mut shown = 0;
+    let mut units_shown = 0;
     for (size, unit) in UNITS {
-        if seconds >= *size && shown < 2 {
+        if seconds >= *size && units_shown < 2 {
             text.push_str(&format!("{}{unit}", seconds / size));
             seconds %= size;
-            shown += 1;
-        } else if shown > 0 {
+            units_shown += 1;
+        } else if units_shown > 0 {
             // Only adjacent units are combined: 1h0m5s is "1h".
             break;
         }
@@ -120,8 +125,8 @@ pub fn two_units(span: Duration) -> String {
 }
 
 /// Formats a duration in whole seconds, with all units: `21h0m13s`, `1s`.
-pub fn seconds(span: Duration) -> String {
-    Duration(span.0 / 1_000_000_000 * 1_000_000_000).to_string()
+pub fn seconds(duration: Duration) -> String {
+    Duration(duration.0 / 1_000_000_000 * 1_000_000_000).to_string()
 }
 
 /// Bytes in IEC units: `0 B`, `4.0 KiB`, `18 MiB`.
@@ -183,12 +188,12 @@ mod tests {
 
     #[test]
     fn times_are_shown_in_the_zone_of_the_user() {
-        let (time, form) = (Time(1_795_258_725_000_000_000), "%Y-%m-%dT%H:%M:%S%:z");
-        assert_eq!(zoned(time, &zone(Some("CST-8")), form), "2026-11-21T18:58:45+08:00");
+        let (time, format) = (Time(1_795_258_725_000_000_000), "%Y-%m-%dT%H:%M:%S%:z");
+        assert_eq!(zoned(time, &zone(Some("CST-8")), format), "2026-11-21T18:58:45+08:00");
         for utc in ["", "UTC", "Nowhere/Land", "../../etc/passwd"] {
-            assert_eq!(zoned(time, &zone(Some(utc)), form), "2026-11-21T10:58:45Z", "{utc:?}");
+            assert_eq!(zoned(time, &zone(Some(utc)), format), "2026-11-21T10:58:45Z", "{utc:?}");
         }
-        assert_eq!(zoned(Time::default(), &TimeZone::UTC, form), "N/A");
+        assert_eq!(zoned(Time::default(), &TimeZone::UTC, format), "N/A");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::text;
 /// Parses a time. One without a zone is local, and a duration means that long ago.
 pub fn parse(text: &str) -> Result<Time, String> {
     let read = read(text.trim(), &Timestamp::now().to_zoned_datetime(text::local_zone().clone()));
-    let nanoseconds = read.and_then(|moment| i64::try_from(moment.as_nanosecond()).ok());
+    let nanoseconds = read.and_then(|timestamp| i64::try_from(timestamp.as_nanosecond()).ok());
     nanoseconds.map(Time).ok_or_else(|| {
         format!(
             "{text:?} is not a time: use a duration (10m, 2h30m, 3d) or a point in time (14:30, yesterday, \
@@ -19,25 +19,26 @@ pub fn parse(text: &str) -> Result<Time, String> {
 }
 
 fn read(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
-    let of = |local: DateTime| local.to_zoned_datetime(now.time_zone().clone()).ok().map(|zoned| zoned.timestamp());
+    let to_timestamp =
+        |local: DateTime| local.to_zoned_datetime(now.time_zone().clone()).ok().map(|zoned| zoned.timestamp());
     match text {
         "now" => return Some(now.timestamp()),
-        "today" => return of(now.date().into()),
-        "yesterday" => return of(now.date().yesterday().ok()?.into()),
+        "today" => return to_timestamp(now.date().into()),
+        "yesterday" => return to_timestamp(now.date().yesterday().ok()?.into()),
         _ => {}
     }
-    if let Ok(moment) = text.parse::<Timestamp>() {
-        return Some(moment);
+    if let Ok(timestamp) = text.parse::<Timestamp>() {
+        return Some(timestamp);
     }
     // Try dates and times before durations, because 14:30:00 also parses as a duration.
     if let Ok(local) = text.parse::<DateTime>() {
-        return of(local);
+        return to_timestamp(local);
     }
     // A bare number is ambiguous, so require a colon.
     if text.contains(':')
         && let Ok(time) = text.parse::<civil::Time>()
     {
-        return of(now.date().to_datetime(time));
+        return to_timestamp(now.date().to_datetime(time));
     }
     let span: Span = text.trim_start_matches('-').parse().ok()?;
     now.checked_sub(span.abs()).ok().map(|zoned| zoned.timestamp())
@@ -67,7 +68,7 @@ mod tests {
             ("2026-12-01 08:00", "2026-12-01T00:00:00Z"),
             ("2026-12-01T08:00:00Z", "2026-12-01T08:00:00Z"),
         ] {
-            assert_eq!(read(text, &now).map(|moment| moment.to_string()).as_deref(), Some(expected), "{text}");
+            assert_eq!(read(text, &now).map(|timestamp| timestamp.to_string()).as_deref(), Some(expected), "{text}");
         }
         for bad in ["", "soon", "10", "2026-13-01", "25:00", "1h1h"] {
             assert_eq!(read(bad, &now), None, "{bad}");

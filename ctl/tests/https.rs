@@ -8,15 +8,15 @@ fn run(words: &[&str], variables: &[(&str, &str)]) -> (String, i32) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
     // Nothing listens on port 9 (discard).
     command.args(words).env_clear().env("NOMAD_ADDR", "https://127.0.0.1:9").envs(variables.iter().copied());
-    let ended = command.output().unwrap();
-    (String::from_utf8(ended.stderr).unwrap(), ended.status.code().unwrap())
+    let output = command.output().unwrap();
+    (String::from_utf8(output.stderr).unwrap(), output.status.code().unwrap())
 }
 
 /// Returns the standard output of a run with basic auth credentials in the environment.
-fn printed(words: &[&str], user: &str) -> String {
+fn stdout_of(words: &[&str], user: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
-    let ended = command.args(words).env_clear().env("NOMAD_HTTP_AUTH", user).output().unwrap();
-    String::from_utf8(ended.stdout).unwrap()
+    let output = command.args(words).env_clear().env("NOMAD_HTTP_AUTH", user).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]
@@ -32,15 +32,15 @@ fn invalid_settings_are_reported_only_by_commands_that_use_them() {
     let directory = "Error initializing client: Error loading CA Directory: open nope";
     check(&["job", "status", "-ca-path", "nope"], &[], directory);
     check(&["job", "status"], &[("NOMAD_CAPATH", "nope")], directory);
-    let half = "Error initializing client: -client-cert (NOMAD_CLIENT_CERT) and -client-key (NOMAD_CLIENT_KEY) must be set together";
-    check(&["job", "status"], &[("NOMAD_CLIENT_CERT", "x.pem")], half);
-    check(&["job", "status", "-client-key=x.pem"], &[], half);
+    let unpaired = "Error initializing client: -client-cert (NOMAD_CLIENT_CERT) and -client-key (NOMAD_CLIENT_KEY) must be set together";
+    check(&["job", "status"], &[("NOMAD_CLIENT_CERT", "x.pem")], unpaired);
+    check(&["job", "status", "-client-key=x.pem"], &[], unpaired);
     let name = "Error initializing client: -tls-server-name (NOMAD_TLS_SERVER_NAME) \"no name\"";
     check(&["job", "status"], &[("NOMAD_TLS_SERVER_NAME", "no name")], name);
-    let nobody =
+    let unreachable =
         "Error querying jobs: Get \"https://127.0.0.1:9/v1/jobs\": dial tcp 127.0.0.1:9: connect: connection refused";
-    check(&["job", "status", "-tls-skip-verify"], &[], nobody);
-    check(&["job", "status"], &[("NOMAD_SKIP_VERIFY", "true"), ("NOMAD_CLIENT_CERT", "")], nobody);
+    check(&["job", "status", "-tls-skip-verify"], &[], unreachable);
+    check(&["job", "status"], &[("NOMAD_SKIP_VERIFY", "true"), ("NOMAD_CLIENT_CERT", "")], unreachable);
     // Certificates are not loaded for local commands or plain HTTP addresses.
     assert_eq!(run(&["version"], &[("NOMAD_CACERT", "nope.pem")]).1, 0);
     let (err, _) = run(&["job", "status", "-address=http://127.0.0.1:9"], &[("NOMAD_CACERT", "nope.pem")]);
@@ -50,14 +50,14 @@ fn invalid_settings_are_reported_only_by_commands_that_use_them() {
 #[test]
 fn the_request_for_curl_names_the_same_certificates() {
     let words = ["operator", "api", "-dryrun", "-address=https://127.0.0.1:9", "-tls-skip-verify", "/v1/jobs"];
-    assert_eq!(printed(&words, ""), "curl -X GET --insecure 'https://127.0.0.1:9/v1/jobs'\n");
+    assert_eq!(stdout_of(&words, ""), "curl -X GET --insecure 'https://127.0.0.1:9/v1/jobs'\n");
 }
 
 #[test]
 fn the_request_for_curl_names_a_user_only_by_a_variable_that_is_set() {
     let words = ["operator", "api", "-dryrun", "-address=http://ann:secret@127.0.0.1:9", "/v1/jobs"];
-    assert_eq!(printed(&words, ""), "curl -X GET -u USER:PASSWORD 'http://127.0.0.1:9/v1/jobs'\n");
+    assert_eq!(stdout_of(&words, ""), "curl -X GET -u USER:PASSWORD 'http://127.0.0.1:9/v1/jobs'\n");
     let words = ["operator", "api", "-dryrun", "-address=http://127.0.0.1:9", "/v1/jobs"];
     let expected = "curl -X GET -u \"${NOMAD_HTTP_AUTH}\" 'http://127.0.0.1:9/v1/jobs'\n";
-    assert_eq!(printed(&words, "ann:secret"), expected);
+    assert_eq!(stdout_of(&words, "ann:secret"), expected);
 }

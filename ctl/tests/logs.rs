@@ -13,13 +13,13 @@ use serde_json::json;
 const ID: &str = "11111111-1111-1111-1111-111111111111";
 
 /// A response of the mock agent.
-enum Answer {
-    Whole(String),
+enum MockResponse {
+    Complete(String),
     /// The connection is closed after this partial body.
-    Broken(String),
-    Refused,
+    Truncated(String),
+    NotFound,
     /// The host has no journal.
-    Lacking,
+    NoJournal,
 }
 
 /// Serves a job named "web" until the test ends. The closures supply its status, its allocations at an index, and all
@@ -27,14 +27,14 @@ enum Answer {
 fn agent(
     status: impl Fn() -> &'static str + Send + Sync + 'static,
     allocations: impl Fn(u64) -> &'static [&'static str] + Send + Sync + 'static,
-    files: impl Fn(&str) -> Answer + Send + Sync + 'static,
+    files: impl Fn(&str) -> MockResponse + Send + Sync + 'static,
 ) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
-    let answer = move |target: &str| {
+    let respond = move |target: &str| {
         if target.starts_with("/v1/jobs?") {
             let job = json!([{ "ID": "web", "Name": "web", "Namespace": "default", "Status": status() }]);
-            return (0, Answer::Whole(job.to_string()));
+            return (0, MockResponse::Complete(job.to_string()));
         }
         if !target.starts_with("/v1/job/web/allocations") {
             return (0, files(target));
@@ -45,28 +45,28 @@ fn agent(
             json!({ "ID": ID, "TaskGroup": "g", "ClientStatus": status, "TaskStates": { "t": state } })
         };
         let stubs: Vec<_> = allocations(index).iter().map(stub).collect();
-        (index + 1, Answer::Whole(json!(stubs).to_string()))
+        (index + 1, MockResponse::Complete(json!(stubs).to_string()))
     };
-    let answer = Arc::new(answer);
+    let respond = Arc::new(respond);
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            let answer = Arc::clone(&answer);
-            std::thread::spawn(move || serve(stream, &*answer));
+            let respond = Arc::clone(&respond);
+            std::thread::spawn(move || serve(stream, &*respond));
         }
     });
     address
 }
 
-fn serve(mut stream: TcpStream, answer: &dyn Fn(&str) -> (u64, Answer)) -> Option<()> {
+fn serve(mut stream: TcpStream, respond: &dyn Fn(&str) -> (u64, MockResponse)) -> Option<()> {
     let mut lines = BufReader::new(stream.try_clone().ok()?).lines();
     let request = lines.next()?.ok()?;
     while !lines.next()?.ok()?.is_empty() {}
-    let (index, answered) = answer(request.split(' ').nth(1)?);
-    let (status, body, missing) = match answered {
-        Answer::Whole(body) => ("200 OK", body, 0),
-        Answer::Broken(body) => ("200 OK", body, 1),
-        Answer::Refused => ("404 Not Found", "No path to node".to_owned(), 0),
-        Answer::Lacking => ("501 Not Implemented", "this host has no journal".to_owned(), 0),
+    let (index, response) = respond(request.split(' ').nth(1)?);
+    let (status, body, missing) = match response {
+        MockResponse::Complete(body) => ("200 OK", body, 0),
+        MockResponse::Truncated(body) => ("200 OK", body, 1),
+        MockResponse::NotFound => ("404 Not Found", "No path to node".to_owned(), 0),
+        MockResponse::NoJournal => ("501 Not Implemented", "this host has no journal".to_owned(), 0),
     };
     let length = body.len() + missing;
     let head = format!("HTTP/1.1 {status}\r\nX-Nomad-Index: {index}\r\nContent-Length: {length}\r\nConnection: close");
@@ -87,42 +87,42 @@ fn frame(file: u32, offset: usize, text: &str) -> String {
 fn logs(address: &str, arguments: &[&str]) -> (Output, Vec<String>) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
     command.args(["job", "logs", "-stdout"]).args(arguments).arg("web").env_clear().env("NOMAD_ADDR", address);
-    let ended = command.output().unwrap();
-    let text = String::from_utf8(ended.stdout.clone()).unwrap();
+    let output = command.output().unwrap();
+    let text = String::from_utf8(output.stdout.clone()).unwrap();
     let lines = text.lines().filter_map(|line| line.split_once(" t | ")).map(|(_, line)| line.to_owned());
-    (ended, lines.collect())
+    (output, lines.collect())
 }
 
 #[test]
 fn a_log_is_followed_from_the_first_allocation_and_across_a_dropped_connection() {
-    static READ: OnceLock<()> = OnceLock::new();
+    static LOG_WAS_READ: OnceLock<()> = OnceLock::new();
     let allocations = |index| match index {
         0 => &[][..],
         1 => &["running"],
         _ => {
-            READ.wait();
+            LOG_WAS_READ.wait();
             &["complete"]
         }
     };
-    let status = || if READ.get().is_some() { "dead" } else { "running" };
+    let status = || if LOG_WAS_READ.get().is_some() { "dead" } else { "running" };
     let address = agent(status, allocations, |target| {
         if target.starts_with("/v1/client/fs/ls/") {
             let files = [("t.stdout.3", 100), ("t.stdout.4", 20), ("t.stderr.0", 9)];
             let files = files.map(|(name, size)| json!({ "Name": name, "Size": size }));
-            return Answer::Whole(json!(files).to_string());
+            return MockResponse::Complete(json!(files).to_string());
         }
         match parameter(target, "offset") {
-            "0" => Answer::Broken(frame(4, 6, "one\ntw")),
+            "0" => MockResponse::Truncated(frame(4, 6, "one\ntw")),
             "106" => {
-                let _once = READ.set(());
-                Answer::Whole(frame(4, 14, "o\nthree\n"))
+                let _once = LOG_WAS_READ.set(());
+                MockResponse::Complete(frame(4, 14, "o\nthree\n"))
             }
-            _ => Answer::Refused,
+            _ => MockResponse::NotFound,
         }
     });
-    let (ended, lines) = logs(&address, &["-f"]);
-    assert_eq!(lines, ["one", "two", "three"], "{ended:?}");
-    assert!(ended.status.success(), "{ended:?}");
+    let (output, lines) = logs(&address, &["-f"]);
+    assert_eq!(lines, ["one", "two", "three"], "{output:?}");
+    assert!(output.status.success(), "{output:?}");
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn the_last_lines_are_whole_however_long_they_are() {
         |_| &["complete"],
         move |target| {
             let window: usize = parameter(target, "offset").parse().unwrap();
-            Answer::Whole(frame(0, text.len(), &text[text.len().saturating_sub(window)..]))
+            MockResponse::Complete(frame(0, text.len(), &text[text.len().saturating_sub(window)..]))
         },
     );
     assert_eq!(logs(&address, &["-n", "4"]).1, lines[5..]);
@@ -143,18 +143,18 @@ fn the_last_lines_are_whole_however_long_they_are() {
 
 #[test]
 fn logs_that_cannot_be_read_are_a_failure() {
-    let address = agent(|| "running", |_| &["running"], |_| Answer::Refused);
-    let (ended, lines) = logs(&address, &["-grep", "ERROR"]);
-    let reported = String::from_utf8(ended.stderr).unwrap();
-    assert_eq!((ended.status.code(), lines.len()), (Some(1), 0), "{reported}");
-    assert!(reported.contains("No path to node") && reported.contains("1 of 1 logs could not be read"), "{reported}");
+    let address = agent(|| "running", |_| &["running"], |_| MockResponse::NotFound);
+    let (output, lines) = logs(&address, &["-grep", "ERROR"]);
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!((output.status.code(), lines.len()), (Some(1), 0), "{stderr}");
+    assert!(stderr.contains("No path to node") && stderr.contains("1 of 1 logs could not be read"), "{stderr}");
 }
 
 #[test]
 fn a_job_that_never_had_a_log_is_not_waited_for() {
-    let address = agent(|| "dead", |_| &[], |_| Answer::Refused);
-    let (ended, _) = logs(&address, &["-f"]);
-    assert_eq!(ended.status.code(), Some(1));
+    let address = agent(|| "dead", |_| &[], |_| MockResponse::NotFound);
+    let (output, _) = logs(&address, &["-f"]);
+    assert_eq!(output.status.code(), Some(1));
 }
 
 #[test]
@@ -168,27 +168,27 @@ fn journals_have_the_lines_of_garbage_collected_allocations() {
         || "dead",
         |_| &[],
         move |target| match (target.split('?').next(), parameter(target, "node_id").get(..1)) {
-            (Some("/v1/nodes"), _) => Answer::Whole(json!(nodes).to_string()),
-            (Some("/v1/job/web"), _) => {
-                Answer::Whole(json!({ "ID": "web", "Datacenters": ["dc*"], "NodePool": "default" }).to_string())
-            }
-            (_, Some("3")) => Answer::Refused,
-            (_, Some("4")) => Answer::Lacking,
-            (_, of) => {
-                let text = format!("crashed on {}", of.unwrap_or_default());
+            (Some("/v1/nodes"), _) => MockResponse::Complete(json!(nodes).to_string()),
+            (Some("/v1/job/web"), _) => MockResponse::Complete(
+                json!({ "ID": "web", "Datacenters": ["dc*"], "NodePool": "default" }).to_string(),
+            ),
+            (_, Some("3")) => MockResponse::NotFound,
+            (_, Some("4")) => MockResponse::NoJournal,
+            (_, node) => {
+                let text = format!("crashed on {}", node.unwrap_or_default());
                 let time = "2026-01-01T00:00:00Z";
                 let line = json!({ "Time": time, "AllocID": ID, "Task": "t", "Type": "stdout", "Text": text });
-                Answer::Whole(format!("{line}\n"))
+                MockResponse::Complete(format!("{line}\n"))
             }
         },
     );
     for arguments in [&["-since=1h"][..], &["-since=1h", "-f"]] {
-        let (ended, lines) = logs(&address, arguments);
-        let reported = String::from_utf8(ended.stderr).unwrap();
-        assert_eq!((ended.status.code(), lines), (Some(0), vec!["crashed on 2".to_owned()]), "{reported}");
+        let (output, lines) = logs(&address, arguments);
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!((output.status.code(), lines), (Some(0), vec!["crashed on 2".to_owned()]), "{stderr}");
         assert!(
-            reported.starts_with("3: ") && reported.lines().count() == 1,
-            "who has no journal is no news: {reported}"
+            stderr.starts_with("3: ") && stderr.lines().count() == 1,
+            "a node without a journal is not reported: {stderr}"
         );
     }
 }

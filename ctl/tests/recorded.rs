@@ -12,17 +12,17 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 /// Status line and body by method and target.
-type Answers = BTreeMap<String, (String, String)>;
+type Responses = BTreeMap<String, (String, String)>;
 
 /// Loads the recorded exchanges, and adds one list response that was not recorded.
-fn answers() -> Option<Answers> {
+fn responses() -> Option<Responses> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/peer/http");
     if !directory.is_dir() {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "{} is required with CI=true", directory.display());
         println!("skipped: there are no recordings at {}", directory.display());
         return None;
     }
-    let mut answers = Answers::new();
+    let mut responses = Responses::new();
     let mut files: Vec<PathBuf> = Vec::new();
     for resource in ["job", "jobs", "deployments", "evaluations", "allocations"] {
         files.extend(std::fs::read_dir(directory.join(resource)).unwrap().map(|entry| entry.unwrap().path()));
@@ -34,50 +34,50 @@ fn answers() -> Option<Answers> {
             // A truncated recording is not valid JSON.
             continue;
         }
-        let (asked, answered) = text.split_once("\n\nHTTP/1.1 ").unwrap_or_default();
-        let request = asked.lines().find(|line| !line.starts_with('#')).unwrap_or_default();
-        let (head, body) = answered.split_once("\n\n").unwrap_or((answered, ""));
+        let (request_text, response_text) = text.split_once("\n\nHTTP/1.1 ").unwrap_or_default();
+        let request = request_text.lines().find(|line| !line.starts_with('#')).unwrap_or_default();
+        let (head, body) = response_text.split_once("\n\n").unwrap_or((response_text, ""));
         let status = head.lines().next().unwrap_or_default().to_owned();
-        answers.insert(request.to_owned(), (status, body.to_owned()));
+        responses.insert(request.to_owned(), (status, body.to_owned()));
     }
     let web = r#"[{"ID": "web", "Name": "web", "Namespace": "default", "Type": "service", "Status": "running"}]"#;
-    answers.insert("GET /v1/jobs?prefix=web".to_owned(), ("200 OK".to_owned(), web.to_owned()));
-    Some(answers)
+    responses.insert("GET /v1/jobs?prefix=web".to_owned(), ("200 OK".to_owned(), web.to_owned()));
+    Some(responses)
 }
 
 /// Serves the responses until the test ends, and returns the address.
-fn serve(answers: Answers) -> String {
+fn serve(responses: Responses) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
-    let answers = Arc::new(answers);
+    let responses = Arc::new(responses);
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            let answers = Arc::clone(&answers);
-            std::thread::spawn(move || answer(stream, &answers));
+            let responses = Arc::clone(&responses);
+            std::thread::spawn(move || respond(stream, &responses));
         }
     });
     address
 }
 
 /// Like `serve`, but drops the first attempt of each read, as a restarting agent would.
-fn serve_restarting(answers: Answers) -> String {
+fn serve_restarting(responses: Responses) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
-        let mut broken_off = BTreeSet::new();
+        let mut dropped = BTreeSet::new();
         for stream in listener.incoming().flatten() {
             let mut head = [0; 256];
             let length = stream.peek(&mut head).unwrap();
             let line = String::from_utf8_lossy(&head[..length]).lines().next().unwrap_or_default().to_owned();
-            if !line.starts_with("GET /v1/") || !broken_off.insert(line) {
-                answer(stream, &answers);
+            if !line.starts_with("GET /v1/") || !dropped.insert(line) {
+                respond(stream, &responses);
             }
         }
     });
     address
 }
 
-fn answer(stream: TcpStream, answers: &Answers) -> Option<()> {
+fn respond(stream: TcpStream, responses: &Responses) -> Option<()> {
     let mut reader = BufReader::new(stream.try_clone().ok()?);
     let mut request = String::new();
     reader.read_line(&mut request).ok()?;
@@ -94,11 +94,11 @@ fn answer(stream: TcpStream, answers: &Answers) -> Option<()> {
     }
     reader.take(length).read_to_end(&mut Vec::new()).ok()?;
     // nomadctl adds the namespace of a resolved job, which the recordings lack.
-    let asked =
+    let target =
         request.trim().strip_suffix(" HTTP/1.1")?.replace("&namespace=default", "").replace("?namespace=default", "");
-    let without_query = asked.split('?').next()?;
-    let found = answers.get(&asked).or_else(|| answers.get(without_query).filter(|_| !asked.contains("prefix=")));
-    let missing = ("404 Not Found".to_owned(), format!("not recorded: {asked}"));
+    let without_query = target.split('?').next()?;
+    let found = responses.get(&target).or_else(|| responses.get(without_query).filter(|_| !target.contains("prefix=")));
+    let missing = ("404 Not Found".to_owned(), format!("not recorded: {target}"));
     let (status, body) = found.unwrap_or(&missing);
     let mut stream = stream;
     write!(stream, "HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len()).ok()
@@ -107,16 +107,16 @@ fn answer(stream: TcpStream, answers: &Answers) -> Option<()> {
 /// Standard output, standard error and exit code.
 fn run(address: &str, words: &[&str]) -> (String, String, i32) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
-    let ended = command.args(words).env_clear().env("NOMAD_ADDR", address).env("TZ", "UTC").output().unwrap();
+    let output = command.args(words).env_clear().env("NOMAD_ADDR", address).env("TZ", "UTC").output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    (text(ended.stdout), text(ended.stderr), ended.status.code().unwrap())
+    (text(output.stdout), text(output.stderr), output.status.code().unwrap())
 }
 
 /// Runs a command, and returns the request that the agent received and the standard error.
-fn heard(words: &[&str], user: &str, input: Stdio) -> (String, String) {
+fn capture_request(words: &[&str], user: &str, input: Stdio) -> (String, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
-    let hearing = std::thread::spawn(move || {
+    let server = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         let mut reader = BufReader::new(stream.try_clone().unwrap());
         let mut request = String::new();
@@ -131,9 +131,9 @@ fn heard(words: &[&str], user: &str, input: Stdio) -> (String, String) {
     });
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
     command.args(words).env_clear().env("NOMAD_ADDR", address).env("NOMAD_HTTP_AUTH", user);
-    let ended = command.stdin(input).output().unwrap();
-    assert!(ended.status.success(), "{words:?}");
-    (hearing.join().unwrap(), String::from_utf8(ended.stderr).unwrap())
+    let output = command.stdin(input).output().unwrap();
+    assert!(output.status.success(), "{words:?}");
+    (server.join().unwrap(), String::from_utf8(output.stderr).unwrap())
 }
 
 /// Returns a pipe that contains `text`, and its write end. A reader blocks until that is dropped.
@@ -147,20 +147,20 @@ fn pipe(text: &str) -> (Stdio, PipeWriter) {
 fn a_request_reads_only_what_is_meant_for_it() {
     let text = "{\"Prefix\": \"web\"}";
     let posted = |words: &[&str], input: Stdio| {
-        let (request, _) = heard(&[&["operator", "api"][..], words].concat(), "", input);
+        let (request, _) = capture_request(&[&["operator", "api"][..], words].concat(), "", input);
         assert!(request.starts_with("POST /v1/search HTTP/1.1"), "{request}");
         assert!(request.ends_with(&format!("\r\n\r\n{text}")), "{request}");
     };
     // The write end is dropped.
-    let ending = || pipe(text).0;
-    posted(&["-X", "POST", "/v1/search"], ending());
-    posted(&["-d", "-", "/v1/search"], ending());
+    let closed_pipe = || pipe(text).0;
+    posted(&["-X", "POST", "/v1/search"], closed_pipe());
+    posted(&["-d", "-", "/v1/search"], closed_pipe());
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(text.as_bytes()).unwrap();
     file.rewind().unwrap();
     posted(&["/v1/search"], file.try_clone().unwrap().into());
     let mut open = Vec::new();
-    let mut endless = |text: &str| {
+    let mut open_pipe = |text: &str| {
         let (reader, writer) = pipe(text);
         open.push(writer);
         reader
@@ -169,54 +169,54 @@ fn a_request_reads_only_what_is_meant_for_it() {
     for (words, input, reported) in [
         // The file has been partly read.
         (&["operator", "api", "jobs"][..], Stdio::from(file), ""),
-        (&["operator", "api", "jobs"], endless("the ids of a loop\n"), not_read),
-        (&["operator", "api", "jobs"], endless(""), ""),
-        (&["operator", "api", "-X", "GET", "jobs"], endless("x"), ""),
+        (&["operator", "api", "jobs"], open_pipe("the ids of a loop\n"), not_read),
+        (&["operator", "api", "jobs"], open_pipe(""), ""),
+        (&["operator", "api", "-X", "GET", "jobs"], open_pipe("x"), ""),
     ] {
-        let (asked, error) = heard(words, "", input);
-        assert!(asked.starts_with("GET /v1/jobs HTTP/1.1") && asked.ends_with("\r\n\r\n"), "{asked}");
+        let (request_line, error) = capture_request(words, "", input);
+        assert!(
+            request_line.starts_with("GET /v1/jobs HTTP/1.1") && request_line.ends_with("\r\n\r\n"),
+            "{request_line}"
+        );
         assert_eq!(error, reported, "{words:?}");
     }
 }
 
 #[test]
 fn output_that_is_cut_off_is_never_a_success() {
-    let address = serve(Answers::new());
+    let address = serve(Responses::new());
     // One command writes raw bytes, and the other prints lines.
     for words in [&["operator", "api", "jobs"][..], &["version"]] {
-        let ended = |output: Stdio| {
+        let run_with_stdout = |output: Stdio| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
             command.args(words).env_clear().env("NOMAD_ADDR", &address).stdout(output);
-            let ended = command.output().unwrap();
-            (ended.status.code(), String::from_utf8(ended.stderr).unwrap())
+            let result = command.output().unwrap();
+            (result.status.code(), String::from_utf8(result.stderr).unwrap())
         };
         // A full disk.
         let full = std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
-        let (code, reported) = ended(full.into());
-        assert!(
-            code == Some(1) && reported.starts_with("Error writing the output: No space left"),
-            "{code:?} {reported}"
-        );
+        let (code, stderr) = run_with_stdout(full.into());
+        assert!(code == Some(1) && stderr.starts_with("Error writing the output: No space left"), "{code:?} {stderr}");
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        assert_eq!(ended(writer.into()), (Some(141), String::new()), "{words:?}");
+        assert_eq!(run_with_stdout(writer.into()), (Some(141), String::new()), "{words:?}");
     }
 }
 
 /// Builds one mock response.
-fn answered(request: &str, status: &str, body: &str) -> (String, (String, String)) {
+fn mock_response(request: &str, status: &str, body: &str) -> (String, (String, String)) {
     (request.to_owned(), (status.to_owned(), body.to_owned()))
 }
 
 /// A job file that is served over HTTP.
-fn far() -> (String, (String, String)) {
+fn remote_job_file() -> (String, (String, String)) {
     let text = "job \"far\" {\n  group \"g\" {\n    task \"t\" {\n      driver = \"raw_exec\"\n    }\n  }\n}\n";
-    answered("GET /jobs/far.nomad.hcl", "200 OK", text)
+    mock_response("GET /jobs/far.nomad.hcl", "200 OK", text)
 }
 
 #[test]
 fn a_job_file_is_read_from_an_address() {
-    let address = serve([far()].into());
+    let address = serve([remote_job_file()].into());
     let (out, err, code) = run(&address, &["job", "run", "-output", &format!("{address}/jobs/far.nomad.hcl")]);
     assert!(code == 0 && out.contains("\"far\""), "{out}{err}");
     let (_, err, code) = run(&address, &["job", "plan", &format!("{address}/none.hcl")]);
@@ -226,7 +226,7 @@ fn a_job_file_is_read_from_an_address() {
 #[test]
 fn an_outdated_check_index_suggests_job_plan() {
     let reason = "Enforcing job modify index 7: job exists with conflicting job modify index: 9";
-    let address = serve([far(), answered("PUT /v1/jobs", "500 Internal Server Error", reason)].into());
+    let address = serve([remote_job_file(), mock_response("PUT /v1/jobs", "500 Internal Server Error", reason)].into());
     let file = format!("{address}/jobs/far.nomad.hcl");
     let (_, err, code) = run(&address, &["job", "run", "-check-index", "7", &file]);
     let next = "Run 'nomadctl job plan' again to get the current index";
@@ -236,19 +236,19 @@ fn an_outdated_check_index_suggests_job_plan() {
 #[test]
 fn waiting_for_a_batch_job_blocks_on_the_job() {
     let id = "0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11";
-    let at = |index: u64| format!("200 OK\r\nX-Nomad-Index: {index}");
+    let status_with_index = |index: u64| format!("200 OK\r\nX-Nomad-Index: {index}");
     // The allocation has failed and will not change again. Only the job still changes.
-    let answers = [
-        far(),
-        answered("PUT /v1/jobs", "200 OK", &format!("{{\"EvalID\": \"{id}\"}}")),
-        answered(&format!("GET /v1/evaluation/{id}"), "200 OK", r#"{"Status": "complete"}"#),
-        answered(&format!("GET /v1/evaluation/{id}/allocations"), "200 OK", "[]"),
-        answered("GET /v1/job/far/allocations", &at(6), r#"[{"ClientStatus": "failed"}]"#),
-        answered("GET /v1/job/far", &at(7), r#"{"Type": "batch", "Status": "pending"}"#),
-        answered("GET /v1/job/far/allocations?index=6&wait=10s", "400 Bad Request", "of its allocations"),
-        answered("GET /v1/job/far?index=7&wait=10s", "400 Bad Request", "of the job"),
+    let responses = [
+        remote_job_file(),
+        mock_response("PUT /v1/jobs", "200 OK", &format!("{{\"EvalID\": \"{id}\"}}")),
+        mock_response(&format!("GET /v1/evaluation/{id}"), "200 OK", r#"{"Status": "complete"}"#),
+        mock_response(&format!("GET /v1/evaluation/{id}/allocations"), "200 OK", "[]"),
+        mock_response("GET /v1/job/far/allocations", &status_with_index(6), r#"[{"ClientStatus": "failed"}]"#),
+        mock_response("GET /v1/job/far", &status_with_index(7), r#"{"Type": "batch", "Status": "pending"}"#),
+        mock_response("GET /v1/job/far/allocations?index=6&wait=10s", "400 Bad Request", "of its allocations"),
+        mock_response("GET /v1/job/far?index=7&wait=10s", "400 Bad Request", "of the job"),
     ];
-    let address = serve(answers.into());
+    let address = serve(responses.into());
     let (_, err, _) = run(&address, &["job", "run", "-wait", &format!("{address}/jobs/far.nomad.hcl")]);
     assert!(err.contains(": of the job"), "{err}");
 }
@@ -257,20 +257,20 @@ fn waiting_for_a_batch_job_blocks_on_the_job() {
 fn registering_a_finished_batch_job_unchanged_runs_nothing() {
     let id = "0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11";
     let registered = format!("{{\"EvalID\": \"{id}\", \"EvalCreateIndex\": 9, \"JobModifyIndex\": 5}}");
-    for (status, fate) in [("complete", "succeeded"), ("failed", "failed")] {
+    for (status, outcome) in [("complete", "succeeded"), ("failed", "failed")] {
         let listed = format!("[{{\"ClientStatus\": \"{status}\", \"CreateIndex\": 6}}]");
-        let answers = [
-            far(),
-            answered("PUT /v1/jobs", "200 OK", &registered),
-            answered(&format!("GET /v1/evaluation/{id}"), "200 OK", r#"{"Status": "complete"}"#),
-            answered(&format!("GET /v1/evaluation/{id}/allocations"), "200 OK", "[]"),
-            answered("GET /v1/job/far/allocations", "200 OK", &listed),
-            answered("GET /v1/job/far", "200 OK", r#"{"Type": "batch", "Status": "dead", "JobModifyIndex": 5}"#),
+        let responses = [
+            remote_job_file(),
+            mock_response("PUT /v1/jobs", "200 OK", &registered),
+            mock_response(&format!("GET /v1/evaluation/{id}"), "200 OK", r#"{"Status": "complete"}"#),
+            mock_response(&format!("GET /v1/evaluation/{id}/allocations"), "200 OK", "[]"),
+            mock_response("GET /v1/job/far/allocations", "200 OK", &listed),
+            mock_response("GET /v1/job/far", "200 OK", r#"{"Type": "batch", "Status": "dead", "JobModifyIndex": 5}"#),
         ];
-        let address = serve(answers.into());
+        let address = serve(responses.into());
         let (out, err, code) = run(&address, &["job", "run", "-wait", &format!("{address}/jobs/far.nomad.hcl")]);
-        let reported = format!("Nothing ran: job \"far\" was registered without a change, and had {fate} before\n");
-        assert!(code == 125 && err.contains(&reported) && !out.contains(fate), "{code}\n{out}\n{err}");
+        let reported = format!("Nothing ran: job \"far\" was registered without a change, and had {outcome} before\n");
+        assert!(code == 125 && err.contains(&reported) && !out.contains(outcome), "{code}\n{out}\n{err}");
     }
 }
 
@@ -278,15 +278,15 @@ fn registering_a_finished_batch_job_unchanged_runs_nothing() {
 fn the_monitor_survives_an_agent_restart() {
     let id = "0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11";
     let registered = format!("{{\"EvalID\": \"{id}\", \"EvalCreateIndex\": 9, \"JobModifyIndex\": 9}}");
-    let answers = [
-        answered("PUT /v1/jobs", "200 OK", &registered),
-        answered(&format!("GET /v1/evaluation/{id}"), "200 OK", r#"{"Status": "complete"}"#),
-        answered(&format!("GET /v1/evaluation/{id}/allocations"), "200 OK", "[]"),
-        answered("GET /v1/job/far/allocations", "200 OK", r#"[{"ClientStatus": "complete", "CreateIndex": 10}]"#),
-        answered("GET /v1/job/far", "200 OK", r#"{"Type": "batch", "Status": "dead", "JobModifyIndex": 9}"#),
-        far(),
+    let responses = [
+        mock_response("PUT /v1/jobs", "200 OK", &registered),
+        mock_response(&format!("GET /v1/evaluation/{id}"), "200 OK", r#"{"Status": "complete"}"#),
+        mock_response(&format!("GET /v1/evaluation/{id}/allocations"), "200 OK", "[]"),
+        mock_response("GET /v1/job/far/allocations", "200 OK", r#"[{"ClientStatus": "complete", "CreateIndex": 10}]"#),
+        mock_response("GET /v1/job/far", "200 OK", r#"{"Type": "batch", "Status": "dead", "JobModifyIndex": 9}"#),
+        remote_job_file(),
     ];
-    let address = serve_restarting(answers.into());
+    let address = serve_restarting(responses.into());
     let (out, err, code) = run(&address, &["job", "run", "-wait", &format!("{address}/jobs/far.nomad.hcl")]);
     assert!(code == 0 && out.contains("Job \"far\" succeeded"), "{code}\n{out}\n{err}");
     // Two retries while the evaluation is monitored, and two while waiting for the outcome.
@@ -299,30 +299,30 @@ fn the_monitor_survives_an_agent_restart() {
 }
 
 /// The only allocation, `0ccb9ee9`, with its only task.
-fn allocated() -> [(String, (String, String)); 2] {
+fn allocation_responses() -> [(String, (String, String)); 2] {
     let id = "0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11";
     let listed = format!("[{{\"ID\": \"{id}\", \"Namespace\": \"default\"}}]");
     let tasks = r#"{"TaskGroup": "g", "Job": {"TaskGroups": [{"Name": "g", "Tasks": [{"Name": "main"}]}]}}"#;
-    let all = answered("GET /v1/allocations?prefix=0ccb9ee9", "200 OK", &listed);
-    [all, answered(&format!("GET /v1/allocation/{id}"), "200 OK", tasks)]
+    let all = mock_response("GET /v1/allocations?prefix=0ccb9ee9", "200 OK", &listed);
+    [all, mock_response(&format!("GET /v1/allocation/{id}"), "200 OK", tasks)]
 }
 
 #[test]
 fn exec_in_an_unknown_task_lists_the_tasks() {
-    let address = serve(allocated().into());
+    let address = serve(allocation_responses().into());
     let (_, err, code) = run(&address, &["alloc", "exec", "-task", "nope", "0ccb9ee9", "/bin/true"]);
     assert_eq!((err.as_str(), code), ("Could not find task named: nope, found:\n  * main\n", 1));
 }
 
 #[test]
 fn a_command_whose_output_goes_into_a_pipe_has_no_terminal() {
-    let mut answers = Answers::from(allocated());
+    let mut responses = Responses::from(allocation_responses());
     let path = "/v1/client/allocation/0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11/exec";
-    let asked = format!("GET {path}?task=main&command=%5B%22id%22%5D&tty=false");
-    answers.extend([answered(&asked, "409 Conflict", "")]);
+    let request_line = format!("GET {path}?task=main&command=%5B%22id%22%5D&tty=false");
+    responses.extend([mock_response(&request_line, "409 Conflict", "")]);
     let terminal = std::fs::OpenOptions::new().read(true).write(true).open("/dev/ptmx").unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
-    command.args(["alloc", "exec", "0ccb9ee9", "id"]).env_clear().env("NOMAD_ADDR", serve(answers)).stdin(terminal);
+    command.args(["alloc", "exec", "0ccb9ee9", "id"]).env_clear().env("NOMAD_ADDR", serve(responses)).stdin(terminal);
     let reported = String::from_utf8(command.output().unwrap().stderr).unwrap();
     assert!(reported.contains("response code: 409"), "{reported}");
 }
@@ -331,16 +331,16 @@ fn a_command_whose_output_goes_into_a_pipe_has_no_terminal() {
 fn programs_find_the_newest_allocation_or_node_first() {
     // Servers list them by ID.
     let listed = r#"[{"ID": "a", "CreateIndex": 7}, {"ID": "b", "CreateIndex": 12}, {"ID": "c", "CreateIndex": 9}]"#;
-    let answers = [
-        answered("GET /v1/jobs?prefix=web", "200 OK", r#"[{"ID": "web"}]"#),
-        answered("GET /v1/nodes", "200 OK", listed),
-        answered("GET /v1/allocations", "200 OK", listed),
-        answered("GET /v1/job/web/allocations", "200 OK", listed),
-        answered("GET /v1/job/web/summary", "200 OK", "null"),
-        answered("GET /v1/job/web/evaluations", "200 OK", "null"),
-        answered("GET /v1/job/web/deployment", "200 OK", "null"),
+    let responses = [
+        mock_response("GET /v1/jobs?prefix=web", "200 OK", r#"[{"ID": "web"}]"#),
+        mock_response("GET /v1/nodes", "200 OK", listed),
+        mock_response("GET /v1/allocations", "200 OK", listed),
+        mock_response("GET /v1/job/web/allocations", "200 OK", listed),
+        mock_response("GET /v1/job/web/summary", "200 OK", "null"),
+        mock_response("GET /v1/job/web/evaluations", "200 OK", "null"),
+        mock_response("GET /v1/job/web/deployment", "200 OK", "null"),
     ];
-    let address = serve(answers.into());
+    let address = serve(responses.into());
     for words in [
         &["node", "status", "-t", "{{range .}}{{.ID}}{{end}}"][..],
         &["alloc", "status", "-t", "{{range .}}{{.ID}}{{end}}"],
@@ -362,11 +362,11 @@ fn scripts_find_the_leader_and_a_region_that_all_have_left_is_not_asked_for_one(
         member("a", "alive", "global", "10.0.0.1"),
         member("old", "left", "east", "10.0.1.1"),
     ];
-    let answers = [
-        answered("GET /v1/agent/members", "200 OK", &format!("{{\"Members\": [{}]}}", all.join(", "))),
-        answered("GET /v1/status/leader?region=global", "200 OK", "\"10.0.0.2:4647\""),
+    let responses = [
+        mock_response("GET /v1/agent/members", "200 OK", &format!("{{\"Members\": [{}]}}", all.join(", "))),
+        mock_response("GET /v1/status/leader?region=global", "200 OK", "\"10.0.0.2:4647\""),
     ];
-    let address = serve(answers.into());
+    let address = serve(responses.into());
     let shown = run(&address, &["server", "members", "-t", "{{range .}}{{.Name}}={{.Tags.Leader}} {{end}}"]);
     assert_eq!(shown, ("old=false a=false b=true \n".to_owned(), String::new(), 0));
     let (out, err, code) = run(&address, &["server", "members"]);
@@ -375,8 +375,8 @@ fn scripts_find_the_leader_and_a_region_that_all_have_left_is_not_asked_for_one(
 
 #[test]
 fn templates_name_what_an_agent_says_of_itself_as_in_go() {
-    let own = r#"{"config": {}, "member": {"Name": "a.global"}, "stats": {"nomad": {"leader": "true"}}}"#;
-    let address = serve([answered("GET /v1/agent/self", "200 OK", own)].into());
+    let agent_self = r#"{"config": {}, "member": {"Name": "a.global"}, "stats": {"nomad": {"leader": "true"}}}"#;
+    let address = serve([mock_response("GET /v1/agent/self", "200 OK", agent_self)].into());
     let shown = run(&address, &["agent-info", "-t", "{{.Member.Name}} {{.Stats.nomad.leader}}"]);
     assert_eq!(shown, ("a.global true\n".to_owned(), String::new(), 0));
     assert!(run(&address, &["agent-info", "-json"]).0.contains("\"stats\""));
@@ -384,21 +384,21 @@ fn templates_name_what_an_agent_says_of_itself_as_in_go() {
 
 #[test]
 fn without_a_leader_list_peers_suggests_stale() {
-    let none = answered("GET /v1/operator/raft/configuration", "500 Internal Server Error", "No cluster leader");
+    let none = mock_response("GET /v1/operator/raft/configuration", "500 Internal Server Error", "No cluster leader");
     let (_, err, code) = run(&serve([none].into()), &["operator", "raft", "list-peers"]);
     assert!(code == 1 && err.ends_with(": No cluster leader\nUse -stale to let any server respond\n"), "{err}");
 }
 
 #[test]
 fn a_proxy_before_the_agent_gets_the_user_that_it_asks_for() {
-    let (asked, _) = heard(&["operator", "api", "/v1/jobs"], "Aladdin:open sesame", Stdio::null());
-    assert!(asked.contains("authorization: Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==\r\n"), "{asked}");
+    let (request_line, _) = capture_request(&["operator", "api", "/v1/jobs"], "Aladdin:open sesame", Stdio::null());
+    assert!(request_line.contains("authorization: Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==\r\n"), "{request_line}");
 }
 
 #[test]
 fn everything_about_a_recorded_job_can_be_shown() {
-    let Some(answers) = answers() else { return };
-    let address = serve(answers);
+    let Some(responses) = responses() else { return };
+    let address = serve(responses);
     for (words, parts) in [
         (
             &["job", "status", "web"][..],
@@ -426,8 +426,8 @@ fn everything_about_a_recorded_job_can_be_shown() {
 
 #[test]
 fn an_ambiguous_prefix_lists_the_matches() {
-    let Some(answers) = answers() else { return };
-    let address = serve(answers);
+    let Some(responses) = responses() else { return };
+    let address = serve(responses);
     let (out, err, code) = run(&address, &["job", "stop", "api"]);
     let expected = "\
 Prefix \"api\" matched multiple jobs

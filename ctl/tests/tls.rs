@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::Command;
 
 fn run(directory: &Path, words: &[&str]) -> (String, String, i32) {
-    let ran =
+    let output =
         Command::new(env!("CARGO_BIN_EXE_nomadctl")).args(words).current_dir(directory).env_clear().output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    (text(ran.stdout), text(ran.stderr), ran.status.code().unwrap())
+    (text(output.stdout), text(output.stderr), output.status.code().unwrap())
 }
 
 fn mode(path: &Path) -> u32 {

@@ -8,13 +8,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::process::{Command, Stdio};
 
 /// Standard output, standard error and exit code of one run.
-struct Ran {
+struct RunOutput {
     out: String,
     err: String,
     code: i32,
 }
 
-fn run(dir: &std::path::Path, words: &[&str], input: &str) -> Ran {
+fn run(dir: &std::path::Path, words: &[&str], input: &str) -> RunOutput {
     let mut child = Command::new(env!("CARGO_BIN_EXE_nomadctl"))
         .args(words)
         .current_dir(dir)
@@ -28,9 +28,9 @@ fn run(dir: &std::path::Path, words: &[&str], input: &str) -> Ran {
         .unwrap();
     // A program that reads no input may have closed it.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
-    let ended = child.wait_with_output().unwrap();
+    let output = child.wait_with_output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    Ran { out: text(ended.stdout), err: text(ended.stderr), code: ended.status.code().unwrap() }
+    RunOutput { out: text(output.stdout), err: text(output.stderr), code: output.status.code().unwrap() }
 }
 
 const JOB: &str = "variable \"n\" {\n  default = 1\n}\njob \"x\" {\n  group \"g\" {\n    count = var.n\n    task \"t\" {\n      driver = \"raw_exec\"\n      config {\n        command = \"/bin/true\"\n      }\n    }\n  }\n}\n";
@@ -45,8 +45,12 @@ fn an_agent_that_does_not_answer_is_named_with_what_to_do() {
         "Error querying jobs: Get \"http://127.0.0.1:9/v1/jobs\": dial tcp 127.0.0.1:9: connect: connection refused";
     assert_eq!(status.err.lines().next(), Some(first));
     assert!(status.err.contains("nomadd agent -dev") && status.out.is_empty(), "{}", status.err);
-    let ran = run(dir.path(), &["job", "run", "x.nomad.hcl"], "");
-    assert!(ran.err.starts_with("Error submitting job: Put \"http://127.0.0.1:9/v1/jobs\": dial tcp"), "{}", ran.err);
+    let result = run(dir.path(), &["job", "run", "x.nomad.hcl"], "");
+    assert!(
+        result.err.starts_with("Error submitting job: Put \"http://127.0.0.1:9/v1/jobs\": dial tcp"),
+        "{}",
+        result.err
+    );
     assert_eq!(run(dir.path(), &["job", "plan", "x.nomad.hcl"], "").code, 255);
 }
 
@@ -66,26 +70,26 @@ fn a_job_file_is_validated_without_an_agent() {
 #[test]
 fn files_that_cannot_be_read_are_named() {
     let dir = tempfile::tempdir().unwrap();
-    let whole = dir.path().canonicalize().unwrap();
-    let missing = run(&whole, &["run", "nope.nomad.hcl"], "");
+    let canonical_dir = dir.path().canonicalize().unwrap();
+    let missing = run(&canonical_dir, &["run", "nope.nomad.hcl"], "");
     assert_eq!(
         missing.err.trim_end(),
         format!(
             "Error getting job struct: Error getting jobfile from \"nope.nomad.hcl\": source path error: stat {}/nope.nomad.hcl: no such file or directory",
-            whole.display()
+            canonical_dir.display()
         )
     );
     assert_eq!(missing.code, 1);
-    assert_eq!(run(&whole, &["plan", "nope.nomad.hcl"], "").code, 255);
-    let wrong = run(&whole, &["validate", "-"], "job \"x\" {\n  grop \"g\" {}\n}\n");
+    assert_eq!(run(&canonical_dir, &["plan", "nope.nomad.hcl"], "").code, 255);
+    let wrong = run(&canonical_dir, &["validate", "-"], "job \"x\" {\n  grop \"g\" {}\n}\n");
     let expected = "Error getting job struct: Error parsing job file from stdin:\nstdin:2,3-7: Unsupported block type; Blocks of type \"grop\" are not expected here. Did you mean \"group\"?";
     assert!(wrong.err.starts_with(expected), "{}", wrong.err);
-    let folder_given = run(&whole, &["job", "run", "."], "");
+    let folder_given = run(&canonical_dir, &["job", "run", "."], "");
     assert!(folder_given.err.contains("is a directory, not a job file"), "{}", folder_given.err);
-    let address = run(&whole, &["job", "run", "http://ann:secret@127.0.0.1:9/x.hcl"], "");
+    let address = run(&canonical_dir, &["job", "run", "http://ann:secret@127.0.0.1:9/x.hcl"], "");
     let expected = "Error getting job struct: Error getting jobfile from \"http://127.0.0.1:9/x.hcl\": Get \"http://127.0.0.1:9/x.hcl\": dial tcp";
     assert!(address.err.starts_with(expected), "{}", address.err);
-    let address = run(&whole, &["job", "run", "s3://bucket/x.hcl"], "");
+    let address = run(&canonical_dir, &["job", "run", "s3://bucket/x.hcl"], "");
     assert!(address.err.contains("s3:// URLs are not supported: use http:// or https://"), "{}", address.err);
 }
 
@@ -93,9 +97,9 @@ fn files_that_cannot_be_read_are_named() {
 fn the_job_that_would_be_sent_is_printed_with_its_variables() {
     let dir = tempfile::tempdir().unwrap();
     for words in [&["job", "run", "-output", "-var", "n=4", "-"][..], &["run", "--output", "--var=n=4", "-"]] {
-        let ran = run(dir.path(), words, JOB);
-        assert_eq!(ran.code, 0, "{}", ran.err);
-        let sent: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
+        let result = run(dir.path(), words, JOB);
+        assert_eq!(result.code, 0, "{}", result.err);
+        let sent: serde_json::Value = serde_json::from_str(&result.out).unwrap();
         assert_eq!(sent["Job"]["TaskGroups"][0]["Count"], 4);
         assert!(sent["Job"]["Priority"].is_null(), "it is not canonicalised");
     }
@@ -108,27 +112,27 @@ fn the_job_that_would_be_sent_is_printed_with_its_variables() {
 fn variables_do_not_go_with_json() {
     let dir = tempfile::tempdir().unwrap();
     for (flag, value) in [("-var", "n=4"), ("-var-file", "n.hcl")] {
-        let ran = run(dir.path(), &["run", "-output", "-json", flag, value, "-"], "{\"ID\": \"x\"}");
-        let reported = "Invalid job options: cannot use variables with JSON files.\n";
-        assert_eq!((ran.err.as_str(), ran.code), (reported, 1), "{flag}");
+        let result = run(dir.path(), &["run", "-output", "-json", flag, value, "-"], "{\"ID\": \"x\"}");
+        let expected_error = "Invalid job options: cannot use variables with JSON files.\n";
+        assert_eq!((result.err.as_str(), result.code), (expected_error, 1), "{flag}");
     }
 }
 
 #[test]
 fn file_functions_resolve_paths_from_the_current_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let whole = dir.path().canonicalize().unwrap();
+    let canonical_dir = dir.path().canonicalize().unwrap();
     let job = "job \"x\" {\n  meta {\n    a = file(\"a.txt\")\n  }\n}\n";
-    std::fs::create_dir(whole.join("jobs")).unwrap();
-    std::fs::write(whole.join("jobs/x.nomad.hcl"), job).unwrap();
-    std::fs::write(whole.join("jobs/a.txt"), "beside the job file").unwrap();
-    let missing = run(&whole, &["run", "-output", "jobs/x.nomad.hcl"], "");
-    let reported = format!("no file exists at {}/a.txt", whole.display());
-    assert!(missing.code == 1 && missing.err.contains(&reported), "{}", missing.err);
-    std::fs::write(whole.join("a.txt"), "here").unwrap();
-    let ran = run(&whole, &["run", "-output", "jobs/x.nomad.hcl"], "");
-    assert_eq!(ran.code, 0, "{}", ran.err);
-    let sent: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
+    std::fs::create_dir(canonical_dir.join("jobs")).unwrap();
+    std::fs::write(canonical_dir.join("jobs/x.nomad.hcl"), job).unwrap();
+    std::fs::write(canonical_dir.join("jobs/a.txt"), "beside the job file").unwrap();
+    let missing = run(&canonical_dir, &["run", "-output", "jobs/x.nomad.hcl"], "");
+    let expected_error = format!("no file exists at {}/a.txt", canonical_dir.display());
+    assert!(missing.code == 1 && missing.err.contains(&expected_error), "{}", missing.err);
+    std::fs::write(canonical_dir.join("a.txt"), "here").unwrap();
+    let result = run(&canonical_dir, &["run", "-output", "jobs/x.nomad.hcl"], "");
+    assert_eq!(result.code, 0, "{}", result.err);
+    let sent: serde_json::Value = serde_json::from_str(&result.out).unwrap();
     assert_eq!(sent["Job"]["Meta"]["a"], "here");
 }
 
@@ -136,14 +140,14 @@ fn file_functions_resolve_paths_from_the_current_directory() {
 fn a_job_file_is_read_whatever_the_environment_holds() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("x.nomad.hcl"), JOB).unwrap();
-    let ended = Command::new(env!("CARGO_BIN_EXE_nomadctl"))
+    let output = Command::new(env!("CARGO_BIN_EXE_nomadctl"))
         .args(["run", "-output", "x.nomad.hcl"])
         .current_dir(dir.path())
         .env_clear()
         .env("COMMIT_AUTHOR", OsStr::from_bytes(b"J\xfcrgen"))
         .output()
         .unwrap();
-    assert_eq!(ended.status.code(), Some(0), "{}", String::from_utf8_lossy(&ended.stderr));
+    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
@@ -167,9 +171,9 @@ fn usage_errors_have_nomads_exit_codes() {
     let format = run(dir.path(), &["fmt", "-check", "-list=true", "web.nomad.hcl"], "");
     assert!(format.code == 1 && format.err.contains("Error reading web.nomad.hcl: no such file"), "{}", format.err);
     for words in [&["quota", "inspect", "-t", "key", "app"][..], &["-namespace=a", "quota", "-help"]] {
-        let lacking = run(dir.path(), words, "");
-        let reported = "nomadctl quota is not supported: nomadd has no quotas\n";
-        assert_eq!((lacking.err.as_str(), lacking.code), (reported, 1), "{words:?}");
+        let unsupported = run(dir.path(), words, "");
+        let expected_error = "nomadctl quota is not supported: nomadd has no quotas\n";
+        assert_eq!((unsupported.err.as_str(), unsupported.code), (expected_error, 1), "{words:?}");
     }
     let check = run(dir.path(), &["check"], "");
     assert!(check.code == 2 && check.out.starts_with("unable to query agent info: Get"), "{}", check.out);
@@ -220,8 +224,8 @@ fn fmt_checks_lists_and_rewrites_files() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name);
     let fmt = |words: &[&str]| {
-        let ran = run(dir.path(), &[&["fmt"], words].concat(), "a=1\n");
-        (ran.out, ran.code)
+        let result = run(dir.path(), &[&["fmt"], words].concat(), "a=1\n");
+        (result.out, result.code)
     };
     std::fs::create_dir(path("sub")).unwrap();
     for name in ["a.hcl", "._a.hcl", "a.txt", "sub/b.nomad"] {
@@ -238,8 +242,8 @@ fn fmt_checks_lists_and_rewrites_files() {
     assert_eq!(path("a.hcl").metadata().unwrap().permissions().mode() & 0o777, 0o640);
 
     std::fs::write(path("broken.hcl"), "a {\n").unwrap();
-    let ran = run(dir.path(), &["fmt", "-recursive"], "");
-    assert!(ran.code == 1 && ran.err.starts_with("broken.hcl:1,3-4: "), "{}", ran.err);
+    let result = run(dir.path(), &["fmt", "-recursive"], "");
+    assert!(result.code == 1 && result.err.starts_with("broken.hcl:1,3-4: "), "{}", result.err);
     assert_eq!(std::fs::read_to_string(path("broken.hcl")).unwrap(), "a {\n");
     assert_eq!(std::fs::read_to_string(path("sub/b.nomad")).unwrap(), "a = 1 # one\n");
 }
@@ -267,7 +271,7 @@ fn the_ui_is_opened_by_the_browser_that_is_configured() {
 fn what_cannot_be_seen_in_a_job_file_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let heredoc = JOB.replace("\"/bin/true\"", "<<EOT\n/bin/true\nEOT");
-    for (job, code, named) in [
+    for (job, code, expected_text) in [
         (JOB.replace("    count", "\u{a0}   count"), 1, "U+00A0"),
         (JOB.replace("\"raw_exec\"", "\u{201c}raw_exec\u{201d}"), 1, "curly quote"),
         (heredoc.replace("<<EOT", "<<EOT "), 1, "not even a blank"),
@@ -279,8 +283,8 @@ fn what_cannot_be_seen_in_a_job_file_is_named() {
             "HCL1, its error is: stdin:5,3",
         ),
     ] {
-        let ran = run(dir.path(), &["run", "-output", "-"], &job);
-        assert!(ran.code == code && ran.err.contains(named), "{named}: {}", ran.err);
+        let result = run(dir.path(), &["run", "-output", "-"], &job);
+        assert!(result.code == code && result.err.contains(expected_text), "{expected_text}: {}", result.err);
     }
 }
 
@@ -309,8 +313,8 @@ fn every_input_file_has_a_size_limit() {
         "operator root keyring import huge",
         "job status -address https://127.0.0.1:9 -ca-cert huge",
     ] {
-        let ran = run(directory.path(), &command.split(' ').collect::<Vec<_>>(), JOB);
-        assert!(ran.code == 1 && ran.err.contains("larger than the limit of"), "{command}: {}", ran.err);
+        let result = run(directory.path(), &command.split(' ').collect::<Vec<_>>(), JOB);
+        assert!(result.code == 1 && result.err.contains("larger than the limit of"), "{command}: {}", result.err);
     }
 }
 
@@ -325,27 +329,32 @@ fn certificates_are_read_as_editors_save_them() {
     std::fs::write(path("cas/utf16.pem"), pem.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
     std::fs::write(path("cas/._bom.pem"), b"\0\x05\x16\x07").unwrap();
     for file in ["cas/bom.pem", "cas/utf16.pem"] {
-        let ran = run(directory.path(), &["tls", "ca", "info", file], "");
-        assert!(ran.out.contains("Nomad Agent CA"), "{file}: {}", ran.err);
+        let result = run(directory.path(), &["tls", "ca", "info", file], "");
+        assert!(result.out.contains("Nomad Agent CA"), "{file}: {}", result.err);
     }
-    let ran = run(directory.path(), &["job", "status", "-address", "https://127.0.0.1:9", "-ca-path", "cas"], "");
-    assert!(ran.err.contains("connection refused"), "{}", ran.err);
+    let result = run(directory.path(), &["job", "status", "-address", "https://127.0.0.1:9", "-ca-path", "cas"], "");
+    assert!(result.err.contains("connection refused"), "{}", result.err);
 }
 
 #[test]
 fn specification_files_report_what_is_ignored_or_missing() {
     let directory = tempfile::tempdir().unwrap();
-    let ran = run(directory.path(), &["namespace", "apply", "-"], "\u{feff}{\"Name\": \"a\", \"Descripton\": \"x\"}");
-    assert!(ran.err.contains("did you mean \"Description\"?") && ran.err.contains("dial tcp"), "{}", ran.err);
-    let ran = run(directory.path(), &["namespace", "apply", "nope.hcl"], "");
-    assert_eq!(ran.err, "Error reading nope.hcl: no such file or directory\n");
+    let result =
+        run(directory.path(), &["namespace", "apply", "-"], "\u{feff}{\"Name\": \"a\", \"Descripton\": \"x\"}");
+    assert!(result.err.contains("did you mean \"Description\"?") && result.err.contains("dial tcp"), "{}", result.err);
+    let result = run(directory.path(), &["namespace", "apply", "nope.hcl"], "");
+    assert_eq!(result.err, "Error reading nope.hcl: no such file or directory\n");
 }
 
 #[test]
 fn a_file_that_is_read_as_hcl1_draws_a_warning() {
     let directory = tempfile::tempdir().unwrap();
     let job = "job \"x\" {\n  meta {\n    \"a\" = 1\n  }\n}\n";
-    let ran = run(directory.path(), &["run", "-output", "-"], job);
-    assert!(ran.code == 0 && ran.err.contains("stdin:3") && ran.err.contains("read as HCL1"), "{}", ran.err);
+    let result = run(directory.path(), &["run", "-output", "-"], job);
+    assert!(
+        result.code == 0 && result.err.contains("stdin:3") && result.err.contains("read as HCL1"),
+        "{}",
+        result.err
+    );
     assert!(!run(directory.path(), &["run", "-output", "-hcl1", "-"], job).err.contains("read as HCL1"));
 }

@@ -15,8 +15,8 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Picks the one address to advertise among those of a name, preferring the bind address's family. As in Nomad, 0.0.0.0
 /// prefers IPv4: firewalls usually allow it, while a dual-stack host resolves IPv6 first.
-pub fn preferred_address(bind: SocketAddr, found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
-    found.min_by_key(|address| address.is_ipv6() != bind.is_ipv6())
+pub fn preferred_address(bind: SocketAddr, candidates: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
+    candidates.min_by_key(|address| address.is_ipv6() != bind.is_ipv6())
 }
 
 /// The RPC address to advertise, as `HOST:PORT`. As in Nomad a name is replaced by its address, so that peers can
@@ -28,21 +28,21 @@ pub async fn rpc_address(config: &Config, directory: &Path) -> String {
     }
     let bind = config.rpc.first().copied().unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], config.ports.rpc)));
     let gossip = config.advertise_serf.parse::<SocketAddr>().ok().map(|address| address.ip());
-    let found = match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(name)).await {
-        Ok(Ok(found)) => {
+    let resolved = match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(name)).await {
+        Ok(Ok(resolved)) => {
             let is_own = |address: &SocketAddr| Some(address.ip()) == gossip || is_local(address);
-            Ok(own(bind, gossip, &found.filter(is_own).collect::<Vec<_>>()))
+            Ok(unambiguous_address(bind, gossip, &resolved.filter(is_own).collect::<Vec<_>>()))
         }
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("the DNS lookup timed out".to_owned()),
     };
-    resolved_or_saved(name, found, &directory.join("advertised"))
+    resolved_or_saved(name, resolved, &directory.join("advertised"))
 }
 
 /// Picks the address that gossip advertises, or else the only one of its family. Returns `None` if that is ambiguous: a
 /// host often resolves its own name to 127.0.1.1, or to addresses on all its networks, including those of containers.
-fn own(bind: SocketAddr, gossip: Option<IpAddr>, found: &[SocketAddr]) -> Option<SocketAddr> {
-    let usable = || found.iter().copied().filter(|address| !address.ip().is_loopback());
+fn unambiguous_address(bind: SocketAddr, gossip: Option<IpAddr>, candidates: &[SocketAddr]) -> Option<SocketAddr> {
+    let usable = || candidates.iter().copied().filter(|address| !address.ip().is_loopback());
     let best = preferred_address(bind, usable())?;
     let is_only = usable().filter(|address| address.is_ipv6() == best.is_ipv6()).count() == 1;
     usable().find(|address| Some(address.ip()) == gossip).or(is_only.then_some(best))
@@ -54,8 +54,8 @@ fn is_local(address: &SocketAddr) -> bool {
 }
 
 /// The address to advertise for a name: the resolved one, the saved one if DNS failed, or else the name itself.
-fn resolved_or_saved(name: &str, found: Result<Option<SocketAddr>, String>, saved: &Path) -> String {
-    match found {
+fn resolved_or_saved(name: &str, resolved: Result<Option<SocketAddr>, String>, saved: &Path) -> String {
+    match resolved {
         Ok(Some(address)) => {
             // If the write fails, a start during a DNS outage advertises the name.
             drop(nomadd_fs::write_atomic(saved, format!("{name} {address}\n").as_bytes(), 0o600, Durability::Unsynced));
@@ -70,15 +70,15 @@ fn resolved_or_saved(name: &str, found: Result<Option<SocketAddr>, String>, save
         }
         Err(reason) => {
             let text = nomadd_fs::read_text(saved, MAX_STATE_FILE_BYTES).unwrap_or_default();
-            let last = text.trim_end().split_once(' ').filter(|(of, _)| *of == name);
+            let last = text.trim_end().split_once(' ').filter(|(saved_name, _)| *saved_name == name);
             let last = last.and_then(|(_, address)| address.parse::<SocketAddr>().ok()).filter(is_local);
-            let reported = last.map_or_else(|| name.to_owned(), |address| address.to_string());
+            let advertised = last.map_or_else(|| name.to_owned(), |address| address.to_string());
             tracing::warn!(
                 %reason,
-                "cannot resolve the name {name:?} in advertise.rpc, so {reported} is advertised; if peers cannot reach \
+                "cannot resolve the name {name:?} in advertise.rpc, so {advertised} is advertised; if peers cannot reach \
                  this server there, restart the agent once the name resolves"
             );
-            reported
+            advertised
         }
     }
 }
@@ -107,7 +107,7 @@ mod tests {
         ] {
             let addresses: Vec<SocketAddr> = found.split(' ').map(|text| text.parse().unwrap()).collect();
             let expected = expected.map(|text| text.parse::<SocketAddr>().unwrap());
-            assert_eq!(own(bind, gossip, &addresses), expected, "{found}");
+            assert_eq!(unambiguous_address(bind, gossip, &addresses), expected, "{found}");
         }
     }
 
@@ -115,13 +115,21 @@ mod tests {
     fn the_saved_address_is_used_during_a_dns_outage() {
         let directory = tempfile::tempdir().unwrap();
         let saved = directory.path().join("advertised");
-        let silent = || Err("the DNS lookup timed out".to_owned());
-        assert_eq!(resolved_or_saved("s1:4647", silent(), &saved), "s1:4647", "it was never resolved");
+        let timed_out = || Err("the DNS lookup timed out".to_owned());
+        assert_eq!(resolved_or_saved("s1:4647", timed_out(), &saved), "s1:4647", "it was never resolved");
         let address = "127.0.0.1:4647".parse().unwrap();
         assert_eq!(resolved_or_saved("s1:4647", Ok(Some(address)), &saved), "127.0.0.1:4647");
-        assert_eq!(resolved_or_saved("s1:4647", silent(), &saved), "127.0.0.1:4647");
-        assert_eq!(resolved_or_saved("s2:4647", silent(), &saved), "s2:4647", "that was the address of another name");
+        assert_eq!(resolved_or_saved("s1:4647", timed_out(), &saved), "127.0.0.1:4647");
+        assert_eq!(
+            resolved_or_saved("s2:4647", timed_out(), &saved),
+            "s2:4647",
+            "the saved address belongs to another name"
+        );
         std::fs::write(&saved, "s1:4647 192.0.2.1:4647\n").unwrap();
-        assert_eq!(resolved_or_saved("s1:4647", silent(), &saved), "s1:4647", "this host is no longer there");
+        assert_eq!(
+            resolved_or_saved("s1:4647", timed_out(), &saved),
+            "s1:4647",
+            "the saved address is no longer local"
+        );
     }
 }

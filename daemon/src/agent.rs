@@ -62,8 +62,8 @@ pub fn validate(paths: &[PathBuf]) -> ExitCode {
 pub fn run(options: Options) -> ExitCode {
     // Files that tasks of other users read, such as their hosts file, must not depend on the caller's umask.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-    let found = interfaces::read();
-    let loaded = match configure(&options, &found) {
+    let host_interfaces = interfaces::read();
+    let loaded = match configure(&options, &host_interfaces) {
         Ok(loaded) => loaded,
         Err(problems) => {
             eprintln!("{}", nomadd_text::without_errno(&problems));
@@ -79,11 +79,11 @@ pub fn run(options: Options) -> ExitCode {
         .thread_keep_alive(Duration::from_secs(2))
         .enable_all()
         .build();
-    let ended = match reactor {
+    let result = match reactor {
         Ok(reactor) => block_on_and_shut_down(reactor, serve(options, loaded, threads)),
         Err(error) => Err(anyhow::Error::new(error).context("cannot start the agent's threads")),
     };
-    match ended {
+    match result {
         Ok(code) => code,
         Err(error) => {
             eprintln!("==> Error: {}", nomadd_text::error_chain(&*error));
@@ -94,14 +94,14 @@ pub fn run(options: Options) -> ExitCode {
 
 /// Runs a future to completion. Threads still blocked on DNS or a disk do not delay the exit for long.
 fn block_on_and_shut_down<T>(reactor: tokio::runtime::Runtime, future: impl Future<Output = T>) -> T {
-    let ended = reactor.block_on(future);
+    let output = reactor.block_on(future);
     reactor.shutdown_timeout(BLOCKING_THREAD_GRACE);
-    ended
+    output
 }
 
 /// Prints a line to stdout. Errors, such as a closed pipe or a full disk, are ignored so that the agent keeps running.
 pub fn print_line(line: fmt::Arguments<'_>) {
-    let _unheard = writeln!(std::io::stdout().lock(), "{line}");
+    let _best_effort = writeln!(std::io::stdout().lock(), "{line}");
 }
 
 /// Loads the configuration that the command line names.
@@ -128,7 +128,7 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
     let mut signals = Signals::listen().context("cannot listen for signals")?;
     let runtime = Runtime::real(threads);
     // Each task and each connection needs at least one file descriptor.
-    let files = nomadd_client::raise_nofile_limit();
+    let nofile_limit = nomadd_client::raise_nofile_limit();
     allocator::start_reclaimer(&runtime);
     let recorder = MetricsRecorder::install();
     let listeners = bind(&config).await?;
@@ -154,7 +154,7 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
             return Ok(None);
         }
         let mut client_config = component_config::client(&config, &dirs, &name)?;
-        client_config.task_rlimits.extend(files);
+        client_config.task_rlimits.extend(nofile_limit);
         client_config
             .attributes
             .extend(host_address.map(|address| (ADDRESS_ATTRIBUTE.to_owned(), address.to_string())));
@@ -188,12 +188,12 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
     let app = app(&config, name, server.as_ref(), client.as_ref(), hosts.clone(), &network, &runtime, &log, recorder);
     if let Some(role) = &server {
         let app = app.clone();
-        role.surface.serve_http(Box::new(move |tunnel| Box::pin(nomadd_http::serve_stream(app.clone(), tunnel))));
+        role.rpc_service.serve_http(Box::new(move |tunnel| Box::pin(nomadd_http::serve_stream(app.clone(), tunnel))));
     }
     if let Some(role) = &client {
-        let for_tasks = app.clone();
+        let task_app = app.clone();
         role.client
-            .serve_task_api(Arc::new(move |stream| Box::pin(nomadd_http::serve_task_api(for_tasks.clone(), stream))));
+            .serve_task_api(Arc::new(move |stream| Box::pin(nomadd_http::serve_task_api(task_app.clone(), stream))));
         let app = app.clone();
         let serve: TunnelHandler = Arc::new(move |tunnel| Box::pin(nomadd_http::serve_stream(app.clone(), tunnel)));
         role.client.offer(Arc::clone(&role.connection), serve);
@@ -235,16 +235,16 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
     // Tasks outlive the agent, unless the host is shutting down or this is a development agent, which leaves nothing
     // behind.
     let is_development = config.mode == Mode::Development || dirs.is_temporary();
-    let lasts = client.as_ref().filter(|_| !is_development);
-    let machine_goes = lasts.is_some() && stop_reason::is_host_shutdown().await;
-    if let (Some(role), true) = (lasts, machine_goes) {
+    let persistent_client = client.as_ref().filter(|_| !is_development);
+    let is_host_shutting_down = persistent_client.is_some() && stop_reason::is_host_shutdown().await;
+    if let (Some(role), true) = (persistent_client, is_host_shutting_down) {
         shutdown::stop_tasks(&role.client, &*role.connection).await;
     }
     let stop = async {
         discovery.stop().await;
         match &client {
             Some(role) if is_development => role.client.destroy_allocations().await,
-            Some(role) if !machine_goes => role.client.announce_stop(&*role.connection).await,
+            Some(role) if !is_host_shutting_down => role.client.announce_stop(&*role.connection).await,
             _ => {}
         }
         if leaves {
@@ -353,7 +353,7 @@ async fn wait(reload: &Reload, signals: &mut Signals, runtime: &Runtime) -> (Exi
                 return (ExitCode::FAILURE, false);
             }
         };
-        let (word, gracefully) = match action {
+        let (signal_name, gracefully) = match action {
             SignalAction::Reload => {
                 sd_notify::notify_reloading();
                 reload.run().await;
@@ -363,7 +363,7 @@ async fn wait(reload: &Reload, signals: &mut Signals, runtime: &Runtime) -> (Exi
             SignalAction::Interrupt => ("interrupt", config.leave_on_interrupt),
             SignalAction::Terminate => ("terminated", config.leave_on_terminate),
         };
-        print_line(format_args!("==> Caught signal: {word}"));
+        print_line(format_args!("==> Caught signal: {signal_name}"));
         return if gracefully {
             print_line(format_args!("==> Gracefully shutting down agent..."));
             (ExitCode::SUCCESS, true)
@@ -446,10 +446,10 @@ mod tests {
         if std::net::TcpListener::bind("[::1]:0").is_err() {
             return eprintln!("SKIPPED: there is no IPv6 here");
         }
-        let free = nomadd_runtime::listen::bind(([0; 4], 0).into()).await.unwrap().local_addr().unwrap().port();
+        let port = nomadd_runtime::listen::bind(([0; 4], 0).into()).await.unwrap().local_addr().unwrap().port();
         let options = Options { mode: Mode::Development, ..Options::default() };
         let mut config = configure(&options, &Interfaces::default()).unwrap().config;
-        config.http = vec![([0; 4], free).into(), (std::net::Ipv6Addr::LOCALHOST, free).into()];
+        config.http = vec![([0; 4], port).into(), (std::net::Ipv6Addr::LOCALHOST, port).into()];
         assert_eq!(bind(&config).await.unwrap().len(), 2);
     }
 
@@ -458,13 +458,13 @@ mod tests {
         let (release, released) = mpsc::channel();
         let reactor = tokio::runtime::Builder::new_current_thread().build().unwrap();
         block_on_and_shut_down(reactor, async {
-            let (begin, begun) = oneshot::channel();
+            let (notify_started, started) = oneshot::channel();
             drop(tokio::task::spawn_blocking(move || {
-                begin.send(()).unwrap();
+                notify_started.send(()).unwrap();
                 released.recv_timeout(Duration::from_secs(60))
             }));
-            begun.await.unwrap();
+            started.await.unwrap();
         });
-        release.send(()).expect("it still waits");
+        release.send(()).expect("the blocking thread is still waiting");
     }
 }

@@ -20,14 +20,14 @@ pub fn configuration(config: &Config, name: &str) -> Map<String, Value> {
         }
     }
     all.insert("Server".to_owned(), server(&config.server));
-    let mut of_client = client(&config.client);
+    let mut client_json = client(&config.client);
     // One `json!` with all keys would exceed the macro recursion limit.
-    of_client["Artifact"] = artifact(&config.client.artifact);
-    of_client["HostVolumesDir"] = json!(path(config.client.host_volumes_dir.as_deref()));
-    of_client["HostVolumePluginDir"] = json!(path(config.client.host_volume_plugin_dir.as_deref()));
-    of_client["ChrootEnv"] = json!(config.client.chroot_env);
-    of_client["Drain"] = config.client.drain_on_shutdown.map_or(Value::Null, drain);
-    all.insert("Client".to_owned(), of_client);
+    client_json["Artifact"] = artifact(&config.client.artifact);
+    client_json["HostVolumesDir"] = json!(path(config.client.host_volumes_dir.as_deref()));
+    client_json["HostVolumePluginDir"] = json!(path(config.client.host_volume_plugin_dir.as_deref()));
+    client_json["ChrootEnv"] = json!(config.client.chroot_env);
+    client_json["Drain"] = config.client.drain_on_shutdown.map_or(Value::Null, drain);
+    all.insert("Client".to_owned(), client_json);
     all
 }
 
@@ -78,7 +78,7 @@ fn blocks(config: &Config) -> Value {
             "ServerStabilizationTime": config.autopilot.server_stabilization_time,
         },
         "Consuls": config.consul.iter().map(consul).collect::<Vec<_>>(),
-        "Vaults": config.vaults.iter().map(|(name, of)| vault(name, of)).collect::<Vec<_>>(),
+        "Vaults": config.vaults.iter().map(|(name, settings)| vault(name, settings)).collect::<Vec<_>>(),
         "TLSConfig": {
             "EnableHTTP": config.tls.http,
             "EnableRPC": config.tls.rpc,

@@ -63,9 +63,9 @@ fn purge() {
 /// Unmaps the binary's code pages. Code that runs again is mapped from the page cache, at a microsecond per 16 pages,
 /// and the kernel may evict the rest. Probes and breakpoints set earlier are lost.
 fn unmap_code() {
-    let here = unmap_code as *const () as usize;
+    let own_address = unmap_code as *const () as usize;
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
-    if let Some(code) = maps.lines().filter_map(code_of).find(|code| code.contains(&here)) {
+    if let Some(code) = maps.lines().filter_map(code_range).find(|code| code.contains(&own_address)) {
         let start = std::ptr::without_provenance_mut(code.start);
         // SAFETY: code of this program is never written, and has the same content when it is mapped again.
         let _still_mapped = unsafe { rustix::mm::madvise(start, code.len(), Advice::LinuxDontNeed) };
@@ -73,12 +73,12 @@ fn unmap_code() {
 }
 
 /// The address range of a line of `/proc/self/maps`, if it is file-backed code.
-fn code_of(line: &str) -> Option<Range<usize>> {
+fn code_range(line: &str) -> Option<Range<usize>> {
     let mut fields = line.split_whitespace();
-    let (addresses, rights, file) = (fields.next()?, fields.next()?, fields.nth(3)?);
+    let (addresses, permissions, file) = (fields.next()?, fields.next()?, fields.nth(3)?);
     let (start, end) = addresses.split_once('-')?;
     let address = |text| usize::from_str_radix(text, 16).ok();
-    (rights == "r-xp" && file.starts_with('/')).then_some(address(start)?..address(end)?)
+    (permissions == "r-xp" && file.starts_with('/')).then_some(address(start)?..address(end)?)
 }
 
 #[cfg(test)]
@@ -93,15 +93,15 @@ mod tests {
 
     #[test]
     fn only_code_of_files_is_unmapped_and_comes_back_when_it_is_called() {
-        let of = |line| code_of(line);
-        assert_eq!(of("1000-3000 r-xp 00001000 fe:00 1234    /usr/bin/nomadd"), Some(0x1000..0x3000));
-        assert_eq!(of("1000-3000 r-xp 00001000 fe:00 1234    /usr/bin/nomadd (deleted)"), Some(0x1000..0x3000));
+        let parse = |line| code_range(line);
+        assert_eq!(parse("1000-3000 r-xp 00001000 fe:00 1234    /usr/bin/nomadd"), Some(0x1000..0x3000));
+        assert_eq!(parse("1000-3000 r-xp 00001000 fe:00 1234    /usr/bin/nomadd (deleted)"), Some(0x1000..0x3000));
         for other in [
             "1000-3000 r--p 00001000 fe:00 1234    /usr/bin/nomadd",
             "1000-3000 rw-p 00000000 00:00 0",
             "1000-3000 r-xp 00000000 00:00 0       [vdso]",
         ] {
-            assert_eq!(of(other), None, "{other}");
+            assert_eq!(parse(other), None, "{other}");
         }
         // Concurrent tests run code that is mapped again at once.
         let shrinks = || {

@@ -73,7 +73,7 @@ enum Flag {
     /// `-flag=key=value` adds to a map.
     Pair(&'static [&'static str]),
     /// `-flag=value` belongs to a block that has no key for it; the value is dropped.
-    Dropped(&'static [&'static str]),
+    Ignored(&'static [&'static str]),
 }
 
 const FLAGS: &[(&str, Flag)] = &[
@@ -108,7 +108,7 @@ const FLAGS: &[(&str, Flag)] = &[
     ("network-speed", Flag::Number(&["client", "network_speed"])),
     ("host-volumes-dir", Flag::Text(&["client", "host_volumes_dir"])),
     ("host-volume-plugin-dir", Flag::Text(&["client", "host_volume_plugin_dir"])),
-    ("client-intro-token", Flag::Dropped(&["server", "client_introduction"])),
+    ("client-intro-token", Flag::Ignored(&["server", "client_introduction"])),
     ("acl-enabled", Flag::Switch(&["acl", "enabled"])),
     ("acl-replication-token", Flag::Text(&["acl", "replication_token"])),
 ];
@@ -130,8 +130,9 @@ const SWITCHES: &[&str] = &[
 
 /// The block and key of a `-consul-*` or `-vault-*` flag.
 fn block_flag(name: &str) -> Option<(&'static str, String)> {
-    let of = |block: &&'static str| Some((*block, name.strip_prefix(block)?.strip_prefix('-')?.replace('-', "_")));
-    BLOCKS.iter().find_map(of)
+    let match_block =
+        |block: &&'static str| Some((*block, name.strip_prefix(block)?.strip_prefix('-')?.replace('-', "_")));
+    BLOCKS.iter().find_map(match_block)
 }
 
 /// Parses the command line.
@@ -230,7 +231,7 @@ fn agent(words: &[&str]) -> Result<Options, Usage> {
                         })?;
                         put(&mut options.flags, path, &format!("{{ {} = {} }}", quoted(key), quoted(value)));
                     }
-                    Flag::Dropped(path) => {
+                    Flag::Ignored(path) => {
                         value()?;
                         put(&mut options.flags, path, "{}");
                     }
@@ -248,7 +249,7 @@ fn doctor_options(words: &[&str]) -> Result<doctor::Options, Usage> {
         let flag = word.strip_prefix("--").or_else(|| word.strip_prefix('-')).unwrap_or_default();
         let (name, inline) = flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value)));
         match name {
-            "json" => options.form = if switch(name, inline)? { doctor::Format::Json } else { doctor::Format::Text },
+            "json" => options.format = if switch(name, inline)? { doctor::Format::Json } else { doctor::Format::Text },
             "config" => {
                 let value = inline.or_else(|| words.next().copied());
                 let value = value.ok_or_else(|| Usage::new("flag needs an argument: -config"))?;
@@ -425,7 +426,7 @@ mod tests {
     fn the_doctor_takes_files_and_a_format() {
         let options = doctor_options(&["-config", "a", "--config=b", "-json"]).unwrap();
         assert_eq!(options.files, [PathBuf::from("a"), PathBuf::from("b")]);
-        assert_eq!(options.form, doctor::Format::Json);
+        assert_eq!(options.format, doctor::Format::Json);
         assert_eq!(doctor_options(&["-jsn"]).unwrap_err().code(), 2);
         assert_eq!(doctor_options(&["now"]).unwrap_err().code(), 2);
     }

@@ -25,7 +25,7 @@ pub fn raft_limits(config: &Config, limits: &mut nomadd_raft::Limits) {
 
 /// The server's configuration.
 pub fn server(config: &Config, name: &str, id: &str, directory: PathBuf) -> nomadd_server::Config {
-    let of = &config.server;
+    let settings = &config.server;
     let mut server = nomadd_server::Config::new(directory);
     server.region = config.region.as_str().into();
     server.datacenter = config.datacenter.as_str().into();
@@ -33,7 +33,7 @@ pub fn server(config: &Config, name: &str, id: &str, directory: PathBuf) -> noma
     server.id = id.into();
     server.rpc_address = config.advertise_rpc.as_str().into();
     server.version = crate::NOMAD_VERSION.into();
-    server.expect = u32::try_from(of.bootstrap_expect).unwrap_or(0);
+    server.expect = u32::try_from(settings.bootstrap_expect).unwrap_or(0);
     server.autopilot = Settings {
         cleanup_dead_servers: config.autopilot.cleanup_dead_servers,
         last_contact_threshold: config.autopilot.last_contact_threshold,
@@ -41,26 +41,26 @@ pub fn server(config: &Config, name: &str, id: &str, directory: PathBuf) -> noma
         min_quorum: config.autopilot.min_quorum,
         server_stabilization_time: config.autopilot.server_stabilization_time,
     };
-    server.schedulers = of.num_schedulers.unwrap_or(server.schedulers);
-    server.heartbeats.grace = of.heartbeat_grace;
-    server.heartbeats.min_ttl = of.min_heartbeat_ttl;
-    server.heartbeats.max_per_second = of.max_heartbeats_per_second;
-    server.heartbeats.failover_ttl = of.failover_heartbeat_ttl;
-    server.gc.job_interval = of.gc.job_interval;
-    server.gc.evaluation_age = of.gc.evaluation;
-    server.gc.batch_evaluation_age = of.gc.batch_evaluation;
-    server.gc.job_age = of.gc.job;
-    server.gc.deployment_age = of.gc.deployment;
-    server.gc.node_age = of.gc.node;
-    server.job_max_count = of.job_max_count;
-    server.enabled_schedulers.clone_from(&of.enabled_schedulers);
-    let nomadd_config::Search { fuzzy_enabled, limit_query, limit_results, min_term_length } = of.search;
+    server.schedulers = settings.num_schedulers.unwrap_or(server.schedulers);
+    server.heartbeats.grace = settings.heartbeat_grace;
+    server.heartbeats.min_ttl = settings.min_heartbeat_ttl;
+    server.heartbeats.max_per_second = settings.max_heartbeats_per_second;
+    server.heartbeats.failover_ttl = settings.failover_heartbeat_ttl;
+    server.gc.job_interval = settings.gc.job_interval;
+    server.gc.evaluation_age = settings.gc.evaluation;
+    server.gc.batch_evaluation_age = settings.gc.batch_evaluation;
+    server.gc.job_age = settings.gc.job;
+    server.gc.deployment_age = settings.gc.deployment;
+    server.gc.node_age = settings.gc.node;
+    server.job_max_count = settings.job_max_count;
+    server.enabled_schedulers.clone_from(&settings.enabled_schedulers);
+    let nomadd_config::Search { fuzzy_enabled, limit_query, limit_results, min_term_length } = settings.search;
     server.search = SearchConfig { fuzzy_enabled, limit_query, limit_results, min_term_length };
-    server.job_max_priority = of.job_max_priority;
-    server.job_default_priority = of.job_default_priority;
-    server.job_tracked_versions = of.job_tracked_versions;
-    server.job_max_source_size = of.job_max_source_size;
-    server.scheduler = scheduler(&of.scheduler);
+    server.job_max_priority = settings.job_max_priority;
+    server.job_default_priority = settings.job_default_priority;
+    server.job_tracked_versions = settings.job_tracked_versions;
+    server.job_max_source_size = settings.job_max_source_size;
+    server.scheduler = scheduler(&settings.scheduler);
     server.acl = integrations::acl(config);
     server.identity = integrations::identity(config);
     server.driver_check = Arc::new(|driver, config| {
@@ -70,18 +70,18 @@ pub fn server(config: &Config, name: &str, id: &str, directory: PathBuf) -> noma
 }
 
 /// The scheduler configuration that a new cluster starts with.
-pub fn scheduler(of: &nomadd_config::Scheduler) -> SchedulerConfiguration {
+pub fn scheduler(settings: &nomadd_config::Scheduler) -> SchedulerConfiguration {
     SchedulerConfiguration {
-        scheduler_algorithm: of.algorithm.clone(),
-        memory_oversubscription_enabled: of.memory_oversubscription,
-        reject_job_registration: of.reject_job_registration,
-        pause_eval_broker: of.pause_eval_broker,
-        node_limit_for_feasibility_checks: of.node_limit,
+        scheduler_algorithm: settings.algorithm.clone(),
+        memory_oversubscription_enabled: settings.memory_oversubscription,
+        reject_job_registration: settings.reject_job_registration,
+        pause_eval_broker: settings.pause_eval_broker,
+        node_limit_for_feasibility_checks: settings.node_limit,
         preemption_config: PreemptionConfig {
-            batch_scheduler_enabled: of.preempt_batch,
-            system_scheduler_enabled: of.preempt_system,
-            service_scheduler_enabled: of.preempt_service,
-            sys_batch_scheduler_enabled: of.preempt_system_batch,
+            batch_scheduler_enabled: settings.preempt_batch,
+            system_scheduler_enabled: settings.preempt_system,
+            service_scheduler_enabled: settings.preempt_service,
+            sys_batch_scheduler_enabled: settings.preempt_system_batch,
         },
         ..Default::default()
     }
@@ -116,23 +116,23 @@ pub fn tags(config: &Config, id: &str) -> BTreeMap<Text, Text> {
 
 /// The client's configuration.
 pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<ClientConfig> {
-    let of = &config.client;
+    let settings = &config.client;
     let development = config.mode == Mode::Development;
     let mut client = if development { ClientConfig::dev(&dirs.state) } else { ClientConfig::new(&dirs.state) };
     client.state_dir = dirs.state.clone();
     client.alloc_dir = dirs.allocations.clone();
     client.host_volumes_dir = dirs.host_volumes.clone();
     client.host_volume_plugin_dir = dirs.host_volume_plugins.clone();
-    client.template = of.template.clone();
-    client.artifact = integrations::artifact(&of.artifact);
+    client.template = settings.template.clone();
+    client.artifact = integrations::artifact(&settings.artifact);
     client.vault = integrations::vaults(config);
     client.consul = integrations::consul(config);
     client.name = name.to_owned();
     client.region = config.region.clone();
     client.datacenter = config.datacenter.clone();
-    client.node_class = of.node_class.clone();
-    client.node_pool = of.node_pool.clone();
-    client.meta = of.meta.clone();
+    client.node_class = settings.node_class.clone();
+    client.node_pool = settings.node_pool.clone();
+    client.meta = settings.meta.clone();
     client.http_address.clone_from(&config.advertise_http);
     client.https = config.tls.http;
     client.attributes = BTreeMap::from([
@@ -141,24 +141,24 @@ pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<Cl
         ("nomadd.version".to_owned(), crate::VERSION.to_owned()),
         ("nomad.service_discovery".to_owned(), "true".to_owned()),
     ]);
-    client.network_interface = Some(of.network_interface.clone()).filter(|name| !name.is_empty());
+    client.network_interface = Some(settings.network_interface.clone()).filter(|name| !name.is_empty());
     client.loopback = if development { Loopback::Use } else { Loopback::Avoid };
-    client.network_speed = of.network_speed;
-    let given = |amount: i64| u64::try_from(amount).ok().filter(|amount| *amount > 0);
-    client.cpu_total_compute = given(of.cpu_total_compute);
-    client.memory_total_mb = given(of.memory_total_mb);
-    client.disk_total_mb = given(of.disk_total_mb);
-    client.disk_free_mb = given(of.disk_free_mb);
-    client.reservable_cores = Some(of.reservable_cores.clone()).filter(|cores| !cores.is_empty());
+    client.network_speed = settings.network_speed;
+    let if_positive = |amount: i64| u64::try_from(amount).ok().filter(|amount| *amount > 0);
+    client.cpu_total_compute = if_positive(settings.cpu_total_compute);
+    client.memory_total_mb = if_positive(settings.memory_total_mb);
+    client.disk_total_mb = if_positive(settings.disk_total_mb);
+    client.disk_free_mb = if_positive(settings.disk_free_mb);
+    client.reservable_cores = Some(settings.reservable_cores.clone()).filter(|cores| !cores.is_empty());
     client.reserved = Reserved {
-        cpu: of.reserved.cpu,
-        cores: of.reserved.cores.clone(),
-        memory_mb: of.reserved.memory_mb,
-        disk_mb: of.reserved.disk_mb,
-        ports: of.reserved.ports.clone(),
+        cpu: settings.reserved.cpu,
+        cores: settings.reserved.cores.clone(),
+        memory_mb: settings.reserved.memory_mb,
+        disk_mb: settings.reserved.disk_mb,
+        ports: settings.reserved.ports.clone(),
     };
-    client.host_volumes = host_volumes(of);
-    client.host_networks = of
+    client.host_volumes = host_volumes(settings);
+    client.host_networks = settings
         .host_networks
         .iter()
         .map(|(name, network)| {
@@ -170,12 +170,12 @@ pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<Cl
             (name.clone(), network)
         })
         .collect();
-    client.preferred_family = match of.preferred_address_family.as_str() {
+    client.preferred_family = match settings.preferred_address_family.as_str() {
         "ipv4" => Some(Family::V4),
         "ipv6" => Some(Family::V6),
         _ => None,
     };
-    let network = &of.network;
+    let network = &settings.network;
     client.network = NetworkConfig {
         plugins: network.cni_path.clone(),
         configurations: network.cni_config_dir.clone(),
@@ -187,43 +187,43 @@ pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<Cl
             ..Bridge::default()
         },
         // As in Nomad, named host networks are kept apart: servers can assign the same port once on each.
-        port_bind_scope: if network.wildcard && of.host_networks.is_empty() {
+        port_bind_scope: if network.wildcard && settings.host_networks.is_empty() {
             PortBindScope::EveryAddress
         } else {
             PortBindScope::OwnAddress
         },
     };
-    client.min_dynamic_port = of.min_dynamic_port;
-    client.max_dynamic_port = of.max_dynamic_port;
-    client.max_kill_timeout = of.max_kill_timeout;
-    client.node_max_allocs = of.node_max_allocs;
-    if !of.cgroup_parent.is_empty() {
-        client.cgroup_parent = of.cgroup_parent.clone();
+    client.min_dynamic_port = settings.min_dynamic_port;
+    client.max_dynamic_port = settings.max_dynamic_port;
+    client.max_kill_timeout = settings.max_kill_timeout;
+    client.node_max_allocs = settings.node_max_allocs;
+    if !settings.cgroup_parent.is_empty() {
+        client.cgroup_parent = settings.cgroup_parent.clone();
     }
-    client.journal = if of.journal { Journal::Copied } else { Journal::FilesOnly };
-    client.supervisor = match of.supervisor.to_ascii_lowercase().as_str() {
+    client.journal = if settings.journal { Journal::Copied } else { Journal::FilesOnly };
+    client.supervisor = match settings.supervisor.to_ascii_lowercase().as_str() {
         "systemd" => SupervisorChoice::Systemd,
         "direct" => SupervisorChoice::Direct,
         _ => SupervisorChoice::Auto,
     };
     // `config_check` reports the warnings.
     driver_config::apply(config, &mut client.drivers)?;
-    client.options = of.options.clone();
+    client.options = settings.options.clone();
     client.gc = GcConfig {
-        interval: of.gc.interval,
-        parallel: of.gc.parallel_destroys,
-        disk_usage_threshold: of.gc.disk_usage_threshold,
-        inode_usage_threshold: of.gc.inode_usage_threshold,
-        max_allocs: of.gc.max_allocs,
+        interval: settings.gc.interval,
+        parallel: settings.gc.parallel_destroys,
+        disk_usage_threshold: settings.gc.disk_usage_threshold,
+        inode_usage_threshold: settings.gc.inode_usage_threshold,
+        max_allocs: settings.gc.max_allocs,
     };
     Ok(client)
 }
 
 /// The host directories that jobs may mount.
-pub fn host_volumes(of: &nomadd_config::Client) -> BTreeMap<String, HostVolume> {
+pub fn host_volumes(settings: &nomadd_config::Client) -> BTreeMap<String, HostVolume> {
     let volume =
         |volume: &nomadd_config::HostVolume| HostVolume { path: volume.path.clone(), read_only: volume.read_only };
-    of.host_volumes.iter().map(|(name, configured)| (name.clone(), volume(configured))).collect()
+    settings.host_volumes.iter().map(|(name, configured)| (name.clone(), volume(configured))).collect()
 }
 
 #[cfg(test)]

@@ -15,11 +15,11 @@ use crate::{driver_config, integrations};
 const NO_START: &str = "the agent does not start until this is fixed";
 
 /// A warning for each Nomad plugin binary in `plugin_dir`.
-fn foreign_plugins(config: &Config) -> Vec<String> {
+fn unloadable_plugin_warnings(config: &Config) -> Vec<String> {
     let Some(directory) = &config.plugin_dir else { return Vec::new() };
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let is_program = |entry: &std::fs::DirEntry| {
-        entry.metadata().is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
+        entry.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
     };
     let message = |entry: std::fs::DirEntry| {
         let path = entry.path();
@@ -38,8 +38,8 @@ pub fn check(loaded: &Loaded) -> Result<Vec<String>, String> {
     warnings.extend(
         driver_config::apply(&loaded.config, &mut DriverConfig::default()).map_err(|error| error_chain(&*error))?,
     );
-    warnings.extend(foreign_plugins(&loaded.config));
-    warnings.extend(idle_drain(&loaded.config));
+    warnings.extend(unloadable_plugin_warnings(&loaded.config));
+    warnings.extend(ineffective_drain_warning(&loaded.config));
     warnings.extend(invalid_response_headers(&loaded.config));
     Ok(warnings)
 }
@@ -92,7 +92,7 @@ fn invalid_response_headers(config: &Config) -> Vec<String> {
 }
 
 /// A warning if stopping the service would not trigger `drain_on_shutdown`.
-fn idle_drain(config: &Config) -> Option<String> {
+fn ineffective_drain_warning(config: &Config) -> Option<String> {
     (config.client.enabled && config.client.drain_on_shutdown.is_some() && !config.leave_on_interrupt).then(|| {
         "client.drain_on_shutdown has no effect on `systemctl stop nomadd` without leave_on_interrupt = true".to_owned()
     })
@@ -130,10 +130,11 @@ mod tests {
 
     #[test]
     fn an_invalid_gossip_key_is_rejected_without_being_shown() {
-        let of = |key: &str| check(&loaded(&format!("server {{\n  enabled = true\n  encrypt = \"{key}\"\n}}\n")));
-        let reported = of("c2hvcnQ=").unwrap_err();
-        assert!(reported.contains("`encrypt`) has 5 bytes") && !reported.contains("c2hvcnQ"), "{reported}");
-        of("cg8StVXbQJ0gPvMd9o7yrg==").unwrap();
+        let check_key =
+            |key: &str| check(&loaded(&format!("server {{\n  enabled = true\n  encrypt = \"{key}\"\n}}\n")));
+        let error = check_key("c2hvcnQ=").unwrap_err();
+        assert!(error.contains("`encrypt`) has 5 bytes") && !error.contains("c2hvcnQ"), "{error}");
+        check_key("cg8StVXbQJ0gPvMd9o7yrg==").unwrap();
     }
 
     #[test]

@@ -95,8 +95,10 @@ impl ConsulBackend {
             let response = latest.insert(response?);
             // After the first response any change counts, even to a lower index, which is what a restored snapshot
             // looks like.
-            let seen = response.index.max(1);
-            if response.error.is_some() || index.is_none_or(|index| seen > index || !is_first && seen != index) {
+            let response_index = response.index.max(1);
+            if response.error.is_some()
+                || index.is_none_or(|index| response_index > index || !is_first && response_index != index)
+            {
                 return Ok(());
             }
         }
@@ -115,7 +117,7 @@ impl Backend for ConsulBackend {
         }
         let value = self.cache.read(token_key(token), None).await.map_err(|error| failure(503, error))?;
         let grant = value.grant.as_ref().ok_or_else(|| failure(503, "the servers cannot check tokens yet"))?;
-        let is_expired = grant.expires_at.is_some_and(|at| at <= self.runtime.clock.now());
+        let is_expired = grant.expires_at.is_some_and(|expiry| expiry <= self.runtime.clock.now());
         if let Some(refusal) = grant.refusal.or(is_expired.then_some(TokenRefusal::Expired)) {
             return Err(failure(403, refusal.message()));
         }
@@ -209,6 +211,6 @@ fn unavailable(error: &RpcError) -> BackendError {
     failure(503, format!("the key-value store needs a server and a leader: {error}"))
 }
 
-fn refused<T>(CallError { status, message }: CallError) -> Result<T, BackendError> {
+fn call_failure<T>(CallError { status, message }: CallError) -> Result<T, BackendError> {
     Err(BackendError { status, message })
 }

@@ -39,13 +39,13 @@ impl AgentControl {
     /// This agent's member entry, synthesized if gossip has none.
     fn member(&self) -> AgentMember {
         let Some(server) = &self.server else { return AgentMember::default() };
-        let own = format!("{}.{}", self.name, self.config.region);
-        let member = nomadd_server::members::list(server).into_iter().flatten().find(|member| member.name == own);
+        let full_name = format!("{}.{}", self.name, self.config.region);
+        let member = nomadd_server::members::list(server).into_iter().flatten().find(|member| member.name == full_name);
         member.unwrap_or_else(|| {
             let tags = component_config::tags(&self.config, &server.raft().id().to_string());
             let host = self.config.advertise_rpc.rsplit_once(':').map_or("", |(host, _)| host);
             AgentMember {
-                name: own,
+                name: full_name,
                 addr: host.to_owned(),
                 port: u64::from(self.config.ports.serf),
                 tags: tags.into_iter().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
@@ -86,7 +86,7 @@ impl AgentControl {
                 ("last_snapshot_index", raft.last_snapshot_index.to_string()),
                 ("last_snapshot_term", raft.last_snapshot_term.to_string()),
                 ("num_peers", raft.num_peers.to_string()),
-                ("last_contact", contact(server.raft().last_contact())),
+                ("last_contact", format_last_contact(server.raft().last_contact())),
                 ("latest_configuration", members(&configuration)),
                 ("latest_configuration_index", configuration.index.to_string()),
                 ("protocol_version", "3".into()),
@@ -166,13 +166,13 @@ impl Control for AgentControl {
         let replaced = servers.replace(addresses.iter().map(|address| join::with_port(address, port)).collect()).await;
         replaced.map_err(|error| format!("none of these servers responded, so the list is unchanged: {error}"))
     }
-    fn prometheus(&self, read: &[Gauge]) -> String {
+    fn prometheus(&self, sampled: &[Gauge]) -> String {
         self.gauge();
-        self.recorder.prometheus(read)
+        self.recorder.prometheus(sampled)
     }
-    fn metrics(&self, read: &[Gauge]) -> MetricsSummary {
+    fn metrics(&self, sampled: &[Gauge]) -> MetricsSummary {
         self.gauge();
-        self.recorder.summary(self.runtime.clock.now(), read)
+        self.recorder.summary(self.runtime.clock.now(), sampled)
     }
 }
 
@@ -193,7 +193,7 @@ impl AgentControl {
 }
 
 /// The time since the last contact with the leader, in Nomad's format. The leader itself reports 0.
-fn contact(since: Duration) -> String {
+fn format_last_contact(since: Duration) -> String {
     if since.is_zero() {
         "0".to_owned()
     } else if since == nomadd_raft::NEVER {
@@ -205,11 +205,11 @@ fn contact(since: Duration) -> String {
 
 /// The servers of a Raft configuration, in Nomad's format.
 fn members(configuration: &Configuration) -> String {
-    let one = |member: &Member| {
+    let format_member = |member: &Member| {
         let suffrage = if member.voter { "Voter" } else { "Nonvoter" };
         format!("{{Suffrage:{suffrage} ID:{} Address:{}}}", member.id, member.server.address)
     };
-    format!("[{}]", configuration.members.iter().map(one).collect::<Vec<_>>().join(" "))
+    format!("[{}]", configuration.members.iter().map(format_member).collect::<Vec<_>>().join(" "))
 }
 
 #[cfg(test)]
@@ -224,8 +224,8 @@ mod tests {
         let configuration = Configuration { index: 1, members: vec![member], changing: false };
         let expected = "[{Suffrage:Voter ID:d6af8ebe-143f-0b41-920a-da9cab82961b Address:127.0.0.1:14647}]";
         assert_eq!(members(&configuration), expected);
-        assert_eq!(contact(Duration::ZERO), "0");
-        assert_eq!(contact(Duration::from_micros(52_476)), "52.476ms");
-        assert_eq!(contact(nomadd_raft::NEVER), "never");
+        assert_eq!(format_last_contact(Duration::ZERO), "0");
+        assert_eq!(format_last_contact(Duration::from_micros(52_476)), "52.476ms");
+        assert_eq!(format_last_contact(nomadd_raft::NEVER), "never");
     }
 }

@@ -40,13 +40,14 @@ impl Drop for Temporary {
 impl DataDirs {
     /// The configured directories, with defaults below `root`.
     pub fn below(root: &Path, config: &Config) -> Self {
-        let or = |chosen: &Option<PathBuf>, name: &str| chosen.clone().unwrap_or_else(|| root.join(name));
+        let or_default =
+            |configured: &Option<PathBuf>, name: &str| configured.clone().unwrap_or_else(|| root.join(name));
         Self {
-            server: or(&config.server.data_dir, "server"),
-            state: or(&config.client.state_dir, "client"),
-            allocations: or(&config.client.alloc_dir, "alloc"),
-            host_volumes: or(&config.client.host_volumes_dir, "host_volumes"),
-            host_volume_plugins: or(&config.client.host_volume_plugin_dir, "host_volume_plugins"),
+            server: or_default(&config.server.data_dir, "server"),
+            state: or_default(&config.client.state_dir, "client"),
+            allocations: or_default(&config.client.alloc_dir, "alloc"),
+            host_volumes: or_default(&config.client.host_volumes_dir, "host_volumes"),
+            host_volume_plugins: or_default(&config.client.host_volume_plugin_dir, "host_volume_plugins"),
             temporary: None,
         }
     }
@@ -55,19 +56,20 @@ impl DataDirs {
     /// files and container volumes.
     fn state_dirs(&self, config: &Config) -> Vec<PathBuf> {
         let volumes = images(&self.allocations).join("volumes");
-        let of_client = [self.allocations.clone(), self.state.clone(), volumes];
-        let of_client = of_client.into_iter().filter(|_| config.client.enabled);
-        of_client.chain(config.server.enabled.then(|| self.server.clone())).collect()
+        let client_dirs = [self.allocations.clone(), self.state.clone(), volumes];
+        let client_dirs = client_dirs.into_iter().filter(|_| config.client.enabled);
+        client_dirs.chain(config.server.enabled.then(|| self.server.clone())).collect()
     }
 
     /// The old and new location of the container volumes, if a change of `client.alloc_dir` would strand them. Images
     /// and volumes are stored next to the allocation directory.
     fn stranded_volumes(&self, root: &Path) -> Option<(PathBuf, PathBuf)> {
-        let [before, now] = [&root.join("alloc"), &self.allocations].map(|directory| images(directory).join("volumes"));
+        let [old_path, new_path] =
+            [&root.join("alloc"), &self.allocations].map(|directory| images(directory).join("volumes"));
         // Dot files there are the volumes' lock files.
         let is_volume = |entry: std::fs::DirEntry| !entry.file_name().as_encoded_bytes().starts_with(b".");
-        let has_volumes = std::fs::read_dir(&before).ok()?.flatten().any(is_volume);
-        (has_volumes && !now.exists()).then_some((before, now))
+        let has_volumes = std::fs::read_dir(&old_path).ok()?.flatten().any(is_volume);
+        (has_volumes && !new_path.exists()).then_some((old_path, new_path))
     }
 
     /// Creates the directories that are missing. An error names the one that failed.
@@ -80,11 +82,11 @@ impl DataDirs {
                     .prefix("nomadd-dev-")
                     .permissions(std::fs::Permissions::from_mode(0o711))
                     .tempdir()
-                    .map(|made| Temporary(made.keep()))
+                    .map(|created| Temporary(created.keep()))
                     .context("cannot create a temporary directory")?,
             ),
         };
-        let root = temporary.as_ref().map(|made| made.0.as_path());
+        let root = temporary.as_ref().map(|created| created.0.as_path());
         let root = root.or(config.data_dir.as_deref()).unwrap_or(Path::new("."));
         let dirs = Self::below(root, config);
         for directory in dirs.state_dirs(config).iter().filter(|_| temporary.is_none()) {
@@ -92,12 +94,12 @@ impl DataDirs {
                 anyhow::bail!("cannot use the directory {}: {missing}", directory.display());
             }
         }
-        if let Some((before, now)) = dirs.stranded_volumes(root).filter(|_| config.client.enabled) {
+        if let Some((old_path, new_path)) = dirs.stranded_volumes(root).filter(|_| config.client.enabled) {
             anyhow::bail!(
                 "container volumes are in {}, but with this client.alloc_dir they belong in {}; move the directory \
                  while no task uses them, or create an empty one to start without them",
-                before.display(),
-                now.display()
+                old_path.display(),
+                new_path.display()
             );
         }
         let wanted = [
@@ -147,8 +149,8 @@ mod tests {
     fn the_state_directories_include_container_volumes() {
         let flags = ["data_dir = \"/data\"\nclient {\n  enabled = true\n}\n".to_owned()];
         let config = nomadd_config::load(Mode::Configured, &[], &flags, &Interfaces::default()).unwrap().config;
-        let kept = DataDirs::below(Path::new("/data"), &config).state_dirs(&config);
-        assert_eq!(kept, ["/data/alloc", "/data/client", "/data/images/volumes"].map(PathBuf::from));
+        let state_dirs = DataDirs::below(Path::new("/data"), &config).state_dirs(&config);
+        assert_eq!(state_dirs, ["/data/alloc", "/data/client", "/data/images/volumes"].map(PathBuf::from));
     }
 
     #[test]
@@ -157,33 +159,38 @@ mod tests {
         let mut config = nomadd_config::load(Mode::Configured, &[], &flags, &Interfaces::default()).unwrap().config;
         let temporary = tempfile::tempdir().unwrap();
         let [data, disk] = ["data", "disk"].map(|name| temporary.path().join(name));
-        let (before, now) = (data.join("images/volumes"), disk.join("images/volumes"));
-        std::fs::create_dir_all(&before).unwrap();
-        std::fs::write(before.join(".db.lock"), "").unwrap();
+        let (old_path, new_path) = (data.join("images/volumes"), disk.join("images/volumes"));
+        std::fs::create_dir_all(&old_path).unwrap();
+        std::fs::write(old_path.join(".db.lock"), "").unwrap();
         config.data_dir = Some(data);
         config.client.alloc_dir = Some(disk.join("alloc"));
         DataDirs::prepare(&config).unwrap();
-        std::fs::create_dir(before.join("db")).unwrap();
-        let reported = DataDirs::prepare(&config).err().unwrap().to_string();
-        assert!(reported.contains(before.to_str().unwrap()) && reported.contains(now.to_str().unwrap()), "{reported}");
+        std::fs::create_dir(old_path.join("db")).unwrap();
+        let error = DataDirs::prepare(&config).err().unwrap().to_string();
+        assert!(error.contains(old_path.to_str().unwrap()) && error.contains(new_path.to_str().unwrap()), "{error}");
         std::fs::create_dir(disk.join("images")).unwrap();
-        std::fs::rename(before, now).unwrap();
+        std::fs::rename(old_path, new_path).unwrap();
         DataDirs::prepare(&config).unwrap();
     }
 
     #[test]
     fn removing_a_temporary_directory_spares_mounts_in_it() {
         let directory = tempfile::tempdir().unwrap();
-        let [share, made] = ["share", "made"].map(|name| directory.path().join(name));
-        let place = made.join("alloc");
+        let [share, temporary] = ["share", "made"].map(|name| directory.path().join(name));
+        let mount_point = temporary.join("alloc");
         std::fs::create_dir(&share).unwrap();
-        std::fs::create_dir_all(&place).unwrap();
+        std::fs::create_dir_all(&mount_point).unwrap();
         std::fs::write(share.join("kept"), "x").unwrap();
-        if !Command::new("mount").arg("--bind").args([&share, &place]).status().is_ok_and(|mounted| mounted.success()) {
+        if !Command::new("mount")
+            .arg("--bind")
+            .args([&share, &mount_point])
+            .status()
+            .is_ok_and(|mounted| mounted.success())
+        {
             return eprintln!("SKIPPED: nothing can be mounted here");
         }
-        drop(Temporary(made));
-        assert!(Command::new("umount").arg(&place).status().unwrap().success());
+        drop(Temporary(temporary));
+        assert!(Command::new("umount").arg(&mount_point).status().unwrap().success());
         assert!(share.join("kept").exists());
     }
 }

@@ -48,8 +48,8 @@ impl Discovery {
             tracing::info!("consul.address is set, so ports 8500 and 8600 are left to that Consul agent");
         }
         // Only root can give tasks a network or a root directory of their own.
-        let isolates = config.client.enabled && rustix::process::geteuid().is_root();
-        let bridge = isolates.then(|| gateway(&config.client.network.bridge_subnet)).flatten();
+        let can_isolate = config.client.enabled && rustix::process::geteuid().is_root();
+        let bridge = can_isolate.then(|| gateway(&config.client.network.bridge_subnet)).flatten();
         let advertised = config.advertise_http.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
         let identity = Identity {
             name: name.to_owned(),
@@ -59,13 +59,13 @@ impl Discovery {
         };
         let (dns, consul_api, recursors) = (settings.dns, settings.consul_api, settings.recursors.clone());
         let cache = Arc::new(OnceLock::new());
-        let served = nomadd_discovery::Config { identity, dns, consul_api, recursors, bridge };
-        let listeners = Listeners::start(served, Arc::clone(&cache) as _, runtime);
+        let listener_config = nomadd_discovery::Config { identity, dns, consul_api, recursors, bridge };
+        let listeners = Listeners::start(listener_config, Arc::clone(&cache) as _, runtime);
         // Another process on the DNS port is most likely a Consul agent, and the host may already route the domain to
         // it.
         let has_dns = listeners.address(Service::Dns).is_some();
         // With a real Consul the cache is fed from it, and tasks reach the cache on separate sockets.
-        let resolver = match (has_dns || settings.external_consul) && isolates && settings.task_dns {
+        let resolver = match (has_dns || settings.external_consul) && can_isolate && settings.task_dns {
             true => task_resolver(&listeners, bridge, config, dirs, runtime).await,
             false => None,
         };
@@ -102,7 +102,7 @@ impl Discovery {
                 if let Some(consul) = integrations::consul(config) {
                     source = Consul::new(&consul).context("cannot use the consul block")?.source(source);
                 }
-                (Cache::new(source, runtime.clone()), Arc::new(InProcess::new(Arc::new(role.surface.clone()))))
+                (Cache::new(source, runtime.clone()), Arc::new(InProcess::new(Arc::new(role.rpc_service.clone()))))
             }
             (None, None) => return Ok(()),
         };

@@ -23,7 +23,7 @@ pub struct Options {
     /// The agent's configuration files and directories; the packages' directory if empty.
     pub files: Vec<PathBuf>,
     /// The output format.
-    pub form: Format,
+    pub format: Format,
 }
 
 /// Collects facts, checks them and prints the findings.
@@ -37,6 +37,6 @@ pub fn run(options: &Options) -> ExitCode {
     for finding in &mut findings {
         finding.message = nomadd_text::without_errno(&finding.message).into_owned();
     }
-    report::write(&findings, options.form);
+    report::write(&findings, options.format);
     ExitCode::from(checks::exit_code(&findings))
 }

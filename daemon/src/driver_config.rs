@@ -17,13 +17,13 @@ const PROCESS_PLUGINS: [&str; 5] = ["raw_exec", "exec", "java", "qemu", "mock_dr
 /// each setting without effect.
 pub fn apply(config: &Config, drivers: &mut DriverConfig) -> anyhow::Result<Vec<String>> {
     let mut warnings = Vec::new();
-    let listed = |names: [&str; 2]| -> BTreeSet<String> {
+    let option_list = |names: [&str; 2]| -> BTreeSet<String> {
         let list = names.iter().find_map(|name| config.client.options.get(*name)).map_or("", String::as_str);
         list.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
     };
     drivers.selection = Selection {
-        allowed: listed(["driver.allowlist", "driver.whitelist"]),
-        denied: listed(["driver.denylist", "driver.blacklist"]),
+        allowed: option_list(["driver.allowlist", "driver.whitelist"]),
+        denied: option_list(["driver.denylist", "driver.blacklist"]),
     };
     if config.client.options.get("driver.raw_exec.enable").is_some_and(|value| value == "1" || value == "true") {
         drivers.raw_exec.enabled = true;
@@ -31,8 +31,8 @@ pub fn apply(config: &Config, drivers: &mut DriverConfig) -> anyhow::Result<Vec<
     for isolation in [&mut drivers.exec, &mut drivers.java] {
         isolation.chroot_env.clone_from(&config.client.chroot_env);
     }
-    let mut of_containers = config.plugins.keys().filter(|name| CONTAINER_PLUGINS.contains(&name.as_str()));
-    if let (Some(one), Some(other)) = (of_containers.next(), of_containers.next()) {
+    let mut container_plugins = config.plugins.keys().filter(|name| CONTAINER_PLUGINS.contains(&name.as_str()));
+    if let (Some(one), Some(other)) = (container_plugins.next(), container_plugins.next()) {
         anyhow::bail!(
             "plugin {one:?} and plugin {other:?} configure the same driver, which runs all containers; merge them \
              into one plugin \"docker\" block"
@@ -53,15 +53,16 @@ pub fn apply(config: &Config, drivers: &mut DriverConfig) -> anyhow::Result<Vec<
         }
         let Value::Object(settings) = settings else { continue };
         for (key, value) in settings {
-            let place = format!("plugin {driver:?}: config key {key:?}");
-            let flag = || value.as_bool().with_context(|| format!("{place} must be true or false, not {value}"));
-            let text =
-                || value.as_str().map(str::to_owned).with_context(|| format!("{place} must be a string, not {value}"));
+            let location = format!("plugin {driver:?}: config key {key:?}");
+            let flag = || value.as_bool().with_context(|| format!("{location} must be true or false, not {value}"));
+            let text = || {
+                value.as_str().map(str::to_owned).with_context(|| format!("{location} must be a string, not {value}"))
+            };
             let texts = || {
                 let names = value.as_array().map(|list| list.iter().map(|name| name.as_str().map(str::to_owned)));
                 names
                     .and_then(Iterator::collect::<Option<Vec<String>>>)
-                    .with_context(|| format!("{place} must be a list of strings, not {value}"))
+                    .with_context(|| format!("{location} must be a list of strings, not {value}"))
             };
             match (driver.as_str(), key.as_str()) {
                 ("raw_exec", "enabled") => drivers.raw_exec.enabled = flag()?,
@@ -80,26 +81,28 @@ pub fn apply(config: &Config, drivers: &mut DriverConfig) -> anyhow::Result<Vec<
                     }
                 }
                 ("exec", _) => anyhow::bail!(
-                    "{place} is unknown; no_pivot_root, default_pid_mode, default_ipc_mode, allow_caps, \
+                    "{location} is unknown; no_pivot_root, default_pid_mode, default_ipc_mode, allow_caps, \
                      denied_host_uids and denied_host_gids are known"
                 ),
                 ("qemu", "image_paths") => drivers.qemu.image_paths = texts()?,
                 ("qemu", "args_allowlist") => drivers.qemu.args_allowlist = texts()?,
                 ("qemu", "emulators_allowlist") => drivers.qemu.emulators_allowlist = texts()?,
                 ("qemu", _) => {
-                    anyhow::bail!("{place} is unknown; image_paths, args_allowlist and emulators_allowlist are known")
+                    anyhow::bail!(
+                        "{location} is unknown; image_paths, args_allowlist and emulators_allowlist are known"
+                    )
                 }
                 ("java", _) => {
-                    anyhow::bail!("{place} is unknown; default_pid_mode, default_ipc_mode and allow_caps are known")
+                    anyhow::bail!("{location} is unknown; default_pid_mode, default_ipc_mode and allow_caps are known")
                 }
                 ("raw_exec", "no_cgroups") => {
-                    warnings.push(format!("{place} has no effect: tasks use cgroups wherever the host has them"));
+                    warnings.push(format!("{location} has no effect: tasks use cgroups wherever the host has them"));
                 }
                 ("raw_exec", _) => anyhow::bail!(
-                    "{place} is unknown; enabled, denied_host_uids, denied_host_gids and denied_envvars are known"
+                    "{location} is unknown; enabled, denied_host_uids, denied_host_gids and denied_envvars are known"
                 ),
                 ("mock_driver", "enabled") => drivers.mock_driver = if flag()? { Switch::On } else { Switch::Off },
-                _ => warnings.push(format!("{place} is unknown and has no effect")),
+                _ => warnings.push(format!("{location} is unknown and has no effect")),
             }
         }
     }
@@ -118,9 +121,9 @@ mod tests {
             plugin "raw_exec" { config { enabled = true } }
             plugin "mock_driver" { config { enabled = true } }
         "#;
-        let mut found = DriverConfig::default();
-        apply(&loaded(text).config, &mut found).unwrap();
-        let registry = nomadd_driver::Registry::new(&found).unwrap();
+        let mut drivers = DriverConfig::default();
+        apply(&loaded(text).config, &mut drivers).unwrap();
+        let registry = nomadd_driver::Registry::new(&drivers).unwrap();
         assert_eq!(registry.available(), ["raw_exec"]);
         let detected = registry.fingerprint().into_iter().filter(|(_, driver)| driver.detected);
         assert_eq!(detected.map(|(name, _)| name).collect::<Vec<_>>(), ["raw_exec"]);

@@ -21,7 +21,7 @@ pub struct ServerForwarder {
 }
 
 impl ServerForwarder {
-    fn address_of(&self, address: String) -> Peer {
+    fn peer_at(&self, address: String) -> Peer {
         if address == *self.server.config().rpc_address { Peer::Here } else { Peer::Server(address) }
     }
 }
@@ -39,7 +39,7 @@ impl Forwarder for ServerForwarder {
         if self.server.leads() {
             return Ok(Peer::Here);
         }
-        self.server.leader().map(|other| Peer::Server(other.address)).ok_or_else(|| without_leader(&self.server))
+        self.server.leader().map(|other| Peer::Server(other.address)).ok_or_else(|| no_leader_error(&self.server))
     }
     fn any_server(&self) -> Result<Peer, ForwardError> {
         Ok(Peer::Here)
@@ -52,19 +52,19 @@ impl Forwarder for ServerForwarder {
         if *name == *config.name || name == format!("{}.{}", config.name, config.region) || *name == *config.id {
             return Ok(Peer::Here);
         }
-        let full = format!("{name}.{}", config.region);
-        let reported = self.server.cluster().map(nomadd_server::cluster::Cluster::servers).unwrap_or_default();
-        let found = reported
+        let full_name = format!("{name}.{}", config.region);
+        let known = self.server.cluster().map(nomadd_server::cluster::Cluster::servers).unwrap_or_default();
+        let found = known
             .into_iter()
-            .find(|reported| *reported.name == *name || *reported.name == *full || reported.id.to_string() == name);
-        found.map(|reported| self.address_of(reported.rpc)).ok_or_else(|| ForwardError::UnknownServer(name.to_owned()))
+            .find(|known| *known.name == *name || *known.name == *full_name || known.id.to_string() == name);
+        found.map(|known| self.peer_at(known.rpc)).ok_or_else(|| ForwardError::UnknownServer(name.to_owned()))
     }
     fn region(&self, name: &str) -> Result<Peer, ForwardError> {
-        let mut there = self.server.cluster().map(|cluster| cluster.alive_in(name)).unwrap_or_default();
-        if there.is_empty() {
+        let mut alive = self.server.cluster().map(|cluster| cluster.alive_in(name)).unwrap_or_default();
+        if alive.is_empty() {
             return Err(ForwardError::NoRegion);
         }
-        let chosen = there.swap_remove((self.runtime.seeds.seed() % there.len() as u64) as usize);
+        let chosen = alive.swap_remove((self.runtime.seeds.seed() % alive.len() as u64) as usize);
         Ok(Peer::Region(name.to_owned(), chosen.rpc))
     }
     async fn node(&self, id: NodeId) -> Result<Peer, ForwardError> {
@@ -96,18 +96,18 @@ impl Forwarder for ServerForwarder {
                 connection.tunnel(TunnelHello::Http).await.map_err(unreachable)
             }
             Peer::Node(id) => {
-                let order = self.server.streams().open_tunnel(*id, self.runtime.seeds.id());
-                order.await.map_err(|error| ForwardError::NoNode(format!("node {id}: {error}")))
+                let opening = self.server.streams().open_tunnel(*id, self.runtime.seeds.id());
+                opening.await.map_err(|error| ForwardError::NoNode(format!("node {id}: {error}")))
             }
         }
     }
     async fn catch_up(&self) -> Result<(), ForwardError> {
-        self.server.catch_up().await.map_err(|_| without_leader(&self.server))
+        self.server.catch_up().await.map_err(|_| no_leader_error(&self.server))
     }
 }
 
 /// The error for a missing leader: either the cluster has none, or this server is not participating in Raft.
-fn without_leader(server: &Server) -> ForwardError {
+fn no_leader_error(server: &Server) -> ForwardError {
     match server.raft().out() {
         Some(reason) => {
             ForwardError::Unavailable { name: server.config().name.to_string(), reason: reason.to_string() }
@@ -175,8 +175,8 @@ mod tests {
         let (raft, _) = Raft::open(log).await.unwrap();
         let config = nomadd_server::Config::new(directory.path().join("server"));
         let server = Server::start(config, raft.clone(), runtime).unwrap();
-        assert_eq!(without_leader(&server), ForwardError::NoLeader);
+        assert_eq!(no_leader_error(&server), ForwardError::NoLeader);
         raft.shutdown().await;
-        assert!(matches!(without_leader(&server), ForwardError::Unavailable { .. }));
+        assert!(matches!(no_leader_error(&server), ForwardError::Unavailable { .. }));
     }
 }

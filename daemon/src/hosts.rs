@@ -83,11 +83,11 @@ impl HostPort {
     async fn try_bind(config: &Config, dirs: &DataDirs) -> anyhow::Result<Self> {
         let store = Store::open(config, dirs);
         let ip = config.serf.first().map_or([0, 0, 0, 0].into(), SocketAddr::ip);
-        let found = tokio::net::lookup_host(&config.advertise_serf).await;
-        let advertise = found.ok().and_then(|found| preferred_address(SocketAddr::new(ip, 0), found));
+        let resolved = tokio::net::lookup_host(&config.advertise_serf).await;
+        let advertise = resolved.ok().and_then(|resolved| preferred_address(SocketAddr::new(ip, 0), resolved));
         let mut advertise =
             advertise.with_context(|| format!("advertise.serf {:?} has no address", config.advertise_serf))?;
-        let (preferred, last) = candidate_ports(config, store.saved().port);
+        let (preferred, fallback) = candidate_ports(config, store.saved().port);
         let mut bound = None;
         for port in preferred {
             if bound.is_none() {
@@ -96,11 +96,11 @@ impl HostPort {
         }
         let sockets = match bound {
             Some(sockets) => sockets,
-            None => Sockets::bind(SocketAddr::new(ip, last)).await.map_err(|error| {
+            None => Sockets::bind(SocketAddr::new(ip, fallback)).await.map_err(|error| {
                 let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
                 anyhow::anyhow!(
                     "cannot listen on {} ({cause}): choose another port in ports.gossip",
-                    SocketAddr::new(ip, last)
+                    SocketAddr::new(ip, fallback)
                 )
             })?,
         };
@@ -175,14 +175,14 @@ impl Hosts {
         let known_to_server = match (&self.server, &self.node) {
             (Some(server), _) => issuer::list(server),
             (None, Some((connection, credentials))) => {
-                let asked = tokio::time::timeout(LIST_TIMEOUT, call(&**connection, Method::NodeHosts, credentials));
-                asked.await.ok().and_then(Result::ok).unwrap_or_default()
+                let request = tokio::time::timeout(LIST_TIMEOUT, call(&**connection, Method::NodeHosts, credentials));
+                request.await.ok().and_then(Result::ok).unwrap_or_default()
             }
             (None, None) => Vec::new(),
         };
         let members = self.pool.as_ref().map(HostPool::hosts).unwrap_or_default();
-        let own = self.local.host(self.pool.as_ref().map(|pool| pool.address().to_string()).unwrap_or_default());
-        merge(known_to_server, members, own)
+        let local = self.local.host(self.pool.as_ref().map(|pool| pool.address().to_string()).unwrap_or_default());
+        merge(known_to_server, members, local)
     }
 
     /// Announces to the other members that this agent is leaving.
@@ -194,12 +194,14 @@ impl Hosts {
 }
 
 /// One row for each host. A server whose node has not registered yet is known under two IDs, but has one name and address.
-fn merge(known_to_server: Vec<Host>, mut members: Vec<Host>, own: Host) -> Vec<Host> {
-    members.push(own);
+fn merge(known_to_server: Vec<Host>, mut members: Vec<Host>, local: Host) -> Vec<Host> {
+    members.push(local);
     let ids: BTreeSet<String> = members.iter().map(|host| host.id.clone()).collect();
-    let place = |host: &Host| (host.name.clone(), host.address.clone());
-    let places: BTreeSet<_> = members.iter().map(place).collect();
-    let is_new = |host: &Host| !ids.contains(&host.id) && (host.role != "server" || !places.contains(&place(host)));
+    let name_and_address = |host: &Host| (host.name.clone(), host.address.clone());
+    let known_addresses: BTreeSet<_> = members.iter().map(name_and_address).collect();
+    let is_new = |host: &Host| {
+        !ids.contains(&host.id) && (host.role != "server" || !known_addresses.contains(&name_and_address(host)))
+    };
     members.extend(known_to_server.into_iter().filter(is_new));
     members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
     members
@@ -257,18 +259,18 @@ mod tests {
 
     #[test]
     fn only_the_agent_with_the_default_http_port_takes_the_default_gossip_port() {
-        let of = |ports: &str, previous| {
+        let candidates = |ports: &str, previous| {
             let text = format!("data_dir = \"/d\"\nbind_addr = \"10.0.0.7\"\nports {{\n{ports}\n}}\n");
             let sources = [Source { name: "a.hcl".to_owned(), text }];
             let loaded = nomadd_config::load(Mode::Configured, &sources, &[], &Interfaces::default()).unwrap();
             candidate_ports(&loaded.config, previous)
         };
-        assert_eq!(of("", 0), (vec![4649], 0));
-        assert_eq!(of("", 40_000), (vec![4649, 40_000], 0));
-        assert_eq!(of("http = 5656", 4649), (vec![], 0));
-        assert_eq!(of("http = 5656", 40_000), (vec![40_000], 0));
-        assert_eq!(of("serf = 4649", 0), (vec![], 0));
-        assert_eq!(of("gossip = 7000", 40_000), (vec![], 7000));
+        assert_eq!(candidates("", 0), (vec![4649], 0));
+        assert_eq!(candidates("", 40_000), (vec![4649, 40_000], 0));
+        assert_eq!(candidates("http = 5656", 4649), (vec![], 0));
+        assert_eq!(candidates("http = 5656", 40_000), (vec![40_000], 0));
+        assert_eq!(candidates("serf = 4649", 0), (vec![], 0));
+        assert_eq!(candidates("gossip = 7000", 40_000), (vec![], 7000));
     }
 
     #[test]
@@ -282,8 +284,8 @@ mod tests {
         };
         let own = host("n1", "own", "server+client", "alive");
         let (failed, outside) = (host("n2", "failed", "client", "failed"), host("n3", "behind-nat", "client", "alive"));
-        let of_server =
+        let known_to_server =
             vec![host("s1", "own", "server", "alive"), host("n2", "failed", "client", "alive"), outside.clone()];
-        assert_eq!(merge(of_server, vec![failed.clone()], own.clone()), [outside, failed, own]);
+        assert_eq!(merge(known_to_server, vec![failed.clone()], own.clone()), [outside, failed, own]);
     }
 }

@@ -22,7 +22,7 @@ pub fn acl(config: &Config) -> AclConfig {
 
 /// What the server puts into workload identities.
 pub fn identity(config: &Config) -> IdentityConfig {
-    let of = |vault: &nomadd_config::Vault| match vault.default_identity.clone() {
+    let identity_for = |vault: &nomadd_config::Vault| match vault.default_identity.clone() {
         None => VaultIdentity::default(),
         Some(nomadd_config::DefaultIdentity { audience, ttl, env, file, extra_claims }) => {
             let audience = if audience.is_empty() { VaultIdentity::default().audience } else { audience };
@@ -32,13 +32,13 @@ pub fn identity(config: &Config) -> IdentityConfig {
     let enabled = config.vaults.iter().filter(|(_, vault)| vault.enabled);
     IdentityConfig {
         oidc_issuer: config.server.oidc_issuer.clone(),
-        vaults: enabled.map(|(name, vault)| (name.clone(), of(vault))).collect(),
+        vaults: enabled.map(|(name, vault)| (name.clone(), identity_for(vault))).collect(),
     }
 }
 
 /// The Vault clusters that the client's tasks may use.
 pub fn vaults(config: &Config) -> Vec<VaultConfig> {
-    let of = |(name, vault): (&String, &nomadd_config::Vault)| VaultConfig {
+    let to_config = |(name, vault): (&String, &nomadd_config::Vault)| VaultConfig {
         name: name.clone(),
         endpoint: endpoint(&vault.address, &vault.tls),
         namespace: vault.namespace.clone(),
@@ -46,7 +46,7 @@ pub fn vaults(config: &Config) -> Vec<VaultConfig> {
         default_role: vault.create_from_role.clone(),
         default_lease: config.client.vault_default_lease.to_std(),
     };
-    config.vaults.iter().filter(|(_, vault)| vault.enabled).map(of).collect()
+    config.vaults.iter().filter(|(_, vault)| vault.enabled).map(to_config).collect()
 }
 
 /// The real Consul, if there is one. As in Nomad, the token may come from the environment instead of a file.

@@ -81,14 +81,14 @@ mod tests {
     #[test]
     fn only_a_bridge_without_a_device_is_internal() {
         let directory = tempfile::tempdir().unwrap();
-        let of = |name: &str| directory.path().join(name);
+        let path_of = |name: &str| directory.path().join(name);
         for path in ["docker0/bridge", "veth1", "br0/bridge", "bond0", "eth0/device"] {
-            create_dir_all(of(path)).unwrap();
+            create_dir_all(path_of(path)).unwrap();
         }
         for (above, below) in [("docker0", "veth1"), ("br0", "bond0"), ("bond0", "eth0")] {
-            symlink(of(below), of(above).join(format!("lower_{below}"))).unwrap();
+            symlink(path_of(below), path_of(above).join(format!("lower_{below}"))).unwrap();
         }
-        assert!(is_inner(&of("docker0")));
-        assert!(!is_inner(&of("br0")) && !is_inner(&of("eth0")) && !is_inner(&of("veth1")));
+        assert!(is_inner(&path_of("docker0")));
+        assert!(!is_inner(&path_of("br0")) && !is_inner(&path_of("eth0")) && !is_inner(&path_of("veth1")));
     }
 }

@@ -22,18 +22,18 @@ const FAST_RETRIES: u64 = 15;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Expands the configured addresses: runs `exec:` commands, and adds the default port where there is none.
-pub async fn addresses(written: &[String], port: u16) -> anyhow::Result<Vec<String>> {
-    let (mut found, mut failed) = (Vec::new(), None);
-    for text in written {
+pub async fn addresses(configured_addresses: &[String], port: u16) -> anyhow::Result<Vec<String>> {
+    let (mut found, mut last_error) = (Vec::new(), None);
+    for text in configured_addresses {
         match text.strip_prefix("exec:").or_else(|| text.strip_prefix("exec=")) {
             None => found.push(with_port(text, port)),
             Some(command) => match printed(command).await {
                 Ok(printed) => found.extend(printed.split_whitespace().map(|address| with_port(address, port))),
-                Err(error) => failed = Some(error.context(format!("cannot get addresses from {text:?}"))),
+                Err(error) => last_error = Some(error.context(format!("cannot get addresses from {text:?}"))),
             },
         }
     }
-    match failed {
+    match last_error {
         Some(error) if found.is_empty() => Err(error),
         Some(error) => {
             tracing::warn!("{error:#}");
@@ -84,11 +84,11 @@ fn log_joined(report: &JoinReport) {
 }
 
 /// Makes one join attempt. Reaching no server is an error.
-pub async fn once(gossip: &Gossip, written: &[String], port: u16) -> anyhow::Result<()> {
-    let report = gossip.join(&addresses(written, port).await?).await;
+pub async fn once(gossip: &Gossip, configured_addresses: &[String], port: u16) -> anyhow::Result<()> {
+    let report = gossip.join(&addresses(configured_addresses, port).await?).await;
     // If all servers name the same first server, that one is joined by the others.
-    let has_company = gossip.members().iter().filter(|member| member.status == Status::Alive).count() > 1;
-    anyhow::ensure!(report.joined > 0 || has_company, reasons(&report));
+    let has_peers = gossip.members().iter().filter(|member| member.status == Status::Alive).count() > 1;
+    anyhow::ensure!(report.joined > 0 || has_peers, reasons(&report));
     log_joined(&report);
     Ok(())
 }
@@ -96,11 +96,11 @@ pub async fn once(gossip: &Gossip, written: &[String], port: u16) -> anyhow::Res
 /// Describes why no server was joined.
 fn reasons(report: &JoinReport) -> String {
     if report.errors.is_empty() {
-        let reported = match report.own {
+        let reason = match report.own {
             true => "the list names only this server; add the addresses of the others",
             false => "the list has no addresses",
         };
-        return reported.to_owned();
+        return reason.to_owned();
     }
     let reasons: Vec<String> = report.errors.iter().map(|(_, error)| error.to_string()).collect();
     reasons.join("; ")
@@ -126,28 +126,36 @@ pub fn retry(server: Server, gossip: Gossip, join: Join, port: u16, runtime: &Ru
 
 /// Fills a client's server list in a background task. While no server responds, `exec:` commands are run again, since
 /// their output may change. Servers that responded are saved to a file for the next start.
-pub fn find(servers: Servers, written: Vec<String>, mut join: Join, port: u16, saved: PathBuf, runtime: &Runtime) {
-    if written.is_empty() {
+pub fn find(
+    servers: Servers,
+    configured_addresses: Vec<String>,
+    mut join: Join,
+    port: u16,
+    saved: PathBuf,
+    runtime: &Runtime,
+) {
+    if configured_addresses.is_empty() {
         tracing::warn!("no servers are configured; set client.servers, or run nomadctl node config -update-servers");
         return;
     }
     let (tasks, runtime) = (runtime.tasks.clone(), runtime.clone());
-    let last = saved_servers(&saved, &written);
+    let previous = saved_servers(&saved, &configured_addresses);
     tasks.spawn(TaskKind::Background, async move {
-        let (mut answering, mut noted) = (servers.answering(), Vec::new());
+        let (mut answering, mut last_saved) = (servers.answering(), Vec::new());
         loop {
-            retry_until_joined(&join, 0, &runtime, || try_servers(&servers, &written, port, &last)).await;
+            retry_until_joined(&join, 0, &runtime, || try_servers(&servers, &configured_addresses, port, &previous))
+                .await;
             // Once a node has joined, it retries forever.
             join.retry_max = 0;
             while *answering.borrow_and_update() {
-                let mut found = servers.addresses();
-                found.sort();
-                if found != noted {
-                    let (path, text) = (saved.clone(), format!("{written:?}\n{}\n", found.join("\n")));
+                let mut current = servers.addresses();
+                current.sort();
+                if current != last_saved {
+                    let (path, text) = (saved.clone(), format!("{configured_addresses:?}\n{}\n", current.join("\n")));
                     // If the write fails, the next start uses only the configured addresses.
                     let write = move || nomadd_fs::write_atomic(path, text.as_bytes(), 0o600, Durability::Unsynced);
                     drop(runtime.pool.run(write).await);
-                    noted = found;
+                    last_saved = current;
                 }
                 if answering.changed().await.is_err() {
                     return;
@@ -159,23 +167,28 @@ pub fn find(servers: Servers, written: Vec<String>, mut join: Join, port: u16, s
 }
 
 /// The servers that an earlier run saved for the same configured addresses.
-fn saved_servers(saved: &Path, written: &[String]) -> Vec<String> {
+fn saved_servers(saved: &Path, configured_addresses: &[String]) -> Vec<String> {
     let text = nomadd_fs::read_text(saved, MAX_STATE_FILE_BYTES).unwrap_or_default();
-    let found = text.strip_prefix(&format!("{written:?}\n")).unwrap_or_default();
+    let found = text.strip_prefix(&format!("{configured_addresses:?}\n")).unwrap_or_default();
     found.lines().map(str::to_owned).collect()
 }
 
 /// Tries the configured addresses, unless a server already responds, and then the saved ones. The configured names may
 /// not resolve if the DNS server is a job that has yet to start, as after a power cut.
-async fn try_servers(servers: &Servers, written: &[String], port: u16, last: &[String]) -> anyhow::Result<()> {
+async fn try_servers(
+    servers: &Servers,
+    configured_addresses: &[String],
+    port: u16,
+    saved: &[String],
+) -> anyhow::Result<()> {
     let mut answering = servers.answering();
     if *answering.borrow() {
         return Ok(());
     }
-    let found = addresses(written, port).await;
+    let resolved = addresses(configured_addresses, port).await;
     let mut known: Vec<String> = Vec::new();
-    for more in [found.as_deref().unwrap_or_default(), last] {
-        let new: Vec<String> = more.iter().filter(|address| !known.contains(address)).cloned().collect();
+    for batch in [resolved.as_deref().unwrap_or_default(), saved] {
+        let new: Vec<String> = batch.iter().filter(|address| !known.contains(address)).cloned().collect();
         if new.is_empty() {
             continue;
         }
@@ -186,12 +199,12 @@ async fn try_servers(servers: &Servers, written: &[String], port: u16, last: &[S
             return Ok(());
         }
     }
-    found?;
+    resolved?;
     anyhow::bail!("none of {:?} responded", servers.addresses())
 }
 
 /// Retries until an attempt succeeds. When `retry_max` is reached, the agent exits.
-async fn retry_until_joined<F>(join: &Join, quick: u64, runtime: &Runtime, attempt: impl Fn() -> F)
+async fn retry_until_joined<F>(join: &Join, fast_retries: u64, runtime: &Runtime, attempt: impl Fn() -> F)
 where
     F: Future<Output = anyhow::Result<()>>,
 {
@@ -199,7 +212,7 @@ where
     while let Err(error) = attempt().await {
         let reason = format!("{error:#}");
         failed += 1;
-        let Some(pause) = retry_delay(failed, quick, join) else {
+        let Some(pause) = retry_delay(failed, fast_retries, join) else {
             tracing::error!(failed, %reason, "cannot join a server and retry_max is reached; the agent is stopping");
             return runtime.tasks.fail();
         };
@@ -210,11 +223,11 @@ where
 
 /// The delay after `failed` attempts; `None` once the fast retries, the first regular attempt and `retry_max` more have
 /// failed.
-fn retry_delay(failed: u64, quick: u64, join: &Join) -> Option<Duration> {
+fn retry_delay(failed: u64, fast_retries: u64, join: &Join) -> Option<Duration> {
     let configured = join.retry_interval.to_std();
-    match failed.checked_sub(quick + 1) {
+    match failed.checked_sub(fast_retries + 1) {
         None => Some(FAST_RETRY_INTERVAL.min(configured)),
-        Some(again) if join.retry_max > 0 && again >= join.retry_max => None,
+        Some(regular_retries) if join.retry_max > 0 && regular_retries >= join.retry_max => None,
         Some(_) => Some(configured),
     }
 }
@@ -232,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_port_is_added_where_there_is_none() {
-        for (written, expected) in [
+        for (configured_addresses, expected) in [
             ("10.0.0.1", "10.0.0.1:4648"),
             ("10.0.0.1:7", "10.0.0.1:7"),
             ("host", "host:4648"),
@@ -241,15 +254,15 @@ mod tests {
             ("[::1]", "[::1]:4648"),
             ("[::1]:9", "[::1]:9"),
         ] {
-            assert_eq!(with_port(written, 4648), expected);
+            assert_eq!(with_port(configured_addresses, 4648), expected);
         }
     }
 
     #[test]
     fn fast_retries_do_not_count_for_retry_max() {
         let join = Join { retry_max: 3, retry_interval: nomadd_model::Duration::from_secs(15), ..Join::default() };
-        let pauses = |quick| -> Vec<u64> {
-            (1..).map_while(|failed| retry_delay(failed, quick, &join)).map(|pause| pause.as_secs()).collect()
+        let pauses = |fast_retries| -> Vec<u64> {
+            (1..).map_while(|failed| retry_delay(failed, fast_retries, &join)).map(|pause| pause.as_secs()).collect()
         };
         assert_eq!((pauses(0), pauses(2)), (vec![15, 15, 15], vec![1, 1, 15, 15, 15]));
         assert_eq!(retry_delay(1_000_000, 2, &Join { retry_max: 0, ..join }), Some(Duration::from_secs(15)));
@@ -257,17 +270,17 @@ mod tests {
 
     /// A dialer whose servers respond at only one address.
     #[derive(Debug)]
-    struct Only(&'static str);
+    struct SingleServerDialer(&'static str);
     #[derive(Debug)]
-    struct To(bool);
+    struct StubConnection(bool);
 
-    impl Dial for Only {
+    impl Dial for SingleServerDialer {
         fn dial(&self, address: &str) -> Arc<dyn Connection> {
-            Arc::new(To(address == self.0))
+            Arc::new(StubConnection(address == self.0))
         }
     }
     #[async_trait]
-    impl Connection for To {
+    impl Connection for StubConnection {
         async fn call(&self, _: Method, _: Vec<u8>) -> Result<Vec<u8>, RpcError> {
             let members = vec![ServerAddress { rpc: "b:7".into(), ..ServerAddress::default() }];
             let hello = ServerHelloResponse { members, ..ServerHelloResponse::default() };
@@ -286,7 +299,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let printed = directory.path().join("servers");
         let runtime = Runtime::real(1);
-        let servers = Servers::start(Vec::new(), "global", Arc::new(Only("b:7")), runtime.clone());
+        let servers = Servers::start(Vec::new(), "global", Arc::new(SingleServerDialer("b:7")), runtime.clone());
         let join = Join { retry_interval: nomadd_model::Duration(1_000_000), ..Join::default() };
         let saved = directory.path().join("kept");
         find(servers.clone(), vec![format!("exec:cat {}", printed.display())], join, 7, saved, &runtime);
@@ -301,23 +314,23 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let [printed, saved] = ["printed", "kept"].map(|name| directory.path().join(name));
         std::fs::write(&printed, "b").unwrap();
-        let written = vec![format!("exec:cat {}", printed.display())];
+        let configured_addresses = vec![format!("exec:cat {}", printed.display())];
         let start = || {
             let runtime = Runtime::real(1);
-            let servers = Servers::start(Vec::new(), "global", Arc::new(Only("b:7")), runtime.clone());
+            let servers = Servers::start(Vec::new(), "global", Arc::new(SingleServerDialer("b:7")), runtime.clone());
             let join = Join { retry_interval: nomadd_model::Duration(1_000_000), ..Join::default() };
-            find(servers.clone(), written.clone(), join, 7, saved.clone(), &runtime);
+            find(servers.clone(), configured_addresses.clone(), join, 7, saved.clone(), &runtime);
             servers.answering()
         };
         let _first = start();
-        while saved_servers(&saved, &written).is_empty() {
+        while saved_servers(&saved, &configured_addresses).is_empty() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         std::fs::remove_file(&printed).unwrap();
         let mut answering = start();
         let answered = tokio::time::timeout(Duration::from_secs(60), answering.wait_for(|answers| *answers)).await;
         assert!(answered.is_ok());
-        assert!(saved_servers(&saved, &["other".into()]).is_empty(), "those may be another cluster's");
+        assert!(saved_servers(&saved, &["other".into()]).is_empty(), "servers saved for other addresses are ignored");
     }
 
     #[tokio::test]

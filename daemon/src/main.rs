@@ -40,8 +40,8 @@ pub const NOMAD_VERSION: &str = "2.0.5";
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 fn main() -> ExitCode {
-    let called = std::env::args_os().next().map(std::path::PathBuf::from).unwrap_or_default();
-    match called.file_name().and_then(|name| name.to_str()) {
+    let program = std::env::args_os().next().map(std::path::PathBuf::from).unwrap_or_default();
+    match program.file_name().and_then(|name| name.to_str()) {
         Some("nomadctl" | "nomad") => nomadctl::main(),
         Some("nomadd-image") => nomadd_image::main(),
         Some(nomadd_template::worker::PROGRAM_NAME) => nomadd_template::worker::main(sockaddr),

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use metrics::{Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use metrics_util::registry::{Registry, Storage};
-use nomadd_http::Gauge as Read;
+use nomadd_http::Gauge as SampledGauge;
 use nomadd_model::{GaugeValue, MetricsSummary, SampledValue, Time};
 
 use distribution::{Distribution, INTERVAL};
@@ -19,15 +19,15 @@ const QUANTILES: [(f64, &str); 3] = [(0.5, "0.5"), (0.9, "0.9"), (0.99, "0.99")]
 
 /// The metrics recorder of this process. Clones share its data.
 #[derive(Clone)]
-pub struct MetricsRecorder(Arc<Registry<Key, Totals>>);
+pub struct MetricsRecorder(Arc<Registry<Key, AggregateStorage>>);
 
 /// The storage for metrics. It holds aggregates and never samples, so memory does not grow over time.
-struct Totals;
+struct AggregateStorage;
 
-impl Storage<Key> for Totals {
+impl Storage<Key> for AggregateStorage {
     type Counter = Arc<AtomicU64>;
     type Gauge = Arc<AtomicU64>;
-    type Histogram = Arc<Total>;
+    type Histogram = Arc<SharedDistribution>;
 
     fn counter(&self, _: &Key) -> Self::Counter {
         Arc::default()
@@ -42,16 +42,16 @@ impl Storage<Key> for Totals {
 
 /// One histogram.
 #[derive(Default)]
-struct Total(Mutex<Distribution>);
+struct SharedDistribution(Mutex<Distribution>);
 
-impl HistogramFn for Total {
+impl HistogramFn for SharedDistribution {
     fn record(&self, value: f64) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).record(value, running());
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).record(value, current_interval());
     }
 }
 
 /// The number of the current interval.
-fn running() -> u64 {
+fn current_interval() -> u64 {
     // The coarse clock is a few milliseconds off but cheap, and this runs for every sample.
     let now = rustix::time::clock_gettime(rustix::time::ClockId::MonotonicCoarse);
     now.tv_sec.unsigned_abs() / INTERVAL
@@ -61,7 +61,7 @@ impl MetricsRecorder {
     /// Installs the global recorder. A second recorder in the same process sees only what is recorded through it
     /// directly.
     pub fn install() -> Self {
-        let recorder = Self(Arc::new(Registry::new(Totals)));
+        let recorder = Self(Arc::new(Registry::new(AggregateStorage)));
         // Fails only when one is installed already (tests).
         let _second = metrics::set_global_recorder(recorder.clone());
         recorder
@@ -75,30 +75,30 @@ impl MetricsRecorder {
         self.0.get_counter_handles().into_iter().map(|(key, value)| (key, value.load(Ordering::Relaxed))).collect()
     }
     fn distributions(&self) -> BTreeMap<Key, Distribution> {
-        let taken = |(key, total): (Key, Arc<Total>)| {
-            let all = total.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            (all.count > 0).then_some((key, all))
+        let snapshot = |(key, shared): (Key, Arc<SharedDistribution>)| {
+            let distribution = shared.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            (distribution.count > 0).then_some((key, distribution))
         };
-        self.0.get_histogram_handles().into_iter().filter_map(taken).collect()
+        self.0.get_histogram_handles().into_iter().filter_map(snapshot).collect()
     }
 
-    /// Renders Nomad's JSON format, including the gauges in `read`.
-    pub fn summary(&self, now: Time, read: &[Read]) -> MetricsSummary {
+    /// Renders Nomad's JSON format, including the gauges in `sampled`.
+    pub fn summary(&self, now: Time, sampled: &[SampledGauge]) -> MetricsSummary {
         let gauges = self.gauges().into_iter().map(|(key, value)| GaugeValue {
             name: key.name().to_owned(),
             value,
-            display_labels: named(of_key(&key)),
+            display_labels: label_map(key_labels(&key)),
         });
-        let read = read.iter().map(|gauge| GaugeValue {
+        let sampled = sampled.iter().map(|gauge| GaugeValue {
             name: gauge.name.to_owned(),
             value: gauge.value,
-            display_labels: named(of_read(gauge)),
+            display_labels: label_map(gauge_labels(gauge)),
         });
         let counters = self.counters().into_iter().map(|(key, count)| {
             let count_f = count as f64;
             SampledValue {
                 name: key.name().to_owned(),
-                display_labels: named(of_key(&key)),
+                display_labels: label_map(key_labels(&key)),
                 count: count.cast_signed(),
                 sum: count_f,
                 mean: 1.0,
@@ -107,12 +107,12 @@ impl MetricsRecorder {
                 ..SampledValue::default()
             }
         });
-        let running = running();
-        let samples = self.distributions().into_iter().filter_map(|(key, all)| {
-            let newest = all.newest(running)?;
+        let current_interval = current_interval();
+        let samples = self.distributions().into_iter().filter_map(|(key, distribution)| {
+            let newest = distribution.newest(current_interval)?;
             Some(SampledValue {
                 name: key.name().to_owned(),
-                display_labels: named(of_key(&key)),
+                display_labels: label_map(key_labels(&key)),
                 count: newest.count() as i64,
                 sum: newest.sum(),
                 mean: newest.sum() / newest.count() as f64,
@@ -125,7 +125,7 @@ impl MetricsRecorder {
         });
         MetricsSummary {
             timestamp: now.to_rfc3339().replace('T', " ").replace('Z', " +0000 UTC"),
-            gauges: gauges.chain(read).collect(),
+            gauges: gauges.chain(sampled).collect(),
             points: Vec::new(),
             counters: counters.collect(),
             samples: samples.collect(),
@@ -133,54 +133,55 @@ impl MetricsRecorder {
     }
 
     /// Renders Prometheus' text format, with underscores in Nomad's names.
-    pub fn prometheus(&self, read: &[Read]) -> String {
+    pub fn prometheus(&self, sampled: &[SampledGauge]) -> String {
         let mut text = String::new();
-        let mut last = String::new();
-        let mut head = |text: &mut String, name: &str, kind: &str| {
-            if last != name {
+        let mut last_name = String::new();
+        let mut write_header = |text: &mut String, name: &str, kind: &str| {
+            if last_name != name {
                 let _infallible = write!(text, "# HELP {name} {name}\n# TYPE {name} {kind}\n");
-                last = name.to_owned();
+                last_name = name.to_owned();
             }
         };
         for (key, value) in self.gauges() {
-            let name = flat(key.name());
-            head(&mut text, &name, "gauge");
-            let _infallible = writeln!(text, "{name}{} {value}", braces(of_key(&key)));
+            let name = prometheus_name(key.name());
+            write_header(&mut text, &name, "gauge");
+            let _infallible = writeln!(text, "{name}{} {value}", prometheus_labels(key_labels(&key)));
         }
         // Series with the same name must be adjacent.
-        let mut read: Vec<&Read> = read.iter().collect();
-        read.sort_by_key(|gauge| gauge.name);
-        for gauge in read {
-            let name = flat(gauge.name);
-            head(&mut text, &name, "gauge");
-            let _infallible = writeln!(text, "{name}{} {}", braces(of_read(gauge)), gauge.value);
+        let mut sampled: Vec<&SampledGauge> = sampled.iter().collect();
+        sampled.sort_by_key(|gauge| gauge.name);
+        for gauge in sampled {
+            let name = prometheus_name(gauge.name);
+            write_header(&mut text, &name, "gauge");
+            let _infallible = writeln!(text, "{name}{} {}", prometheus_labels(gauge_labels(gauge)), gauge.value);
         }
         for (key, value) in self.counters() {
-            let name = flat(key.name());
-            head(&mut text, &name, "counter");
-            let _infallible = writeln!(text, "{name}{} {value}", braces(of_key(&key)));
+            let name = prometheus_name(key.name());
+            write_header(&mut text, &name, "counter");
+            let _infallible = writeln!(text, "{name}{} {value}", prometheus_labels(key_labels(&key)));
         }
-        let running = running();
-        for (key, all) in self.distributions() {
-            let name = flat(key.name());
-            head(&mut text, &name, "summary");
-            for (part, reported) in QUANTILES {
+        let current_interval = current_interval();
+        for (key, distribution) in self.distributions() {
+            let name = prometheus_name(key.name());
+            write_header(&mut text, &name, "summary");
+            for (quantile, quantile_label) in QUANTILES {
                 // Prometheus' client libraries report NaN if there are no recent samples.
-                let value = all.newest(running).map_or(f64::NAN, |newest| newest.quantile(part));
-                let labels = braces(of_key(&key).chain([("quantile", reported)]));
+                let value = distribution.newest(current_interval).map_or(f64::NAN, |newest| newest.quantile(quantile));
+                let labels = prometheus_labels(key_labels(&key).chain([("quantile", quantile_label)]));
                 let _infallible = writeln!(text, "{name}{labels} {value}");
             }
-            let _infallible = writeln!(text, "{name}_sum{} {}", braces(of_key(&key)), all.sum);
-            let _infallible = writeln!(text, "{name}_count{} {}", braces(of_key(&key)), all.count);
+            let _infallible = writeln!(text, "{name}_sum{} {}", prometheus_labels(key_labels(&key)), distribution.sum);
+            let _infallible =
+                writeln!(text, "{name}_count{} {}", prometheus_labels(key_labels(&key)), distribution.count);
         }
         text
     }
 }
 
-fn of_key(key: &Key) -> impl Iterator<Item = (&str, &str)> {
+fn key_labels(key: &Key) -> impl Iterator<Item = (&str, &str)> {
     key.labels().map(|label| (label.key(), label.value()))
 }
-fn of_read(gauge: &Read) -> impl Iterator<Item = (&str, &str)> {
+fn gauge_labels(gauge: &SampledGauge) -> impl Iterator<Item = (&str, &str)> {
     gauge.labels.iter().map(|(name, value)| (*name, value.as_str()))
 }
 /// The name of this host, which all labels carry.
@@ -188,15 +189,19 @@ fn host() -> &'static str {
     static HOST: OnceLock<String> = OnceLock::new();
     HOST.get_or_init(|| rustix::system::uname().nodename().to_string_lossy().into_owned())
 }
-fn named<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> BTreeMap<String, String> {
+fn label_map<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> BTreeMap<String, String> {
     labels.chain([("host", host())]).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
-fn flat(name: &str) -> String {
+fn prometheus_name(name: &str) -> String {
     name.replace(['.', '-', ' '], "_")
 }
-fn braces<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+fn prometheus_labels<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     let label = |(name, value): (&str, &str)| {
-        format!("{}=\"{}\"", flat(name), value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
+        format!(
+            "{}=\"{}\"",
+            prometheus_name(name),
+            value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+        )
     };
     format!("{{{}}}", labels.chain([("host", host())]).map(label).collect::<Vec<_>>().join(","))
 }
@@ -222,16 +227,16 @@ mod tests {
 
     #[test]
     fn a_histogram_reports_totals_and_recent_quantiles() {
-        let recorder = MetricsRecorder(Arc::new(Registry::new(Totals)));
+        let recorder = MetricsRecorder(Arc::new(Registry::new(AggregateStorage)));
         let key = Key::from_static_name("nomad.test");
         // An interval that does not end during this test.
-        let far = u64::MAX / 2;
-        let take = |value, running| {
-            let record = |total: &Arc<Total>| total.0.lock().unwrap().record(value, running);
+        let distant_interval = u64::MAX / 2;
+        let record_sample = |value, current_interval| {
+            let record = |total: &Arc<SharedDistribution>| total.0.lock().unwrap().record(value, current_interval);
             recorder.0.get_or_create_histogram(&key, record);
         };
-        take(88.0, 0);
-        [4.0, 2.0, 6.0].into_iter().for_each(|value| take(value, far));
+        record_sample(88.0, 0);
+        [4.0, 2.0, 6.0].into_iter().for_each(|value| record_sample(value, distant_interval));
         let summary = recorder.summary(Time(0), &[]);
         let sample = &summary.samples[0];
         assert_eq!((sample.count, sample.sum, sample.min, sample.max, sample.mean), (3, 12.0, 2.0, 6.0, 4.0));
@@ -249,8 +254,8 @@ mod tests {
 
     #[test]
     fn sampled_gauges_are_grouped_by_name() {
-        let recorder = MetricsRecorder(Arc::new(Registry::new(Totals)));
-        let read = |name, job: &str, value| Read { name, labels: Arc::new(vec![("job", job.into())]), value };
+        let recorder = MetricsRecorder(Arc::new(Registry::new(AggregateStorage)));
+        let read = |name, job: &str, value| SampledGauge { name, labels: Arc::new(vec![("job", job.into())]), value };
         let read = [read("nomad.b", "x", 1.0), read("nomad.a", "x", 2.0), read("nomad.b", "y\"", 3.0)];
         let host = host();
         let expected = format!(

@@ -116,10 +116,10 @@ impl Security {
 mod tests {
     #[test]
     fn the_configuration_knows_exactly_the_suites_that_there_are() {
-        let mut there = nomadd_rpc::cipher_suites();
-        there.sort();
+        let mut supported = nomadd_rpc::cipher_suites();
+        supported.sort();
         let mut known = nomadd_config::CIPHER_SUITES.to_vec();
         known.sort_unstable();
-        assert_eq!(known, there);
+        assert_eq!(known, supported);
     }
 }

@@ -70,9 +70,9 @@ impl Reload {
         self.log.set_level(level);
         // A server that started with a key has written its keyring.
         let has_keyring = !self.config.server.encrypt.0.is_empty();
-        let waiting = needing_restart(self.written.differences(&loaded.written), has_keyring);
-        if !waiting.is_empty() {
-            tracing::warn!("these keys have changed and need a restart of the agent: {}", waiting.join(", "));
+        let pending_restart = needing_restart(self.written.differences(&loaded.written), has_keyring);
+        if !pending_restart.is_empty() {
+            tracing::warn!("these keys have changed and need a restart of the agent: {}", pending_restart.join(", "));
         }
         tracing::info!(%level, "configuration reloaded");
     }
@@ -81,12 +81,12 @@ impl Reload {
 /// The changed keys that need a restart. `server.encrypt` is excluded if there is a gossip keyring, which overrides it
 /// even after a restart.
 fn needing_restart(mut changed: Vec<String>, has_keyring: bool) -> Vec<String> {
-    let is_read = |key: &str| {
+    let is_reloadable = |key: &str| {
         RELOADABLE_KEYS
             .iter()
-            .any(|read| key.strip_prefix(read).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
+            .any(|reloadable| key.strip_prefix(reloadable).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
     };
-    changed.retain(|key| !(is_read(key) || has_keyring && key == "server.encrypt"));
+    changed.retain(|key| !(is_reloadable(key) || has_keyring && key == "server.encrypt"));
     changed
 }
 
@@ -97,8 +97,8 @@ mod tests {
     #[test]
     fn only_keys_that_are_not_reloadable_need_a_restart() {
         let changed = ["log_level", "log_json", "client.host_volume.data.path", "client.host_volumes_dir", "tls.rpc"];
-        let waiting = needing_restart(changed.map(str::to_owned).to_vec(), false);
-        assert_eq!(waiting, ["log_json", "client.host_volumes_dir", "tls.rpc"]);
+        let pending_restart = needing_restart(changed.map(str::to_owned).to_vec(), false);
+        assert_eq!(pending_restart, ["log_json", "client.host_volumes_dir", "tls.rpc"]);
     }
 
     #[test]

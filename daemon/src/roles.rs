@@ -26,9 +26,10 @@ use crate::data_dir::DataDirs;
 use crate::network::Dialer;
 use crate::{component_config, join};
 
-/// This environment variable makes the agent simulate the next release, with one more command set. It is only for tests
-/// of rolling upgrades; a data directory used with it is rejected without it.
-const REHEARSE: &str = "NOMADD_REHEARSE_NEXT_RELEASE";
+/// This environment variable makes the agent simulate the next release, with one more command set (the version of the
+/// Raft commands that a server can apply). It is only for tests of rolling upgrades; a data directory used with it is
+/// rejected without it.
+const SIMULATE_NEXT_RELEASE_ENV: &str = "NOMADD_REHEARSE_NEXT_RELEASE";
 
 /// The timeout of a leadership transfer at shutdown.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,7 +47,7 @@ pub struct ServerRole {
     pub raft: Raft,
     pub recovered: Recovered,
     /// The RPC service for other agents.
-    pub surface: RpcService,
+    pub rpc_service: RpcService,
     pub gossip: Option<Gossip>,
     pub encrypted: bool,
 }
@@ -67,9 +68,9 @@ impl ServerRole {
         let durability = if dirs.is_temporary() { Durability::NoSync } else { Durability::Sync };
         let mut raft_config = nomadd_raft::Config::new(dirs.server.join("raft"), member, durability, runtime.clone());
         raft_config.peers = Some(Arc::clone(&dialer) as _);
-        let named = [&config.server.join.start[..], &config.server.join.retry[..]].concat();
+        let join_addresses = [&config.server.join.start[..], &config.server.join.retry[..]].concat();
         // A server with join addresses tries them before it bootstraps, because a cluster may exist there.
-        let joins_first = !named.is_empty() && config.mode != Mode::Development;
+        let joins_first = !join_addresses.is_empty() && config.mode != Mode::Development;
         let alone = config.server.bootstrap_expect == 1;
         raft_config.bootstrap = if alone && !joins_first { Bootstrap::Alone } else { Bootstrap::Wait };
         raft_config.commands = commands();
@@ -81,9 +82,9 @@ impl ServerRole {
         let mut server_config = component_config::server(config, name, &id, dirs.server.clone());
         server_config.dial = Some(dialer);
         let server = Server::start(server_config, raft.clone(), runtime.clone()).context("cannot start the server")?;
-        let surface = RpcService::new(server.clone());
+        let rpc_service = RpcService::new(server.clone());
         for listener in listeners {
-            listener.serve(network, Arc::new(surface.clone()), runtime);
+            listener.serve(network, Arc::new(rpc_service.clone()), runtime);
         }
         let keyring = keyring(config, &dirs.server)?;
         let encrypted = keyring.is_some();
@@ -97,13 +98,13 @@ impl ServerRole {
         if let Some(gossip) = &gossip {
             if alone && raft.configuration().members.is_empty() {
                 // If no server responds, this one bootstraps the cluster.
-                let _no_peers = join::once(gossip, &named, config.ports.serf).await;
+                let _no_peers = join::once(gossip, &join_addresses, config.ports.serf).await;
             }
             Cluster::start(server.clone(), gossip.clone());
             join::start(gossip, &config.server.join, config.ports.serf).await?;
             join::retry(server.clone(), gossip.clone(), config.server.join.clone(), config.ports.serf, runtime);
         }
-        Ok(Self { server, raft, recovered, surface, gossip, encrypted })
+        Ok(Self { server, raft, recovered, rpc_service, gossip, encrypted })
     }
 
     /// Leaves gracefully: transfers leadership and announces the departure.
@@ -132,7 +133,7 @@ impl ServerRole {
     pub async fn stop(&self) {
         if self.server.leads() && !self.server.peer_servers().is_empty() {
             // If the transfer fails, the other servers hold an election.
-            let _either = tokio::time::timeout(TRANSFER_TIMEOUT, self.raft.transfer(None)).await;
+            let _best_effort = tokio::time::timeout(TRANSFER_TIMEOUT, self.raft.transfer(None)).await;
         }
         if let Some(gossip) = &self.gossip {
             gossip.stop().await;
@@ -143,10 +144,10 @@ impl ServerRole {
 
 /// The commands that this agent's server can apply.
 fn commands() -> CommandSet {
-    match std::env::var_os(REHEARSE) {
+    match std::env::var_os(SIMULATE_NEXT_RELEASE_ENV) {
         None => CommandSet::CURRENT,
         Some(_) => {
-            tracing::warn!("{REHEARSE} is set: this agent simulates the next release, for tests only");
+            tracing::warn!("{SIMULATE_NEXT_RELEASE_ENV} is set: this agent simulates the next release, for tests only");
             CommandSet::NEXT
         }
     }
@@ -168,8 +169,8 @@ async fn listen(config: &Config) -> anyhow::Result<Vec<RpcListener>> {
 }
 
 fn keyring(config: &Config, directory: &Path) -> anyhow::Result<Option<Keyring>> {
-    let first = Some(config.server.encrypt.0.as_str()).filter(|key| !key.is_empty());
-    Keyring::load(&directory.join("serf.keyring"), first).context("cannot use the gossip keys (server.encrypt)")
+    let initial_key = Some(config.server.encrypt.0.as_str()).filter(|key| !key.is_empty());
+    Keyring::load(&directory.join("serf.keyring"), initial_key).context("cannot use the gossip keys (server.encrypt)")
 }
 
 async fn gossip(
@@ -203,20 +204,20 @@ async fn gossip(
 #[derive(Debug)]
 struct LocalFirstDialer {
     address: String,
-    own: InProcess,
+    local: InProcess,
     others: Dialer,
 }
 
 impl Dial for LocalFirstDialer {
     fn dial(&self, address: &str) -> Arc<dyn Connection> {
-        if address == self.address { Arc::new(self.own.clone()) } else { self.others.dial(address) }
+        if address == self.address { Arc::new(self.local.clone()) } else { self.others.dial(address) }
     }
 }
 
 /// The server list of a client whose agent also runs a server.
 fn local_server_list(role: &ServerRole, config: &Config, network: &Network, runtime: &Runtime) -> Servers {
-    let own = InProcess::new(Arc::new(role.surface.clone()));
-    let dial = LocalFirstDialer { address: config.advertise_rpc.clone(), own, others: Dialer(network.clone()) };
+    let local = InProcess::new(Arc::new(role.rpc_service.clone()));
+    let dial = LocalFirstDialer { address: config.advertise_rpc.clone(), local, others: Dialer(network.clone()) };
     let servers = Servers::start(Vec::new(), &config.region, Arc::new(dial), runtime.clone());
     servers.pin_to_local(&config.advertise_rpc);
     if role.gossip.is_some() {
@@ -254,8 +255,8 @@ fn peer_servers(server: &Server) -> Vec<String> {
     let members = server.raft().configuration().members.into_iter();
     let mut known: Vec<String> = members.map(|member| member.server.address).collect();
     if known.is_empty() {
-        let reported = server.cluster().map(|cluster| cluster.alive_in(&server.config().region)).unwrap_or_default();
-        known.extend(reported.into_iter().map(|reported| reported.rpc));
+        let gossiped = server.cluster().map(|cluster| cluster.alive_in(&server.config().region)).unwrap_or_default();
+        known.extend(gossiped.into_iter().map(|gossiped| gossiped.rpc));
     }
     known.retain(|address| *address != *server.config().rpc_address);
     known
@@ -283,13 +284,13 @@ impl ClientRole {
         let (connection, servers): (Arc<dyn Connection>, _) = match server {
             Some(role) => (Arc::new(local_server_list(role, config, network, runtime)), None),
             None => {
-                let of = &config.client;
-                let written: Vec<String> =
-                    of.servers.iter().chain(&of.join.start).chain(&of.join.retry).cloned().collect();
+                let settings = &config.client;
+                let configured: Vec<String> =
+                    settings.servers.iter().chain(&settings.join.start).chain(&settings.join.retry).cloned().collect();
                 let dialer = Arc::new(Dialer(network.clone()));
                 let servers = Servers::start(Vec::new(), &config.region, dialer, runtime.clone());
                 let saved = dirs.state.join("servers");
-                join::find(servers.clone(), written, of.join.clone(), config.ports.rpc, saved, runtime);
+                join::find(servers.clone(), configured, settings.join.clone(), config.ports.rpc, saved, runtime);
                 (Arc::new(servers.clone()), Some(servers))
             }
         };

@@ -42,10 +42,10 @@ pub fn watchdog_interval() -> Option<Duration> {
 }
 
 /// Half of the watchdog timeout (sd_watchdog_enabled(3)), if the watchdog applies to this process.
-fn interval(microseconds: &str, pid: Option<&str>, own: u32) -> Option<Duration> {
-    let meant = pid.is_none_or(|pid| pid.parse() == Ok(own));
+fn interval(microseconds: &str, pid: Option<&str>, own_pid: u32) -> Option<Duration> {
+    let applies = pid.is_none_or(|pid| pid.parse() == Ok(own_pid));
     let limit: u64 = microseconds.parse().ok().filter(|limit| *limit > 1)?;
-    meant.then(|| Duration::from_micros(limit / 2))
+    applies.then(|| Duration::from_micros(limit / 2))
 }
 
 #[cfg(test)]

@@ -31,8 +31,8 @@ const TIMEOUT_EXTENSION: (Duration, Duration) = (Duration::from_secs(5), Duratio
 /// Stops all tasks for a host shutdown, in the order that their jobs define and including poststop tasks.
 pub async fn stop_tasks(client: &Client, connection: &dyn Connection) {
     print_line(format_args!("==> The host is shutting down; stopping tasks..."));
-    let ended = client.stop_with_host(connection);
-    tokio::pin!(ended);
+    let stopping = client.stop_with_host(connection);
+    tokio::pin!(stopping);
     let (interval, extension) = TIMEOUT_EXTENSION;
     let deadline = tokio::time::Instant::now() + HOST_SHUTDOWN_TIMEOUT;
     while tokio::time::Instant::now() < deadline {
@@ -41,7 +41,7 @@ pub async fn stop_tasks(client: &Client, connection: &dyn Connection) {
             extension.as_micros(),
             client.running()
         ));
-        if tokio::time::timeout(interval, &mut ended).await.is_ok() {
+        if tokio::time::timeout(interval, &mut stopping).await.is_ok() {
             print_line(format_args!("==> All tasks have stopped"));
             return;
         }
@@ -59,8 +59,8 @@ pub async fn drain(app: &App, client: &Client, drain: Drain) {
     sd_notify::notify(&format!("EXTEND_TIMEOUT_USEC={}", (deadline + GRACE).as_micros()));
     print_line(format_args!("==> Draining this node (at most {} s)...", deadline.as_secs()));
     let empty = async {
-        drained(app, client.node_id(), drain).await?;
-        ended(app, client.node_id()).await;
+        drain_and_wait(app, client.node_id(), drain).await?;
+        wait_for_allocations_to_stop(app, client.node_id()).await;
         Ok::<_, String>(())
     };
     match tokio::time::timeout_at(end, empty).await {
@@ -73,15 +73,15 @@ pub async fn drain(app: &App, client: &Client, drain: Drain) {
     }
 }
 
-async fn drained(app: &App, node: NodeId, drain: Drain) -> Result<(), String> {
+async fn drain_and_wait(app: &App, node: NodeId, drain: Drain) -> Result<(), String> {
     let path = format!("/v1/node/{node}");
     // A negative deadline stops everything at once.
     let nanoseconds = if drain.force { -1 } else { drain.deadline.0 };
-    let order = json!({
+    let body = json!({
         "DrainSpec": { "Deadline": nanoseconds, "IgnoreSystemJobs": drain.ignore_system_jobs },
         "Meta": { "message": "shutting down" },
     });
-    request(app, Method::PUT, &format!("{path}/drain"), &order).await?;
+    request(app, Method::PUT, &format!("{path}/drain"), &body).await?;
     loop {
         match request(app, Method::GET, &path, &Value::Null).await {
             Ok(node) if node["DrainStrategy"].is_null() => return Ok(()),
@@ -99,7 +99,7 @@ async fn drained(app: &App, node: NodeId, drain: Drain) -> Result<(), String> {
 }
 
 /// Waits until the drained allocations have stopped. A forced drain, or one at its deadline, completes before they do.
-async fn ended(app: &App, node: NodeId) {
+async fn wait_for_allocations_to_stop(app: &App, node: NodeId) {
     loop {
         match request(app, Method::GET, &format!("/v1/node/{node}/allocations"), &Value::Null).await {
             Ok(allocations) if !allocations.as_array().into_iter().flatten().any(is_leaving) => return,
@@ -112,8 +112,8 @@ async fn ended(app: &App, node: NodeId) {
 
 /// Whether an allocation, in its API form, must stop on this node and has not yet.
 fn is_leaving(allocation: &Value) -> bool {
-    let reported = allocation["DesiredTransition"]["Migrate"] == true || allocation["DesiredStatus"] != "run";
-    reported && !["complete", "failed", "lost"].iter().any(|status| allocation["ClientStatus"] == *status)
+    let must_stop = allocation["DesiredTransition"]["Migrate"] == true || allocation["DesiredStatus"] != "run";
+    must_stop && !["complete", "failed", "lost"].iter().any(|status| allocation["ClientStatus"] == *status)
 }
 
 #[cfg(test)]

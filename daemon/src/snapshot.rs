@@ -17,22 +17,22 @@ pub fn inspect(path: &Path) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let found = match archive::inspect(BufReader::new(file)) {
-        Ok(found) => found,
+    let snapshot = match archive::inspect(BufReader::new(file)) {
+        Ok(snapshot) => snapshot,
         Err(error) => {
             eprintln!("Error inspecting snapshot {}: {}", path.display(), error_chain(&error));
             return ExitCode::FAILURE;
         }
     };
-    let header = &found.header;
+    let header = &snapshot.header;
     let release = if header.release.is_empty() { "<none>" } else { &header.release };
     println!("Created  = {}", header.created);
     println!("ID       = {}-{}-{}", header.term, header.index, header.created.unix_nanos() / 1_000_000);
-    println!("Size     = {} bytes", found.size);
+    println!("Size     = {} bytes", snapshot.size);
     println!("Index    = {}", header.index);
     println!("Term     = {}", header.term);
-    println!("Version  = {}", found.format);
+    println!("Version  = {}", snapshot.format);
     println!("Release  = {release}");
-    println!("Checksum = {:08x}", found.checksum);
+    println!("Checksum = {:08x}", snapshot.checksum);
     ExitCode::SUCCESS
 }

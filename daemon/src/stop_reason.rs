@@ -46,10 +46,10 @@ async fn jobs(manager: &str, unit: &str) -> String {
     }
     sd_notify::notify(&format!("EXTEND_TIMEOUT_USEC={}", (QUERY_TIMEOUT + REMAINING_STOP_TIME).as_micros()));
     // As root, systemctl uses systemd's private socket, which works after D-Bus has stopped.
-    let mut asked = Command::new("systemctl");
-    asked.args([manager, "list-jobs", "--plain", "--no-legend", "--no-pager", unit]);
-    asked.stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    match tokio::time::timeout(QUERY_TIMEOUT, asked.output()).await {
+    let mut command = Command::new("systemctl");
+    command.args([manager, "list-jobs", "--plain", "--no-legend", "--no-pager", unit]);
+    command.stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+    match tokio::time::timeout(QUERY_TIMEOUT, command.output()).await {
         Ok(Ok(output)) => return String::from_utf8_lossy(&output.stdout).into_owned(),
         Ok(Err(error)) => {
             tracing::warn!(%error, unit, "cannot ask systemd why the agent is stopped (systemctl): {ASSUMPTION}");
@@ -63,16 +63,16 @@ async fn jobs(manager: &str, unit: &str) -> String {
 fn has_job(jobs: &str, unit: &str, kind: &str) -> bool {
     jobs.lines().any(|line| {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
-        matches!(words[..], [_, of, is, ..] if of == unit && is == kind)
+        matches!(words[..], [_, job_unit, job_kind, ..] if job_unit == unit && job_kind == kind)
     })
 }
 
 /// The service manager option and the service name, from the lines of `/proc/self/cgroup`.
 fn own_unit(cgroups: &str) -> Option<(&'static str, &str)> {
     cgroups.lines().find_map(|line| {
-        let (above, unit) = line.rsplit_once('/')?;
+        let (parent, unit) = line.rsplit_once('/')?;
         // A user's manager is itself a service, `user@1000.service`, with its units below it.
-        let manager = if above.contains("/user@") { USER } else { SYSTEM };
+        let manager = if parent.contains("/user@") { USER } else { SYSTEM };
         (unit.ends_with(".service") && !unit.starts_with("user@")).then_some((manager, unit))
     })
 }
@@ -83,10 +83,10 @@ mod tests {
 
     #[test]
     fn a_job_for_shutdown_target_means_a_host_shutdown() {
-        let is_ordered = |jobs: &str| has_job(jobs, "shutdown.target", "start");
-        assert!(is_ordered("2093 shutdown.target start waiting\n"));
-        assert!(!is_ordered("2093 shutdown.target stop waiting\n"));
-        assert!(!is_ordered("No jobs running.\n") && !is_ordered(""));
+        let is_shutdown = |jobs: &str| has_job(jobs, "shutdown.target", "start");
+        assert!(is_shutdown("2093 shutdown.target start waiting\n"));
+        assert!(!is_shutdown("2093 shutdown.target stop waiting\n"));
+        assert!(!is_shutdown("No jobs running.\n") && !is_shutdown(""));
     }
 
     #[test]

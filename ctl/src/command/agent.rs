@@ -19,7 +19,7 @@ pub fn exec(command: &str, arguments: &[String]) -> ExitCode {
 
 /// Finds nomadd in the directory of this executable, with symlinks resolved.
 fn sibling_nomadd() -> Option<PathBuf> {
-    let this = std::env::current_exe().ok()?;
-    let found = this.parent().map(Path::to_owned)?.join("nomadd");
-    found.is_file().then_some(found)
+    let executable = std::env::current_exe().ok()?;
+    let path = executable.parent().map(Path::to_owned)?.join("nomadd");
+    path.is_file().then_some(path)
 }

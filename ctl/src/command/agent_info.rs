@@ -29,9 +29,9 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Ok(0);
     }
     let agent: AgentSelf = serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
-    for (part, figures) in &agent.stats {
-        println!("{part}");
-        for (name, value) in figures {
+    for (section, stats) in &agent.stats {
+        println!("{section}");
+        for (name, value) in stats {
             println!("  {name} = {}", crate::text::printable(value));
         }
     }

@@ -67,8 +67,8 @@ fn check_stats(stats: &BTreeMap<String, BTreeMap<String, String>>, args: &Args) 
         return require_count("peers", known, args.min_peers);
     }
     let Some(client) = stats.get("client") else { return Err(Problem { code: WARNING, text: None }) };
-    let span = |name: &str| client.get(name).and_then(|text| Duration::parse(text).ok());
-    if let (Some(last), Some(ttl)) = (span("last_heartbeat"), span("heartbeat_ttl"))
+    let duration = |name: &str| client.get(name).and_then(|text| Duration::parse(text).ok());
+    if let (Some(last), Some(ttl)) = (duration("last_heartbeat"), duration("heartbeat_ttl"))
         && last > ttl
     {
         let text = format!("last heartbeat was \"{last}\" time ago, expected heartbeat ttl: \"{ttl}\"");
@@ -91,14 +91,14 @@ mod tests {
 
     #[test]
     fn health_depends_on_known_peers_and_the_last_heartbeat() {
-        let check = |part: &str, figures: &[(&str, &str)], expected: Result<(), &str>| {
-            let figures = figures.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-            let mut stats = BTreeMap::from([(part.to_owned(), figures.collect())]);
-            if part == "raft" {
+        let check = |section: &str, values: &[(&str, &str)], expected: Result<(), &str>| {
+            let values = values.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+            let mut stats = BTreeMap::from([(section.to_owned(), values.collect())]);
+            if section == "raft" {
                 stats.insert("nomad".to_owned(), BTreeMap::new());
             }
             let expected = expected.map_err(|text| Problem::critical(text.to_owned()));
-            assert_eq!(check_stats(&stats, &Args { min_peers: 2, min_servers: 1 }), expected, "{part}");
+            assert_eq!(check_stats(&stats, &Args { min_peers: 2, min_servers: 1 }), expected, "{section}");
         };
         check("raft", &[("num_peers", "2")], Ok(()));
         check("raft", &[("num_peers", "1")], Err("known peers: 1, is less than expected number of peers: 2"));

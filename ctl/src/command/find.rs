@@ -12,7 +12,7 @@ use crate::show::{allocations, deployment};
 use crate::text::{self, IdLength};
 
 /// Returns a context for another namespace. An empty name keeps the current one.
-pub fn within(context: &Context, namespace: &str) -> Context {
+pub fn with_namespace(context: &Context, namespace: &str) -> Context {
     let mut context = context.clone();
     if !namespace.is_empty() {
         context.client.namespace = namespace.to_owned();
@@ -23,9 +23,9 @@ pub fn within(context: &Context, namespace: &str) -> Context {
 /// Resolves an allocation ID prefix.
 pub async fn allocation(context: &Context, prefix: &str, length: IdLength) -> Result<AllocationListStub, Failure> {
     let id = |found: &AllocationListStub| found.id.to_string();
-    let found = matching(&context.client, "/v1/allocations", prefix, id, "querying allocation").await?;
+    let found = list_by_prefix(&context.client, "/v1/allocations", prefix, id, "querying allocation").await?;
     let verbose = length == IdLength::Full;
-    only(
+    only_match(
         found,
         || format!("No allocation(s) with prefix or id {prefix:?} found"),
         |many| format!("Prefix matched multiple allocations\n\n{}", allocations::table(many, verbose, text::now())),
@@ -41,8 +41,8 @@ pub async fn node(
     none: &str,
 ) -> Result<NodeListStub, Failure> {
     let id = |found: &NodeListStub| found.id.to_string();
-    let found = matching(&context.client, "/v1/nodes", prefix, id, action).await?;
-    only(
+    let found = list_by_prefix(&context.client, "/v1/nodes", prefix, id, action).await?;
+    only_match(
         found,
         || format!("No node(s) with {none} {prefix:?} found"),
         |many| {
@@ -64,8 +64,8 @@ pub async fn local_node_id(context: &Context) -> Result<String, Failure> {
 /// Resolves an evaluation ID prefix.
 pub async fn evaluation(context: &Context, prefix: &str, length: IdLength) -> Result<Evaluation, Failure> {
     let id = |found: &Evaluation| found.id.to_string();
-    let found = matching(&context.client, "/v1/evaluations", prefix, id, "querying evaluation").await?;
-    only(
+    let found = list_by_prefix(&context.client, "/v1/evaluations", prefix, id, "querying evaluation").await?;
+    only_match(
         found,
         || format!("No evaluation(s) with prefix or id {prefix:?} found"),
         |many| format!("Prefix matched multiple evaluations\n\n{}", super::eval::list::table(many, length)),
@@ -75,9 +75,9 @@ pub async fn evaluation(context: &Context, prefix: &str, length: IdLength) -> Re
 /// Resolves a deployment ID prefix.
 pub async fn deployment(context: &Context, prefix: &str, length: IdLength) -> Result<Deployment, Failure> {
     let id = |found: &Deployment| found.id.to_string();
-    let found = matching(&context.client, "/v1/deployments", prefix, id, "retrieving deployment").await?;
+    let found = list_by_prefix(&context.client, "/v1/deployments", prefix, id, "retrieving deployment").await?;
     let none = || format!("Error retrieving deployment: Deployment ID {prefix:?} matched no deployments");
-    only(found, none, |many| {
+    only_match(found, none, |many| {
         format!(
             "Error retrieving deployment: ambiguous deployment ID {prefix:?}\n\n{}",
             deployment::table(many, length)
@@ -92,8 +92,8 @@ pub async fn scaling_policy(
     length: IdLength,
 ) -> Result<ScalingPolicyListStub, Failure> {
     let id = |found: &ScalingPolicyListStub| found.id.to_string();
-    let found = matching(&context.client, "/v1/scaling/policies", prefix, id, "querying scaling policy").await?;
-    only(
+    let found = list_by_prefix(&context.client, "/v1/scaling/policies", prefix, id, "querying scaling policy").await?;
+    only_match(
         found,
         || format!("No scaling policies with prefix or id {prefix:?} found"),
         |many| format!("Prefix matched multiple scaling policies\n\n{}", super::scaling::table(many, length)),
@@ -104,23 +104,27 @@ pub async fn scaling_policy(
 pub fn exact_or_only<T>(
     mut found: Vec<T>,
     is_exact: impl Fn(&T) -> bool,
-    none: impl FnOnce() -> String,
-    many: impl FnOnce(&[T]) -> String,
+    no_match_message: impl FnOnce() -> String,
+    ambiguous_message: impl FnOnce(&[T]) -> String,
 ) -> Result<T, Failure> {
     if found.iter().any(&is_exact) {
         found.retain(is_exact);
     }
-    only(found, none, many)
+    only_match(found, no_match_message, ambiguous_message)
 }
 
-fn only<T>(found: Vec<T>, none: impl FnOnce() -> String, many: impl FnOnce(&[T]) -> String) -> Result<T, Failure> {
+fn only_match<T>(
+    found: Vec<T>,
+    no_match_message: impl FnOnce() -> String,
+    ambiguous_message: impl FnOnce(&[T]) -> String,
+) -> Result<T, Failure> {
     if found.len() > 1 {
-        return Err(Failure::new(many(&found)));
+        return Err(Failure::new(ambiguous_message(&found)));
     }
-    found.into_iter().next().ok_or_else(|| Failure::new(none()))
+    found.into_iter().next().ok_or_else(|| Failure::new(no_match_message()))
 }
 
-async fn matching<T: DeserializeOwned>(
+async fn list_by_prefix<T: DeserializeOwned>(
     client: &Client,
     path: &str,
     prefix: &str,
@@ -132,15 +136,15 @@ async fn matching<T: DeserializeOwned>(
     }
     let request = Request::get(path).query("prefix", even_prefix(prefix));
     let response = client.call::<Option<Vec<T>>>(request).await.map_err(|error| Failure::request(action, &error))?;
-    let wanted = prefix.to_lowercase();
-    Ok(response.value.unwrap_or_default().into_iter().filter(|item| id(item).starts_with(&wanted)).collect())
+    let lowercase_prefix = prefix.to_lowercase();
+    Ok(response.value.unwrap_or_default().into_iter().filter(|item| id(item).starts_with(&lowercase_prefix)).collect())
 }
 
 /// Drops the last digit of an odd-length prefix, because servers match IDs by whole bytes.
 fn even_prefix(prefix: &str) -> &str {
     let digits = prefix.chars().filter(|c| *c != '-').count();
     match prefix.char_indices().next_back() {
-        Some((at, last)) if digits % 2 == 1 && last != '-' => &prefix[..at],
+        Some((index, last)) if digits % 2 == 1 && last != '-' => &prefix[..index],
         _ => prefix.trim_end_matches('-'),
     }
 }
@@ -151,12 +155,12 @@ mod tests {
 
     #[test]
     fn an_ambiguous_prefix_fails_and_lists_the_matches() {
-        let of = |ids: &[&str]| {
-            only(ids.iter().map(|id| (*id).to_owned()).collect(), || "none".to_owned(), |many| many.join(" "))
+        let resolve = |ids: &[&str]| {
+            only_match(ids.iter().map(|id| (*id).to_owned()).collect(), || "none".to_owned(), |many| many.join(" "))
         };
-        assert_eq!(of(&["6a31"]).unwrap(), "6a31");
-        assert_eq!(of(&[]).unwrap_err().message, "none");
-        let many = of(&["6a12", "6a31"]).unwrap_err();
+        assert_eq!(resolve(&["6a31"]).unwrap(), "6a31");
+        assert_eq!(resolve(&[]).unwrap_err().message, "none");
+        let many = resolve(&["6a12", "6a31"]).unwrap_err();
         assert_eq!((many.code, many.message.as_str()), (1, "6a12 6a31"));
     }
 

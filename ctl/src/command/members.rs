@@ -30,7 +30,7 @@ pub struct Args {
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let hosts: Option<Vec<Host>> = read::get(&context, Request::get("/v1/agent/hosts"), "querying members").await?;
     let mut hosts = hosts.unwrap_or_default();
-    hosts.retain(|host| args.role.as_ref().is_none_or(|role| host.role.split('+').any(|has| has == role)));
+    hosts.retain(|host| args.role.as_ref().is_none_or(|role| host.role.split('+').any(|host_role| host_role == role)));
     hosts.retain(|host| args.status.as_ref().is_none_or(|status| host.status == *status));
     hosts.sort_by(|a, b| (a.role == "client", &a.name).cmp(&(b.role == "client", &b.name)));
     if args.output.print(&hosts)? {

@@ -48,7 +48,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         Ok(0)
     };
     tokio::select! {
-        ended = follow => ended,
+        result = follow => result,
         _ = tokio::signal::ctrl_c() => Ok(0),
     }
 }

@@ -110,29 +110,29 @@ async fn find(prefix: &str, context: &Context) -> Result<Value, Failure> {
     let found = all(context, prefix).await?;
     let found = found.as_array().cloned().unwrap_or_default();
     let exact = found.iter().find(|namespace| namespace["Name"] == prefix);
-    let refuse = |text: String| Err(Failure::new(format!("Error retrieving namespaces: {text}")));
+    let fail = |text: String| Err(Failure::new(format!("Error retrieving namespaces: {text}")));
     match (exact, found.as_slice()) {
         (Some(only), _) | (None, [only]) => Ok(only.clone()),
-        (None, []) => refuse(format!("Namespace {prefix:?} matched no namespaces")),
+        (None, []) => fail(format!("Namespace {prefix:?} matched no namespaces")),
         (None, many) => {
             let names: Vec<&str> = many.iter().filter_map(|namespace| namespace["Name"].as_str()).collect();
-            refuse(format!("Prefix {prefix:?} matched multiple namespaces: {}", names.join(", ")))
+            fail(format!("Prefix {prefix:?} matched multiple namespaces: {}", names.join(", ")))
         }
     }
 }
 
 fn text(namespace: &ApiNamespace, context: &Context) -> String {
-    let none = |list: &[String]| list.join(",");
-    let any = |list: &[String]| if list.is_empty() { "*".to_owned() } else { list.join(",") };
-    let may = namespace.capabilities.clone().unwrap_or_default();
+    let join = |list: &[String]| list.join(",");
+    let join_or_wildcard = |list: &[String]| if list.is_empty() { "*".to_owned() } else { list.join(",") };
+    let capabilities = namespace.capabilities.clone().unwrap_or_default();
     let block = Block::new()
         .with("Name", &namespace.name)
         .with("Description", &namespace.description)
         .with("Quota", &namespace.quota)
-        .with("Enabled Drivers", any(&may.enabled_task_drivers))
-        .with("Disabled Drivers", none(&may.disabled_task_drivers))
-        .with("Enabled Network Modes", any(&may.enabled_network_modes))
-        .with("Disabled Network Modes", none(&may.disabled_network_modes));
+        .with("Enabled Drivers", join_or_wildcard(&capabilities.enabled_task_drivers))
+        .with("Disabled Drivers", join(&capabilities.disabled_task_drivers))
+        .with("Enabled Network Modes", join_or_wildcard(&capabilities.enabled_network_modes))
+        .with("Disabled Network Modes", join(&capabilities.disabled_network_modes));
     let mut parts = vec![block.text()];
     if !namespace.meta.is_empty() {
         let mut meta = Block::new();
@@ -142,10 +142,10 @@ fn text(namespace: &ApiNamespace, context: &Context) -> String {
     if let Some(pools) = &namespace.node_pool_configuration {
         let mut block = Block::new().with("Default", &pools.default);
         if let Some(allowed) = &pools.allowed {
-            block.put("Allowed", none(allowed));
+            block.put("Allowed", join(allowed));
         }
         if !pools.denied.is_empty() {
-            block.put("Denied", none(&pools.denied));
+            block.put("Denied", join(&pools.denied));
         }
         parts.push(format!("{}\n{}", context.bold("Node Pool Configuration"), block.text()));
     }

@@ -41,19 +41,19 @@ const NAMED_AFTER_JOBS: [&str; 3] = ["plugins", "volumes", "host_volumes"];
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let Some(id) = arguments::optional(&args.id, "<identifier>", "status")? else {
-        return job::status::of(None, args.verbose, args.output, &context).await;
+        return job::status::show_by_id(None, args.verbose, args.output, &context).await;
     };
     let found = search(id, &context).await?;
     match choose(&found, id)? {
-        "jobs" => job::status::of(Some(id), args.verbose, args.output, &context).await,
-        "allocs" => alloc::status::of(id, args.verbose, args.output, &context).await,
-        "nodes" => node::status::of(id, args.verbose, args.output, &context).await,
-        "evals" => eval::status::of(id, args.verbose, args.output, &context).await,
-        "deployment" => deployment::status::of(id, args.verbose, args.output, &context).await,
+        "jobs" => job::status::show_by_id(Some(id), args.verbose, args.output, &context).await,
+        "allocs" => alloc::status::show_by_id(id, args.verbose, args.output, &context).await,
+        "nodes" => node::status::show_by_id(id, args.verbose, args.output, &context).await,
+        "evals" => eval::status::show_by_id(id, args.verbose, args.output, &context).await,
+        "deployment" => deployment::status::show_by_id(id, args.verbose, args.output, &context).await,
         "namespaces" => namespace::status_of(id, args.output, &context).await,
         "plugins" => plugin::status_of(id, args.verbose, args.output, &context).await,
-        "volumes" => volume::status::of(volume::Kind::Csi, id, args.verbose, args.output, &context).await,
-        "host_volumes" => volume::status::of(volume::Kind::Host, id, args.verbose, args.output, &context).await,
+        "volumes" => volume::status::show_by_id(volume::Kind::Csi, id, args.verbose, args.output, &context).await,
+        "host_volumes" => volume::status::show_by_id(volume::Kind::Host, id, args.verbose, args.output, &context).await,
         _ => node::pool::info_of(id, args.output, &context).await,
     }
 }
@@ -68,18 +68,18 @@ pub async fn search(id: &str, context: &Context) -> Result<SearchResponse, Failu
 
 /// Returns the one kind that matched. An exact ID takes precedence over prefixes.
 pub fn choose<'a>(found: &'a SearchResponse, id: &str) -> Result<&'a str, Failure> {
-    let of = |kind: &str| found.matches.get(kind).and_then(Option::as_deref).unwrap_or_default();
-    let matched: Vec<&(&str, &str)> = KINDS.iter().filter(|(kind, _)| !of(kind).is_empty()).collect();
-    let exact: Vec<_> = matched.iter().filter(|(kind, _)| of(kind).iter().any(|name| name == id)).collect();
+    let matches_for = |kind: &str| found.matches.get(kind).and_then(Option::as_deref).unwrap_or_default();
+    let matched: Vec<&(&str, &str)> = KINDS.iter().filter(|(kind, _)| !matches_for(kind).is_empty()).collect();
+    let exact: Vec<_> = matched.iter().filter(|(kind, _)| matches_for(kind).iter().any(|name| name == id)).collect();
     match (matched.as_slice(), exact.as_slice()) {
         ([], _) => Err(Failure::new(format!("Unable to resolve ID: {id:?}"))),
         (_, [(kind, _)]) => Ok(kind),
         (_, [("jobs", _), others @ ..]) if others.iter().all(|(kind, _)| NAMED_AFTER_JOBS.contains(kind)) => Ok("jobs"),
-        ([(kind, _)], _) if of(kind).len() == 1 => Ok(kind),
+        ([(kind, _)], _) if matches_for(kind).len() == 1 => Ok(kind),
         (many, _) => {
             let mut text = format!("Multiple matches found for id {id:?}\n");
             for (kind, title) in many {
-                let ids: Vec<String> = of(kind)
+                let ids: Vec<String> = matches_for(kind)
                     .iter()
                     .map(|name| {
                         if matches!(*kind, "jobs" | "namespaces" | "node_pools" | "plugins" | "volumes") {

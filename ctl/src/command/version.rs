@@ -15,9 +15,9 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, _: Context) -> CommandResult {
-    let (own, nomad) = crate::cli::VERSION.split_once(' ').unwrap_or((crate::cli::VERSION, ""));
+    let (version, nomad) = crate::cli::VERSION.split_once(' ').unwrap_or((crate::cli::VERSION, ""));
     let nomad = nomad.trim_start_matches("(compatible with Nomad v").trim_end_matches(')');
-    match args.output.render(&json!({ "Name": format!("nomadctl v{own}"), "Version": own, "Nomad": nomad }))? {
+    match args.output.render(&json!({ "Name": format!("nomadctl v{version}"), "Version": version, "Nomad": nomad }))? {
         Some(rendered) => print!("{rendered}"),
         None => println!("nomadctl v{}", crate::cli::VERSION),
     }

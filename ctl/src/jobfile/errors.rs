@@ -13,8 +13,8 @@ impl JobFile {
     /// Formats a failed request for this job, with source locations.
     pub fn submit_failure(&self, action: &str, error: &ApiError) -> Failure {
         let Failure { code, message } = Failure::request(action, error);
-        let places = if let ApiError::Status { body, .. } = error { self.locations(body) } else { String::new() };
-        Failure { code, message: message + &places }
+        let locations = if let ApiError::Status { body, .. } = error { self.locations(body) } else { String::new() };
+        Failure { code, message: message + &locations }
     }
 
     /// Formats the source location of each task error on its own line. The result may be empty.
@@ -68,8 +68,8 @@ mod tests {
             \t* Task group b validation failed: 1 error occurred:\n\t* Task u validation failed: 1 error occurred:\n\
             \t* driver \"dokcer\" is not known; did you mean \"docker\"?\n\n\n\n\n\n";
         let found = faults(errors, |name| ["a", "b"].contains(&name));
-        let places: Vec<_> = found.iter().map(|fault| (fault.group, fault.task, fault.path.join("."))).collect();
-        assert_eq!(places, [("a", "t", "config.mount.syze".to_owned()), ("b", "u", "driver".to_owned())]);
+        let locations: Vec<_> = found.iter().map(|fault| (fault.group, fault.task, fault.path.join("."))).collect();
+        assert_eq!(locations, [("a", "t", "config.mount.syze".to_owned()), ("b", "u", "driver".to_owned())]);
         assert_eq!(found[1].text, "driver \"dokcer\" is not known; did you mean \"docker\"?");
     }
 }

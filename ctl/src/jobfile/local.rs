@@ -24,7 +24,7 @@ impl Files for LocalFiles {
     }
     fn exists(&self, path: &str) -> Result<bool, FileError> {
         match std::fs::metadata(self.0.join(path)) {
-            Ok(found) => Ok(found.is_file()),
+            Ok(metadata) => Ok(metadata.is_file()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(failed(error)),
         }

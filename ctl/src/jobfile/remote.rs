@@ -17,7 +17,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_REDIRECTS: usize = 5;
 
 /// Whether a path is a URL, that is, starts with any scheme. A `://` later in the text does not count.
-pub fn is_address(path: &str) -> bool {
+pub fn is_url(path: &str) -> bool {
     let is_letter = |letter: u8| letter.is_ascii_alphanumeric() || b"+-.".contains(&letter);
     path.split_once("://").is_some_and(|(scheme, _)| !scheme.is_empty() && scheme.bytes().all(is_letter))
 }
@@ -25,29 +25,30 @@ pub fn is_address(path: &str) -> bool {
 /// Removes the user and the query from a URL, because they may contain a password or token.
 pub fn redact_url(address: &str) -> String {
     let Some((scheme, rest)) = address.split_once("://") else { return address.to_owned() };
-    let (place, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    let (place, path) = (place.rsplit('@').next().unwrap_or_default(), path.split('?').next().unwrap_or_default());
-    format!("{scheme}://{place}{path}")
+    let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    let (authority, path) =
+        (authority.rsplit('@').next().unwrap_or_default(), path.split('?').next().unwrap_or_default());
+    format!("{scheme}://{authority}{path}")
 }
 
 /// Downloads and decodes the text at a URL.
 pub async fn fetch(address: &str) -> Result<String, String> {
-    let late = |_| Err(format!("the download timed out after {} s", FETCH_TIMEOUT.as_secs()));
-    tokio::time::timeout(FETCH_TIMEOUT, follow(address.to_owned())).await.unwrap_or_else(late)
+    let timed_out = |_| Err(format!("the download timed out after {} s", FETCH_TIMEOUT.as_secs()));
+    tokio::time::timeout(FETCH_TIMEOUT, fetch_with_redirects(address.to_owned())).await.unwrap_or_else(timed_out)
 }
 
-async fn follow(mut address: String) -> Result<String, String> {
+async fn fetch_with_redirects(mut address: String) -> Result<String, String> {
     for _ in 0..=MAX_REDIRECTS {
         let (server, path) = split_url(&address)?;
-        let (place, user) = Address::with_user(server).map_err(|error| error.to_string())?;
-        let mut client = Client::new(place);
+        let (origin, user) = Address::with_user(server).map_err(|error| error.to_string())?;
+        let mut client = Client::new(origin);
         client.basic = user;
         let request = Request::get(&path).header("User-Agent", concat!("nomadctl/", env!("CARGO_PKG_VERSION")));
         let response = client.send_any(request).await.map_err(|error| chain(&error))?;
         let status = response.status();
-        let to = response.headers().get("Location").and_then(|value| value.to_str().ok());
-        if let Some(to) = to.filter(|_| status.is_redirection()) {
-            address = next(server, &path, to);
+        let location = response.headers().get("Location").and_then(|value| value.to_str().ok());
+        if let Some(location) = location.filter(|_| status.is_redirection()) {
+            address = resolve_redirect(server, &path, location);
             continue;
         }
         if !status.is_success() {
@@ -72,19 +73,19 @@ fn split_url(address: &str) -> Result<(&str, String), String> {
         let scheme = address.split("://").next().unwrap_or_default();
         return Err(format!("{scheme}:// URLs are not supported: use http:// or https://, or download the file first"));
     };
-    let end = address[scheme.len()..].find(['/', '?']).map_or(address.len(), |at| scheme.len() + at);
+    let end = address[scheme.len()..].find(['/', '?']).map_or(address.len(), |index| scheme.len() + index);
     let (server, path) = address.split_at(end);
     Ok((server, if path.starts_with('/') { path.to_owned() } else { format!("/{path}") }))
 }
 
 /// Resolves a redirect target, which may be an absolute URL, an absolute path or a relative path.
-fn next(server: &str, path: &str, to: &str) -> String {
-    if is_address(to) {
-        return to.to_owned();
+fn resolve_redirect(server: &str, path: &str, location: &str) -> String {
+    if is_url(location) {
+        return location.to_owned();
     }
     let path = path.split('?').next().unwrap_or_default();
-    let beside = path.rfind('/').map_or("/", |at| &path[..=at]);
-    format!("{server}{}{to}", if to.starts_with('/') { "" } else { beside })
+    let directory = path.rfind('/').map_or("/", |index| &path[..=index]);
+    format!("{server}{}{location}", if location.starts_with('/') { "" } else { directory })
 }
 
 #[cfg(test)]
@@ -108,7 +109,7 @@ mod tests {
             ("?y", "https://a/b/?y"),
             ("/get?src=https://b/x", "https://a/get?src=https://b/x"),
         ] {
-            assert_eq!(next("https://a", "/b/c?d=/e", to), expected, "{to}");
+            assert_eq!(resolve_redirect("https://a", "/b/c?d=/e", to), expected, "{to}");
         }
     }
 

@@ -24,8 +24,8 @@ const ANNOUNCED_ROLLBACK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The result of a deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rollout {
-    /// Its own status.
-    pub own: DeploymentStatus,
+    /// The final status of the deployment itself.
+    pub status: DeploymentStatus,
     /// The status of the last deployment that rolled it back, if one did.
     pub rollback: Option<DeploymentStatus>,
 }
@@ -34,14 +34,14 @@ pub struct Rollout {
 /// before each block.
 pub async fn deployment(context: &Context, id: &str, length: IdLength, indent: &str) -> Result<Rollout, Failure> {
     let mut id = id.to_owned();
-    let mut ended: Option<Rollout> = None;
+    let mut previous: Option<Rollout> = None;
     loop {
         let last = watch_one(context, &id, length, indent).await?;
-        let rollout = match ended {
-            None => Rollout { own: last.status, rollback: None },
+        let rollout = match previous {
+            None => Rollout { status: last.status, rollback: None },
             Some(rollout) => Rollout { rollback: Some(last.status), ..rollout },
         };
-        ended = Some(rollout);
+        previous = Some(rollout);
         let Some(next) = rollback(context, &last).await? else { return Ok(rollout) };
         println!();
         id = next.id.to_string();
@@ -57,10 +57,10 @@ async fn rollback(context: &Context, failed: &Deployment) -> Result<Option<Deplo
     let announced = failed.status_description.contains("- rolling back");
     let deadline = Instant::now() + if announced { ANNOUNCED_ROLLBACK_TIMEOUT } else { ROLLBACK_TIMEOUT };
     let request = Request::get(format!("/v1/job/{}/deployment", nomadd_api::segment(&failed.job_id)));
-    let unread = |error: &ApiError| Failure::request("reading deployment", error);
+    let read_failure = |error: &ApiError| Failure::request("reading deployment", error);
     while Instant::now() < deadline {
         tokio::time::sleep(FRAME_TIME).await;
-        let newest = retry::call::<Option<Deployment>>(context, request.clone(), unread).await?.value;
+        let newest = retry::call::<Option<Deployment>>(context, request.clone(), read_failure).await?.value;
         if let Some(newest) = newest.filter(|newest| newest.id != failed.id) {
             return Ok(Some(newest));
         }
@@ -70,54 +70,54 @@ async fn rollback(context: &Context, failed: &Deployment) -> Result<Option<Deplo
 
 /// Monitors one deployment until it finishes, and returns its final state.
 async fn watch_one(context: &Context, id: &str, length: IdLength, indent: &str) -> Result<Deployment, Failure> {
-    let mut live = LiveView { shown: 0, frame: 0 };
+    let mut live = LiveView { drawn_lines: 0, frame: 0 };
     let mut index = 0;
     let mut newest: Option<Deployment> = None;
     loop {
-        let mut asking = std::pin::pin!(context.client.call::<Option<Deployment>>(deployment_request(id, index)));
-        let first = loop {
+        let mut query = std::pin::pin!(context.client.call::<Option<Deployment>>(deployment_request(id, index)));
+        let result = loop {
             tokio::select! {
-                response = &mut asking => break response,
-                () = tokio::time::sleep(FRAME_TIME), if live.shown > 0 => live.tick(id, length),
+                response = &mut query => break response,
+                () = tokio::time::sleep(FRAME_TIME), if live.drawn_lines > 0 => live.tick(id, length),
             }
         };
-        let response = match first {
+        let response = match result {
             Ok(response) => response,
             Err(error) => {
-                if live.shown > 0 {
+                if live.drawn_lines > 0 {
                     // The retry messages move the cursor, so the block is drawn again below them.
-                    (live.shown, newest) = (0, None);
+                    (live.drawn_lines, newest) = (0, None);
                 }
                 retry::retry_after_error(context, deployment_request(id, index), error, fetch_failure).await?
             }
         };
-        let (found, now_index) = require_deployment(id, response)?;
-        let changed = newest.as_ref().is_none_or(|newest| newest.modify_index != found.modify_index);
+        let (current, response_index) = require_deployment(id, response)?;
+        let changed = newest.as_ref().is_none_or(|newest| newest.modify_index != current.modify_index);
         if changed {
-            let mut block = deployment::with_timestamp(&found, length, context, text::now());
+            let mut block = deployment::with_timestamp(&current, length, context, text::now());
             if length == IdLength::Full {
-                let table = placed(context, id).await?;
+                let table = allocation_table(context, id).await?;
                 block.push_str(&format!("\n\n{}\n{table}", context.bold("Allocations")));
             }
-            if awaits_promotion(&found) {
-                let promote = command("job promote", &found.namespace, &text::shell_word(&found.job_id));
+            if awaits_promotion(&current) {
+                let promote = command("job promote", &current.namespace, &text::shell_word(&current.job_id));
                 block.push_str(&format!("\n\nThe canaries are healthy. To continue, run: {promote}"));
             }
-            if context.terminal && fits(&block) {
-                live.show(id, length, &found, &block);
+            if context.terminal && fits_terminal(&block) {
+                live.show(id, length, &current, &block);
             } else {
-                live.shown = 0;
+                live.drawn_lines = 0;
                 println!("{indent}\n{block}");
             }
         }
-        if !is_in_progress(found.status) {
-            return Ok(found);
+        if !is_in_progress(current.status) {
+            return Ok(current);
         }
-        if now_index == 0 {
+        if response_index == 0 {
             tokio::time::sleep(FRAME_TIME).await;
         }
-        index = now_index;
-        newest = Some(found);
+        index = response_index;
+        newest = Some(current);
     }
 }
 
@@ -156,28 +156,28 @@ fn require_deployment(id: &str, response: ApiResponse<Option<Deployment>>) -> Re
     Ok((found, response.meta.index))
 }
 
-async fn placed(context: &Context, id: &str) -> Result<String, Failure> {
+async fn allocation_table(context: &Context, id: &str) -> Result<String, Failure> {
     let request = Request::get(format!("/v1/deployment/allocations/{}", nomadd_api::segment(id)));
     let failed = |error: &ApiError| Failure::request("fetching allocations", error);
-    let found = retry::call::<Option<Vec<AllocationListStub>>>(context, request, failed).await?;
-    let mut found = found.value.unwrap_or_default();
-    allocations::newest_first(&mut found);
-    Ok(allocations::table(&found, true, text::now()))
+    let stubs = retry::call::<Option<Vec<AllocationListStub>>>(context, request, failed).await?;
+    let mut stubs = stubs.value.unwrap_or_default();
+    allocations::newest_first(&mut stubs);
+    Ok(allocations::table(&stubs, true, text::now()))
 }
 
 /// Whether a block fits the terminal. One that scrolls or wraps cannot be redrawn in place.
-fn fits(block: &str) -> bool {
+fn fits_terminal(block: &str) -> bool {
     let Ok(size) = rustix::termios::tcgetwinsize(std::io::stdout()) else { return false };
     let (rows, columns) = (usize::from(size.ws_row), usize::from(size.ws_col));
     // A pseudo-terminal without a configured size reports 0.
-    let high = rows == 0 || block.lines().count() + 3 <= rows;
-    high && (columns == 0 || block.lines().all(|line| line.chars().count() + 4 <= columns))
+    let fits_height = rows == 0 || block.lines().count() + 3 <= rows;
+    fits_height && (columns == 0 || block.lines().all(|line| line.chars().count() + 4 <= columns))
 }
 
 /// The spinner and block that are currently on the terminal.
 struct LiveView {
     /// The number of lines below the spinner.
-    shown: usize,
+    drawn_lines: usize,
     frame: usize,
 }
 
@@ -185,7 +185,7 @@ impl LiveView {
     /// Advances the spinner. The cursor is below the block before and after.
     fn tick(&mut self, id: &str, length: IdLength) {
         self.frame = (self.frame + 1) % SPINNER_FRAMES.len();
-        let up = self.shown + 1;
+        let up = self.drawn_lines + 1;
         let line = self.spinner_line(id, length);
         print!("\u{1b}[{up}A\u{1b}[0G\u{1b}[2K{line}\u{1b}[{up}B\u{1b}[0G");
         let _ = std::io::stdout().flush();
@@ -198,8 +198,8 @@ impl LiveView {
 
     /// Redraws the spinner and the block.
     fn show(&mut self, id: &str, length: IdLength, deployment: &Deployment, block: &str) {
-        if self.shown > 0 {
-            print!("\u{1b}[{}A\u{1b}[0G\u{1b}[J", self.shown + 1);
+        if self.drawn_lines > 0 {
+            print!("\u{1b}[{}A\u{1b}[0G\u{1b}[J", self.drawn_lines + 1);
         }
         let short = length.id(id);
         match deployment.status {
@@ -208,10 +208,10 @@ impl LiveView {
             status => println!("  ! Deployment {short:?} {status}"),
         }
         println!("    ");
-        self.shown = 1;
+        self.drawn_lines = 1;
         for line in block.lines() {
             println!("    {line}");
-            self.shown += 1;
+            self.drawn_lines += 1;
         }
         let _ = std::io::stdout().flush();
     }

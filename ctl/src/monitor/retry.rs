@@ -67,8 +67,8 @@ fn is_retryable(error: &ApiError) -> bool {
 }
 
 /// Returns the delay before the next attempt, given the time since the first failure, or `None` to give up.
-fn backoff(failing: Duration) -> Option<Duration> {
-    (failing < RETRY_TIMEOUT).then(|| failing.clamp(BACKOFF_RANGE.0, BACKOFF_RANGE.1))
+fn backoff(elapsed: Duration) -> Option<Duration> {
+    (elapsed < RETRY_TIMEOUT).then(|| elapsed.clamp(BACKOFF_RANGE.0, BACKOFF_RANGE.1))
 }
 
 fn retries_exhausted(last: Failure) -> Failure {
@@ -87,16 +87,16 @@ mod tests {
 
     #[test]
     fn only_transient_errors_are_retried() {
-        let answered = |status| ApiError::Status { status, body: String::new() };
-        for (error, passes) in [
-            (answered(500), true),
-            (answered(503), true),
-            (answered(403), false),
-            (answered(404), false),
+        let status_error = |status| ApiError::Status { status, body: String::new() };
+        for (error, expected) in [
+            (status_error(500), true),
+            (status_error(503), true),
+            (status_error(403), false),
+            (status_error(404), false),
             (ApiError::Broken("reset".into()), true),
             (ApiError::TooLarge(1), false),
         ] {
-            assert_eq!(is_retryable(&error), passes, "{error:?}");
+            assert_eq!(is_retryable(&error), expected, "{error:?}");
         }
     }
 

@@ -44,7 +44,7 @@ fn value(response: &serde_json::Value) -> Value {
     use serde_json::Value as Json;
     match response {
         Json::Null => Value::Nil,
-        Json::Bool(truth) => Value::Bool(*truth),
+        Json::Bool(flag) => Value::Bool(*flag),
         Json::Number(number) => match (number.as_i64(), number.as_u64()) {
             (Some(number), _) => Value::Int(number),
             (None, Some(number)) => Value::Uint(number),
@@ -67,7 +67,7 @@ fn json(value: Option<&Value>, pretty: bool) -> String {
 
 fn to_json(value: &Value) -> serde_json::Value {
     match value {
-        Value::Bool(truth) => (*truth).into(),
+        Value::Bool(flag) => (*flag).into(),
         Value::Int(number) => (*number).into(),
         Value::Uint(number) => (*number).into(),
         Value::Float(number) => (*number).into(),

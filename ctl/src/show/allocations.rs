@@ -57,7 +57,7 @@ pub fn newest_first(allocations: &mut [AllocationListStub]) {
 }
 
 /// Sorts a JSON list of allocations or nodes newest first. Scripts rely on that order.
-pub fn newest_first_of(response: &mut Value) {
+pub fn newest_first_json(response: &mut Value) {
     let items = response.as_array_mut().map(Vec::as_mut_slice).unwrap_or_default();
     items.sort_by_key(|item| std::cmp::Reverse(item["CreateIndex"].as_u64()));
 }

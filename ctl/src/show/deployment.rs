@@ -32,26 +32,26 @@ fn groups(deployment: &Deployment, context: &Context) -> String {
     if groups.is_empty() {
         return String::new();
     }
-    let reverts = groups.values().any(|group| group.auto_revert);
-    let canaries = groups.values().any(|group| group.desired_canaries > 0);
-    let deadlines = groups.values().any(|group| group.progress_deadline.0 != 0);
+    let has_auto_revert = groups.values().any(|group| group.auto_revert);
+    let has_canaries = groups.values().any(|group| group.desired_canaries > 0);
+    let has_deadlines = groups.values().any(|group| group.progress_deadline.0 != 0);
     let mut header = vec!["Task Group"];
-    header.extend(reverts.then_some("Auto Revert"));
-    header.extend(canaries.then_some("Promoted"));
+    header.extend(has_auto_revert.then_some("Auto Revert"));
+    header.extend(has_canaries.then_some("Promoted"));
     header.push("Desired");
-    header.extend(canaries.then_some("Canaries"));
+    header.extend(has_canaries.then_some("Canaries"));
     header.extend(["Placed", "Healthy", "Unhealthy"]);
-    header.extend(deadlines.then_some("Progress Deadline"));
+    header.extend(has_deadlines.then_some("Progress Deadline"));
     let mut table = Table::new(&header);
     for (name, group) in groups {
-        let of_canaries = |text: String| if group.desired_canaries > 0 { text } else { "N/A".to_owned() };
+        let if_canaries = |text: String| if group.desired_canaries > 0 { text } else { "N/A".to_owned() };
         let mut row = vec![name.to_string()];
-        row.extend(reverts.then(|| group.auto_revert.to_string()));
-        row.extend(canaries.then(|| of_canaries(group.promoted.to_string())));
+        row.extend(has_auto_revert.then(|| group.auto_revert.to_string()));
+        row.extend(has_canaries.then(|| if_canaries(group.promoted.to_string())));
         row.push(group.desired_total.to_string());
-        row.extend(canaries.then(|| of_canaries(group.desired_canaries.to_string())));
+        row.extend(has_canaries.then(|| if_canaries(group.desired_canaries.to_string())));
         row.extend([group.placed_allocs, group.healthy_allocs, group.unhealthy_allocs].map(|count| count.to_string()));
-        row.extend(deadlines.then(|| text::utc(group.require_progress_by)));
+        row.extend(has_deadlines.then(|| text::utc(group.require_progress_by)));
         table.row(row);
     }
     format!("\n\n{}\n{}", context.bold("Deployed"), table.text())
@@ -86,7 +86,7 @@ mod tests {
 
     use super::*;
 
-    fn shown(groups: Value) -> String {
+    fn groups_table(groups: Value) -> String {
         let context = Context::new(
             &crate::context::Global { no_color: true, ..Default::default() },
             crate::context::Needs::Agent,
@@ -105,17 +105,17 @@ mod tests {
         let expected = "\
 Task Group  Promoted  Desired  Canaries  Placed  Healthy  Unhealthy  Progress Deadline
 api         false     3        1         1       1        0          2026-11-21T02:59:06Z";
-        assert_eq!(shown(json!({"api": canary})), expected);
+        assert_eq!(groups_table(json!({"api": canary})), expected);
         let expected = "\
 Task Group  Promoted  Desired  Canaries  Placed  Healthy  Unhealthy  Progress Deadline
 api         false     3        1         1       1        0          2026-11-21T02:59:06Z
 web         N/A       2        N/A       0       0        0          N/A";
-        assert_eq!(shown(json!({"api": canary, "web": {"DesiredTotal": 2}})), expected);
+        assert_eq!(groups_table(json!({"api": canary, "web": {"DesiredTotal": 2}})), expected);
         let reverts = json!({"AutoRevert": true, "DesiredTotal": 3, "PlacedAllocs": 1, "UnhealthyAllocs": 1,
             "ProgressDeadline": 20_000_000_000_i64, "RequireProgressBy": "2026-11-21T02:58:39Z"});
         let expected = "\
 Task Group  Auto Revert  Desired  Placed  Healthy  Unhealthy  Progress Deadline
 api         true         3        1       0        1          2026-11-21T02:58:39Z";
-        assert_eq!(shown(json!({"api": reverts})), expected);
+        assert_eq!(groups_table(json!({"api": reverts})), expected);
     }
 }

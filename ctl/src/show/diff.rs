@@ -13,12 +13,12 @@ pub fn job(diff: &JobDiff, verbose: bool, context: &Context) -> String {
     let painter = Painter { context, verbose };
     let mut out = format!("{}{}\n", painter.marker(&diff.kind), context.bold(&format!("Job: {:?}", diff.id)));
     let mut widths = Widths::of(&diff.fields, &diff.objects);
-    widths.markers(diff.task_groups.iter().map(|group| &*group.kind));
+    widths.fit_markers(diff.task_groups.iter().map(|group| &*group.kind));
     if diff.kind == "Edited" || verbose {
-        painter.parts(&mut out, &diff.fields, &diff.objects, 0, widths);
+        painter.fields_and_objects(&mut out, &diff.fields, &diff.objects, 0, widths);
     }
     for group in &diff.task_groups {
-        painter.group(&mut out, group, widths.marker - width(&group.kind));
+        painter.group(&mut out, group, widths.marker - marker_width(&group.kind));
         out.push('\n');
     }
     out.trim().to_owned()
@@ -34,17 +34,17 @@ impl Widths {
     fn of(fields: &[FieldDiff], objects: &[ObjectDiff]) -> Self {
         let name = fields.iter().map(|field| printable(&field.name).len()).max().unwrap_or(0);
         let mut widths = Self { name, marker: 0 };
-        widths.markers(fields.iter().map(|field| &*field.kind));
-        widths.markers(objects.iter().map(|object| &*object.kind));
+        widths.fit_markers(fields.iter().map(|field| &*field.kind));
+        widths.fit_markers(objects.iter().map(|object| &*object.kind));
         widths
     }
-    fn markers<'a>(&mut self, kinds: impl Iterator<Item = &'a str>) {
-        self.marker = kinds.map(width).fold(self.marker, usize::max);
+    fn fit_markers<'a>(&mut self, kinds: impl Iterator<Item = &'a str>) {
+        self.marker = kinds.map(marker_width).fold(self.marker, usize::max);
     }
 }
 
 /// Returns the width of a marker.
-fn width(kind: &str) -> usize {
+fn marker_width(kind: &str) -> usize {
     match kind {
         "Added" | "Deleted" => 2,
         "Edited" => 4,
@@ -96,12 +96,12 @@ impl Painter<'_> {
         }
         out.push('\n');
         let mut widths = Widths::of(&group.fields, &group.objects);
-        widths.markers(group.tasks.iter().map(|task| &*task.kind));
+        widths.fit_markers(group.tasks.iter().map(|task| &*task.kind));
         if group.kind == "Edited" || self.verbose {
-            self.parts(out, &group.fields, &group.objects, padding + 2, widths);
+            self.fields_and_objects(out, &group.fields, &group.objects, padding + 2, widths);
         }
         for task in &group.tasks {
-            self.task(out, task, padding + 2, widths.marker - width(&task.kind));
+            self.task(out, task, padding + 2, widths.marker - marker_width(&task.kind));
             out.push('\n');
         }
     }
@@ -114,7 +114,7 @@ impl Painter<'_> {
             return;
         }
         out.push('\n');
-        self.parts(out, &task.fields, &task.objects, indent + 2, Widths::of(&task.fields, &task.objects));
+        self.fields_and_objects(out, &task.fields, &task.objects, indent + 2, Widths::of(&task.fields, &task.objects));
         // The caller ends the last line.
         if out.ends_with('\n') {
             out.pop();
@@ -136,10 +136,17 @@ impl Painter<'_> {
     }
 
     /// Appends the fields and then the blocks, each line with a newline.
-    fn parts(&self, out: &mut String, fields: &[FieldDiff], objects: &[ObjectDiff], indent: usize, widths: Widths) {
+    fn fields_and_objects(
+        &self,
+        out: &mut String,
+        fields: &[FieldDiff],
+        objects: &[ObjectDiff],
+        indent: usize,
+        widths: Widths,
+    ) {
         for field in fields {
-            let padding = spaces(widths.marker - width(&field.kind));
-            let before = spaces(widths.name - printable(&field.name).len());
+            let padding = spaces(widths.marker - marker_width(&field.kind));
+            let name_padding = spaces(widths.name - printable(&field.name).len());
             let values = match field.kind.as_str() {
                 "Deleted" => format!("{:?}", Quoted(&field.old)),
                 "Edited" => format!("{:?} => {:?}", Quoted(&field.old), Quoted(&field.new)),
@@ -148,18 +155,18 @@ impl Painter<'_> {
             let marker = self.marker(&field.kind);
             let annotations = self.annotations(&field.annotations);
             out.push_str(&format!(
-                "{}{marker}{padding}{}: {before}{values}{annotations}\n",
+                "{}{marker}{padding}{}: {name_padding}{values}{annotations}\n",
                 spaces(indent),
                 printable(&field.name)
             ));
         }
         for object in objects {
-            let padding = widths.marker - width(&object.kind);
+            let padding = widths.marker - marker_width(&object.kind);
             let marker = self.marker(&object.kind);
             out.push_str(&format!("{}{marker}{}{} {{\n", spaces(indent), spaces(padding), printable(&object.name)));
             let inner = Widths::of(&object.fields, &object.objects);
-            self.parts(out, &object.fields, &object.objects, indent + padding + 2, inner);
-            out.push_str(&format!("{}}}\n", spaces(indent + width(&object.kind) + padding)));
+            self.fields_and_objects(out, &object.fields, &object.objects, indent + padding + 2, inner);
+            out.push_str(&format!("{}}}\n", spaces(indent + marker_width(&object.kind) + padding)));
         }
     }
 }

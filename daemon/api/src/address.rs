@@ -41,8 +41,8 @@ impl Address {
     pub fn with_user(text: &str) -> Result<(Self, Option<BasicAuth>), AddressError> {
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
         match rest.rsplit_once('@') {
-            Some((user, place)) if scheme != "unix" => {
-                Ok((format!("{scheme}://{place}").parse()?, Some(BasicAuth::of_url(user))))
+            Some((user, authority)) if scheme != "unix" => {
+                Ok((format!("{scheme}://{authority}").parse()?, Some(BasicAuth::from_url_credentials(user))))
             }
             _ => Ok((text.parse()?, None)),
         }
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn addresses_are_read_or_refused() {
-        for (text, shown) in [
+        for (text, expected) in [
             ("http://127.0.0.1:4646", "http://127.0.0.1:4646"),
             ("http://[::1]:4646/", "http://[::1]:4646"),
             ("node-1:4646", "http://node-1:4646"),
@@ -109,7 +109,7 @@ mod tests {
             ("https://[::1]:4646/", "https://[::1]:4646"),
             ("unix:///run/nomad.sock", "unix:///run/nomad.sock"),
         ] {
-            assert_eq!(text.parse::<Address>().unwrap().to_string(), shown);
+            assert_eq!(text.parse::<Address>().unwrap().to_string(), expected);
         }
         for bad in ["", "http://", "http://:4646", "http://a:b", "http://a/b", "unix://", "https://", "https://a:b"] {
             assert!(bad.parse::<Address>().is_err(), "{bad}");
@@ -118,17 +118,17 @@ mod tests {
 
     #[test]
     fn a_user_is_taken_out_of_the_address_and_never_shown() {
-        for (text, shown, user) in [
+        for (text, expected, user) in [
             ("http://ann:s%40crt@node-1:4646", "http://node-1:4646", Some("ann:s@crt")),
             ("https://ann@node-1", "https://node-1:443", Some("ann")),
             ("http://node-1:4646", "http://node-1:4646", None),
             ("unix:///run/a@b.sock", "unix:///run/a@b.sock", None),
         ] {
             let (address, basic) = Address::with_user(text).unwrap();
-            assert_eq!((address.to_string().as_str(), basic), (shown, user.map(BasicAuth::of)), "{text}");
+            assert_eq!((address.to_string().as_str(), basic), (expected, user.map(BasicAuth::of)), "{text}");
         }
-        let unread = "http://ann:secret@x".parse::<Address>().unwrap_err();
-        for invalid in [Address::with_user("http://ann:secret@a b").unwrap_err(), unread] {
+        let parse_error = "http://ann:secret@x".parse::<Address>().unwrap_err();
+        for invalid in [Address::with_user("http://ann:secret@a b").unwrap_err(), parse_error] {
             assert!(!invalid.to_string().contains("secret"), "{invalid}");
         }
     }

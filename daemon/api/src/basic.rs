@@ -20,10 +20,10 @@ impl BasicAuth {
         Self::new(name, password)
     }
     /// Like [`Self::of`], for the percent-encoded credentials of a URL.
-    pub(crate) fn of_url(text: &str) -> Self {
-        let plain = |text| percent_decode_str(text).decode_utf8_lossy();
+    pub(crate) fn from_url_credentials(text: &str) -> Self {
+        let decode = |text| percent_decode_str(text).decode_utf8_lossy();
         let (name, password) = text.split_once(':').unwrap_or((text, ""));
-        Self::new(&plain(name), &plain(password))
+        Self::new(&decode(name), &decode(password))
     }
     fn new(name: &str, password: &str) -> Self {
         Self(format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(format!("{name}:{password}"))))
@@ -42,7 +42,7 @@ mod tests {
     fn a_user_and_a_password_become_a_header_that_is_not_shown() {
         // The example of RFC 7617.
         assert_eq!(BasicAuth::of("Aladdin:open sesame").value(), "Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==");
-        assert_eq!(BasicAuth::of_url("Aladdin:open%20sesame"), BasicAuth::of("Aladdin:open sesame"));
+        assert_eq!(BasicAuth::from_url_credentials("Aladdin:open%20sesame"), BasicAuth::of("Aladdin:open sesame"));
         assert_eq!(BasicAuth::of("ann"), BasicAuth::of("ann:"));
         assert_eq!(format!("{:?}", BasicAuth::of("ann:x")), "BasicAuth");
     }

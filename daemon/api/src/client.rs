@@ -211,28 +211,28 @@ impl Client {
                 Address::Tcp { host, port } => Box::new(dial(host, *port).await.map_err(unreachable)?),
                 Address::Tls { host, port } => {
                     let stream = dial(host, *port).await.map_err(unreachable)?;
-                    let refused = |text: String| ApiError::Tls { request: self.describe_request(request), text };
+                    let tls_error = |text: String| ApiError::Tls { request: self.describe_request(request), text };
                     let tls = match &self.tls {
                         Some(tls) => tls.clone(),
-                        None => Tls::load(&TlsSettings::default()).map_err(|error| refused(error.to_string()))?,
+                        None => Tls::load(&TlsSettings::default()).map_err(|error| tls_error(error.to_string()))?,
                     };
-                    Box::new(tls.connect(host, stream).await.map_err(|TlsFailure(text)| refused(text))?)
+                    Box::new(tls.connect(host, stream).await.map_err(|TlsFailure(text)| tls_error(text))?)
                 }
                 Address::Unix(path) => Box::new(UnixStream::connect(path).await.map_err(unreachable)?),
             })
         };
-        let late = || std::io::Error::new(std::io::ErrorKind::TimedOut, "connection timed out after 10 s");
-        tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_| Err(unreachable(late())))
+        let timed_out = || std::io::Error::new(std::io::ErrorKind::TimedOut, "connection timed out after 10 s");
+        tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_| Err(unreachable(timed_out())))
     }
 
     /// Converts a connection error, and reports the TLS cause if there is one.
     pub(crate) fn connection_error(
         &self,
-        described: &str,
+        description: &str,
         error: Box<dyn std::error::Error + Send + Sync>,
     ) -> ApiError {
         match TlsFailure::find_in(error.as_ref()) {
-            Some(TlsFailure(text)) => ApiError::Tls { request: described.to_owned(), text },
+            Some(TlsFailure(text)) => ApiError::Tls { request: description.to_owned(), text },
             None => ApiError::Broken(error),
         }
     }
@@ -252,8 +252,8 @@ impl Client {
     /// Like [`Self::send`], but accepts any status.
     pub async fn send_any(&self, request: Request) -> Result<Response<Incoming>, ApiError> {
         let stream = self.connect(&request).await?;
-        let described = self.describe_request(&request);
-        let broken = |error: hyper::Error| self.connection_error(&described, Box::new(error));
+        let description = self.describe_request(&request);
+        let broken = |error: hyper::Error| self.connection_error(&description, Box::new(error));
         let (mut sender, connection) =
             nomadd_http1::handshake(stream, nomadd_http1::Options::default()).await.map_err(broken)?;
         // The connection task ends when the response has been read or dropped.

@@ -73,13 +73,13 @@ pub(crate) fn io_reason(error: &std::io::Error) -> String {
 
 /// Formats a connection error as Go does: `dial tcp 127.0.0.1:4646: connect: connection refused`.
 fn dial_error(address: &Address, error: &std::io::Error) -> String {
-    let why = io_reason(error);
+    let reason = io_reason(error);
     let call = if error.raw_os_error().is_some() { "connect: " } else { "" };
     match address {
-        Address::Unix(path) => format!("dial unix {}: {call}{why}", path.display()),
+        Address::Unix(path) => format!("dial unix {}: {call}{reason}", path.display()),
         Address::Tcp { host, port } | Address::Tls { host, port } if host.contains(':') => {
-            format!("dial tcp [{host}]:{port}: {call}{why}")
+            format!("dial tcp [{host}]:{port}: {call}{reason}")
         }
-        Address::Tcp { host, port } | Address::Tls { host, port } => format!("dial tcp {host}:{port}: {call}{why}"),
+        Address::Tcp { host, port } | Address::Tls { host, port } => format!("dial tcp {host}:{port}: {call}{reason}"),
     }
 }

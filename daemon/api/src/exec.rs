@@ -52,7 +52,7 @@ impl std::fmt::Debug for ExecSession {
 impl Client {
     /// Runs a command inside a task; `request` is a GET of `/v1/client/allocation/ID/exec` with its parameters.
     pub async fn exec(&self, request: Request) -> Result<ExecSession, ApiError> {
-        let described = self.describe_request(&request);
+        let description = self.describe_request(&request);
         let broken = |error: tokio_tungstenite::tungstenite::Error| match error {
             tokio_tungstenite::tungstenite::Error::Http(response) => ApiError::Status {
                 status: response.status().as_u16(),
@@ -62,7 +62,7 @@ impl Client {
                     .map(|body| String::from_utf8_lossy(body).trim().to_owned())
                     .unwrap_or_default(),
             },
-            other => self.connection_error(&described, Box::new(other)),
+            other => self.connection_error(&description, Box::new(other)),
         };
         let mut handshake =
             format!("ws://{}{}", self.host(), self.target(&request)).into_client_request().map_err(broken)?;

@@ -4,14 +4,14 @@ use nomadd_model::{Provider, ServiceDetail, ServiceRegistrationListStub};
 
 use crate::{ApiError, ApiResponse, Client, ListOptions, Request, segment};
 
-fn of_provider(request: Request, provider: Option<Provider>) -> Request {
+fn with_provider(request: Request, provider: Option<Provider>) -> Request {
     request.query("provider", provider.map_or("all", Provider::as_str))
 }
 
 impl Client {
     /// The services of one provider or of both, by namespace.
     pub async fn services(&self, provider: Option<Provider>) -> Result<Vec<ServiceRegistrationListStub>, ApiError> {
-        Ok(self.list(of_provider(Request::get("/v1/services"), provider)).await?.value)
+        Ok(self.list(with_provider(Request::get("/v1/services"), provider)).await?.value)
     }
 
     /// The instances of a service with their health. Nomad's agents report neither provider nor health.
@@ -21,7 +21,7 @@ impl Client {
         provider: Option<Provider>,
         options: &ListOptions,
     ) -> Result<ApiResponse<Vec<ServiceDetail>>, ApiError> {
-        let request = of_provider(Request::get(format!("/v1/service/{}", segment(name))), provider);
+        let request = with_provider(Request::get(format!("/v1/service/{}", segment(name))), provider);
         let ApiResponse { value, meta } = self.list::<serde_json::Map<_, _>>(options.apply(request)).await?;
         let instances = value.into_iter().map(|mut instance| {
             // Nomad lists only its own provider, and treats every registered instance as usable.

@@ -54,14 +54,14 @@ async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, ApiError> {
 /// Removes the first complete frame from the buffer, or returns `None` if it is incomplete. Completeness is checked
 /// with `IgnoredAny`, because the frame's own deserializer wraps errors and loses their EOF category.
 fn take_frame(buffer: &mut BytesMut) -> Result<Option<StreamFrame>, ApiError> {
-    let mut pieces = serde_json::Deserializer::from_slice(buffer).into_iter::<serde::de::IgnoredAny>();
-    match pieces.next() {
+    let mut values = serde_json::Deserializer::from_slice(buffer).into_iter::<serde::de::IgnoredAny>();
+    match values.next() {
         None => Ok(None),
         Some(Err(error)) if error.is_eof() => Ok(None),
         Some(Err(error)) => Err(ApiError::Decode(error)),
         Some(Ok(_)) => {
-            let whole = buffer.split_to(pieces.byte_offset());
-            serde_json::from_slice(&whole).map(Some).map_err(ApiError::Decode)
+            let frame_bytes = buffer.split_to(values.byte_offset());
+            serde_json::from_slice(&frame_bytes).map(Some).map_err(ApiError::Decode)
         }
     }
 }

@@ -129,10 +129,10 @@ impl Tls {
                 let invalid = |what, file: &Path, source| TlsError::Client { what, file: file.to_owned(), source };
                 let what = "client certificate";
                 let chain = certificates(cert).map_err(|source| invalid(what, cert, source))?;
-                let secret = read_pem(key)
+                let private_key = read_pem(key)
                     .and_then(|pem| PrivateKeyDer::from_pem_slice(&pem))
                     .map_err(|source| invalid("client key", key, source))?;
-                builder.with_client_auth_cert(chain, secret).map_err(|error| TlsError::Pair {
+                builder.with_client_auth_cert(chain, private_key).map_err(|error| TlsError::Pair {
                     cert: cert.clone(),
                     key: key.clone(),
                     error,
@@ -155,7 +155,7 @@ impl Tls {
                 .map_err(|_| TlsFailure(format!("tls: {host:?} is not a valid server name; {}", help::NAME)))?,
         };
         let connected = TlsConnector::from(Arc::clone(&self.config)).connect(name.clone(), stream).await;
-        connected.map_err(|error| TlsFailure::of_handshake(&error, &name.to_str()))
+        connected.map_err(|error| TlsFailure::from_handshake(&error, &name.to_str()))
     }
 }
 
@@ -222,7 +222,7 @@ pub(crate) fn advice(status: u16, body: &str) -> Option<&'static str> {
 pub(crate) struct TlsFailure(pub(crate) String);
 
 impl TlsFailure {
-    fn of_handshake(error: &io::Error, name: &str) -> Self {
+    fn from_handshake(error: &io::Error, name: &str) -> Self {
         match tls_error(error) {
             Some(error) => Self(text(error, name)),
             // A plain HTTP server closes the connection when it cannot parse the handshake.
@@ -236,12 +236,12 @@ impl TlsFailure {
     /// Finds a TLS error on an established connection. With TLS 1.3, a client learns that its certificate was rejected
     /// only when it reads the first response.
     pub(crate) fn find_in(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
-        let mut at = Some(error);
-        while let Some(error) = at {
-            if let Some(found) = error.downcast_ref::<io::Error>().and_then(tls_error) {
-                return Some(Self(text(found, "the agent")));
+        let mut current = Some(error);
+        while let Some(error) = current {
+            if let Some(tls) = error.downcast_ref::<io::Error>().and_then(tls_error) {
+                return Some(Self(text(tls, "the agent")));
             }
-            at = error.source();
+            current = error.source();
         }
         None
     }
@@ -252,12 +252,12 @@ fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
 }
 
 /// rustls writes a presented name as `DnsName("x")`.
-fn bare(name: &str) -> &str {
+fn unquote_name(name: &str) -> &str {
     name.split_once('"').and_then(|(_, rest)| rest.rsplit_once('"')).map_or(name, |(bare, _)| bare)
 }
 
 fn text(error: &rustls::Error, name: &str) -> String {
-    let verify = |why: &str, remedy: &str| format!("tls: failed to verify certificate: x509: {why}; {remedy}");
+    let verify = |reason: &str, remedy: &str| format!("tls: failed to verify certificate: x509: {reason}; {remedy}");
     match error {
         rustls::Error::InvalidCertificate(invalid) => match invalid {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
@@ -270,14 +270,14 @@ fn text(error: &rustls::Error, name: &str) -> String {
                 verify("certificate has expired or is not yet valid: it is not valid yet", help::RENEW)
             }
             CertificateError::NotValidForNameContext { presented, .. } => {
-                let presented: Vec<&str> = presented.iter().map(|name| bare(name)).collect();
+                let presented: Vec<&str> = presented.iter().map(|name| unquote_name(name)).collect();
                 verify(&format!("certificate is valid for {}, not {name}", presented.join(", ")), help::NAME)
             }
             CertificateError::NotValidForName => verify(&format!("certificate is not valid for {name}"), help::NAME),
             other => verify(&other.to_string(), "check tls.cert_file of the agent"),
         },
         rustls::Error::AlertReceived(alert) => {
-            let (why, remedy) = match alert {
+            let (reason, remedy) = match alert {
                 AlertDescription::CertificateRequired => ("certificate required", help::CLIENT),
                 AlertDescription::UnknownCA => (
                     "unknown certificate authority",
@@ -303,7 +303,7 @@ fn text(error: &rustls::Error, name: &str) -> String {
                     );
                 }
             };
-            format!("remote error: tls: {why}; {remedy}")
+            format!("remote error: tls: {reason}; {remedy}")
         }
         rustls::Error::InvalidMessage(_) | rustls::Error::InappropriateMessage { .. } => {
             format!("http: server gave HTTP response to HTTPS client; {}", help::PLAIN)

@@ -25,8 +25,8 @@ struct Authority {
 
 /// The validity period of a certificate.
 #[derive(Clone, Copy)]
-enum Good {
-    Long,
+enum Validity {
+    Valid,
     Expired,
 }
 
@@ -43,10 +43,10 @@ impl Authority {
         self.folder.path().join(name)
     }
     /// Writes `NAME.pem` and `NAME-key.pem`.
-    fn sign(&self, name: &str, names: &[&str], good: Good) {
+    fn sign(&self, name: &str, names: &[&str], validity: Validity) {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
-        if let Good::Expired = good {
+        if let Validity::Expired = validity {
             (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2021, 1, 1));
         }
         let key = KeyPair::generate().unwrap();
@@ -54,14 +54,14 @@ impl Authority {
         std::fs::write(self.path(&format!("{name}.pem")), certificate.pem()).unwrap();
         std::fs::write(self.path(&format!("{name}-key.pem")), key.serialize_pem()).unwrap();
     }
-    fn trust(&self) -> TlsSettings {
+    fn trusting_settings(&self) -> TlsSettings {
         TlsSettings { ca_cert: Some(self.path("ca.pem")), ..TlsSettings::default() }
     }
-    fn presenting(&self, name: &str) -> TlsSettings {
+    fn with_client_cert(&self, name: &str) -> TlsSettings {
         TlsSettings {
             client_cert: Some(self.path(&format!("{name}.pem"))),
             client_key: Some(self.path(&format!("{name}-key.pem"))),
-            ..self.trust()
+            ..self.trusting_settings()
         }
     }
     /// Starts a server. If `clients` is set, it requires a client certificate from that CA.
@@ -88,7 +88,7 @@ impl Authority {
                 let acceptor = acceptor.clone();
                 tokio::spawn(async move {
                     if let Ok(stream) = acceptor.accept(socket).await {
-                        answer(stream).await;
+                        respond(stream).await;
                     }
                 });
             }
@@ -98,7 +98,7 @@ impl Authority {
 }
 
 /// Serves one request: `/exec` is upgraded to a WebSocket, and any other path returns `"ok"`.
-async fn answer<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(mut stream: S) {
+async fn respond<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(mut stream: S) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap());
@@ -118,8 +118,8 @@ async fn answer<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(mut str
     stream.write_all(text.as_bytes()).await.unwrap();
     let role = tokio_tungstenite::tungstenite::protocol::Role::Server;
     let mut socket = tokio_tungstenite::WebSocketStream::from_raw_socket(stream, role, None).await;
-    let asked = socket.next().await.unwrap().unwrap().into_text().unwrap();
-    assert!(asked.contains("tty_size"), "{asked}");
+    let received = socket.next().await.unwrap().unwrap().into_text().unwrap();
+    assert!(received.contains("tty_size"), "{received}");
     socket.send(Message::text(r#"{"exited":true,"result":{"exit_code":3}}"#)).await.unwrap();
 }
 
@@ -129,32 +129,32 @@ fn client(address: &str, settings: &TlsSettings) -> Client {
     client
 }
 
-async fn ask(address: &str, settings: &TlsSettings) -> Result<String, String> {
-    let asked = client(address, settings).call::<String>(Request::get("/v1/x")).await;
-    asked.map(|answer| answer.value).map_err(|error| error.to_string())
+async fn get_from(address: &str, settings: &TlsSettings) -> Result<String, String> {
+    let received = client(address, settings).call::<String>(Request::get("/v1/x")).await;
+    received.map(|response| response.value).map_err(|error| error.to_string())
 }
 
 #[tokio::test]
 async fn an_agent_is_trusted_by_its_ca_and_name() {
     let authority = Authority::new();
-    authority.sign("server", &["server.global.nomad", "127.0.0.1"], Good::Long);
+    authority.sign("server", &["server.global.nomad", "127.0.0.1"], Validity::Valid);
     let address = authority.serve("server", None).await;
-    assert_eq!(ask(&address, &authority.trust()).await.unwrap(), "ok");
+    assert_eq!(get_from(&address, &authority.trusting_settings()).await.unwrap(), "ok");
     let folder = tempfile::tempdir().unwrap();
     std::fs::copy(authority.path("ca.pem"), folder.path().join("one.pem")).unwrap();
     let by_folder = TlsSettings { ca_path: Some(folder.path().to_owned()), ..TlsSettings::default() };
-    assert_eq!(ask(&address, &by_folder).await.unwrap(), "ok");
-    let named = TlsSettings { server_name: Some("server.global.nomad".into()), ..authority.trust() };
-    assert_eq!(ask(&address, &named).await.unwrap(), "ok");
+    assert_eq!(get_from(&address, &by_folder).await.unwrap(), "ok");
+    let named = TlsSettings { server_name: Some("server.global.nomad".into()), ..authority.trusting_settings() };
+    assert_eq!(get_from(&address, &named).await.unwrap(), "ok");
     let unchecked = TlsSettings { verification: Verification::Skipped, ..TlsSettings::default() };
-    assert_eq!(ask(&address, &unchecked).await.unwrap(), "ok");
+    assert_eq!(get_from(&address, &unchecked).await.unwrap(), "ok");
 }
 
 #[tokio::test]
 async fn each_certificate_error_names_the_setting_that_fixes_it() {
     let authority = Authority::new();
-    authority.sign("server", &["server.global.nomad"], Good::Long);
-    authority.sign("old", &["127.0.0.1"], Good::Expired);
+    authority.sign("server", &["server.global.nomad"], Validity::Valid);
+    authority.sign("old", &["127.0.0.1"], Validity::Expired);
     let address = authority.serve("server", None).await;
     let request = format!("Get \"{address}/v1/x\": ");
     let check = |got: Result<String, String>, request: &str, expected: &str| {
@@ -162,20 +162,20 @@ async fn each_certificate_error_names_the_setting_that_fixes_it() {
         let rest = got.strip_prefix(request).unwrap_or_else(|| panic!("{got}"));
         assert!(rest.starts_with(expected), "{rest}");
     };
-    let strangers = Authority::new();
+    let other_ca = Authority::new();
     check(
-        ask(&address, &strangers.trust()).await,
+        get_from(&address, &other_ca.trusting_settings()).await,
         &request,
         "tls: failed to verify certificate: x509: certificate signed by unknown authority; specify the CA of the agent's certificate with -ca-cert or NOMAD_CACERT",
     );
     check(
-        ask(&address, &authority.trust()).await,
+        get_from(&address, &authority.trusting_settings()).await,
         &request,
         "tls: failed to verify certificate: x509: certificate is valid for server.global.nomad, not 127.0.0.1; specify a name from the agent's certificate with -tls-server-name or NOMAD_TLS_SERVER_NAME",
     );
     let old = authority.serve("old", None).await;
     check(
-        ask(&old, &authority.trust()).await,
+        get_from(&old, &authority.trusting_settings()).await,
         &format!("Get \"{old}/v1/x\": "),
         "tls: failed to verify certificate: x509: certificate has expired or is not yet valid: it has expired; renew tls.cert_file",
     );
@@ -184,20 +184,20 @@ async fn each_certificate_error_names_the_setting_that_fixes_it() {
 #[tokio::test]
 async fn a_certificate_that_the_agent_wants_is_presented_or_asked_for() {
     let authority = Authority::new();
-    authority.sign("server", &["127.0.0.1"], Good::Long);
-    authority.sign("cli", &["cli.global.nomad"], Good::Long);
+    authority.sign("server", &["127.0.0.1"], Validity::Valid);
+    authority.sign("cli", &["cli.global.nomad"], Validity::Valid);
     let address = authority.serve("server", Some(&authority)).await;
-    assert_eq!(ask(&address, &authority.presenting("cli")).await.unwrap(), "ok");
-    let without = ask(&address, &authority.trust()).await.unwrap_err();
+    assert_eq!(get_from(&address, &authority.with_client_cert("cli")).await.unwrap(), "ok");
+    let without = get_from(&address, &authority.trusting_settings()).await.unwrap_err();
     assert!(
         without.contains("remote error: tls: certificate required; the agent requires a client certificate from its CA: specify one with -client-cert and -client-key"),
         "{without}"
     );
     // With a certificate from another CA, the alert depends on the TLS version, but the message names the setting.
-    let strangers = Authority::new();
-    strangers.sign("cli", &["cli.global.nomad"], Good::Long);
-    let foreign = TlsSettings { ca_cert: authority.trust().ca_cert, ..strangers.presenting("cli") };
-    let foreign = ask(&address, &foreign).await.unwrap_err();
+    let other_ca = Authority::new();
+    other_ca.sign("cli", &["cli.global.nomad"], Validity::Valid);
+    let foreign = TlsSettings { ca_cert: authority.trusting_settings().ca_cert, ..other_ca.with_client_cert("cli") };
+    let foreign = get_from(&address, &foreign).await.unwrap_err();
     assert!(foreign.contains("remote error: tls: ") && foreign.contains("-client-cert"), "{foreign}");
 }
 
@@ -214,17 +214,17 @@ async fn plain_and_encrypted_ports_are_told_apart() {
         ];
         for reply in replies {
             let (mut socket, _) = listener.accept().await.unwrap();
-            let mut asked = [0; 16];
-            socket.read_exact(&mut asked).await.unwrap();
+            let mut received = [0; 16];
+            socket.read_exact(&mut received).await.unwrap();
             socket.write_all(reply.as_bytes()).await.unwrap();
             socket.shutdown().await.unwrap();
-            while socket.read(&mut asked).await.is_ok_and(|count| count > 0) {}
+            while socket.read(&mut received).await.is_ok_and(|count| count > 0) {}
         }
     });
-    let encrypted = ask(&format!("https://127.0.0.1:{port}"), &authority.trust()).await.unwrap_err();
+    let encrypted = get_from(&format!("https://127.0.0.1:{port}"), &authority.trusting_settings()).await.unwrap_err();
     let expected = "http: server gave HTTP response to HTTPS client; the agent does not use TLS at this address: use http:// in -address or NOMAD_ADDR";
     assert!(encrypted.contains(expected), "{encrypted}");
-    let plain = ask(&format!("http://127.0.0.1:{port}"), &authority.trust()).await.unwrap_err();
+    let plain = get_from(&format!("http://127.0.0.1:{port}"), &authority.trusting_settings()).await.unwrap_err();
     assert_eq!(
         plain,
         "Unexpected response code: 400 (Client sent an HTTP request to an HTTPS server.); use https:// in -address or NOMAD_ADDR"
@@ -234,22 +234,23 @@ async fn plain_and_encrypted_ports_are_told_apart() {
 #[tokio::test]
 async fn commands_inside_tasks_run_over_tls_as_well() {
     let authority = Authority::new();
-    authority.sign("server", &["127.0.0.1"], Good::Long);
+    authority.sign("server", &["127.0.0.1"], Validity::Valid);
     let address = authority.serve("server", None).await;
-    let mut session = client(&address, &authority.trust()).exec(Request::get("/v1/exec")).await.unwrap();
+    let mut session = client(&address, &authority.trusting_settings()).exec(Request::get("/v1/exec")).await.unwrap();
     let size = nomadd_api::ExecSize { height: 24, width: 80 };
     session.send(&nomadd_api::ExecInput { stdin: None, tty_size: Some(size) }).await.unwrap();
     let ended = session.next().await.unwrap().unwrap();
     assert_eq!(ended.result.unwrap().exit_code, 3);
-    let outsider = client(&address, &Authority::new().trust()).exec(Request::get("/v1/exec")).await.unwrap_err();
+    let outsider =
+        client(&address, &Authority::new().trusting_settings()).exec(Request::get("/v1/exec")).await.unwrap_err();
     assert!(outsider.to_string().contains("NOMAD_CACERT"), "{outsider}");
 }
 
 #[test]
 fn invalid_settings_are_reported_with_their_file() {
     let authority = Authority::new();
-    authority.sign("cli", &["cli.global.nomad"], Good::Long);
-    authority.sign("other", &["cli.global.nomad"], Good::Long);
+    authority.sign("cli", &["cli.global.nomad"], Validity::Valid);
+    authority.sign("other", &["cli.global.nomad"], Validity::Valid);
     let check = |settings: TlsSettings, expected: &str| {
         let text = Tls::load(&settings).unwrap_err().to_string();
         assert!(text.starts_with(expected), "{text}");
@@ -261,10 +262,10 @@ fn invalid_settings_are_reported_with_their_file() {
     assert!(matches!(Tls::load(&empty), Err(TlsError::Ca { .. })));
     let folder = TlsSettings { ca_path: Some("nope".into()), ..TlsSettings::default() };
     check(folder, "Error loading CA Directory: open nope: no such file or directory");
-    let half = TlsSettings { client_key: None, ..authority.presenting("cli") };
+    let half = TlsSettings { client_key: None, ..authority.with_client_cert("cli") };
     check(half, "-client-cert (NOMAD_CLIENT_CERT) and -client-key (NOMAD_CLIENT_KEY) must be set together");
-    let mixed = TlsSettings { client_key: Some(authority.path("other-key.pem")), ..authority.presenting("cli") };
+    let mixed = TlsSettings { client_key: Some(authority.path("other-key.pem")), ..authority.with_client_cert("cli") };
     assert!(matches!(Tls::load(&mixed), Err(TlsError::Pair { .. })));
-    let name = TlsSettings { server_name: Some("no name".into()), ..authority.trust() };
+    let name = TlsSettings { server_name: Some("no name".into()), ..authority.trusting_settings() };
     check(name, "-tls-server-name (NOMAD_TLS_SERVER_NAME) \"no name\" is neither a DNS name");
 }

@@ -71,7 +71,7 @@ pub fn run_checks(facts: &Facts) -> Vec<Finding> {
     findings.extend(network::findings(facts));
     findings.extend([time(facts), clock(facts), configuration(facts)]);
     findings.extend(warnings(facts));
-    findings.extend(facts.disks.iter().flat_map(|(directory, of)| disk(&directory.display().to_string(), of)));
+    findings.extend(facts.disks.iter().flat_map(|(directory, fact)| disk(&directory.display().to_string(), fact)));
     findings.extend(facts.absent.iter().map(|(what, path)| {
         let message = format!("{what} names {}, which is not a directory", path.display());
         Finding::bad(Verdict::Problem, "folders", message, format!("mkdir -p {}", path.display()))
@@ -86,7 +86,7 @@ pub fn run_checks(facts: &Facts) -> Vec<Finding> {
             "reinstall the package, or put the binary in the same directory as nomadd",
         )
     }));
-    findings.extend(facts.ports.iter().map(|of| port(of, facts.root)));
+    findings.extend(facts.ports.iter().map(|fact| port(fact, facts.root)));
     findings.push(open_files(facts.open_files));
     findings.extend(secrets(facts));
     findings
@@ -116,9 +116,9 @@ fn kernel(facts: &Facts) -> Finding {
         let message = format!("cannot parse the kernel release {:?}", facts.kernel);
         return Finding { check: "kernel", verdict: Verdict::Unknown, message, repair: None };
     };
-    let (least_major, least_minor) = MIN_KERNEL;
+    let (min_major, min_minor) = MIN_KERNEL;
     if (major, minor) < MIN_KERNEL {
-        let message = format!("Linux {} is too old: {least_major}.{least_minor} or later is needed", facts.kernel);
+        let message = format!("Linux {} is too old: {min_major}.{min_minor} or later is needed", facts.kernel);
         let repair = match facts.family {
             Family::Debian => "apt-get install linux-image-amd64 && reboot",
             Family::Rpm => "dnf upgrade kernel && reboot",
@@ -136,7 +136,7 @@ fn kernel(facts: &Facts) -> Finding {
 fn cgroups(facts: &Facts) -> Finding {
     let Cgroups { version, controllers } = &facts.cgroups;
     let missing: Vec<&str> =
-        CONTROLLERS.into_iter().filter(|name| !controllers.iter().any(|there| there == name)).collect();
+        CONTROLLERS.into_iter().filter(|name| !controllers.iter().any(|available| available == name)).collect();
     let parameters = match facts.family {
         Family::Rpm => "grubby --update-kernel=ALL --args='cgroup_enable=memory' && reboot",
         _ => "add cgroup_enable=memory to GRUB_CMDLINE_LINUX in /etc/default/grub, then update-grub && reboot",
@@ -332,8 +332,8 @@ fn warnings(facts: &Facts) -> Vec<Finding> {
     warnings.iter().map(finding).collect()
 }
 
-fn disk(directory: &str, of: &Disk) -> Vec<Finding> {
-    let Disk { free, total, inodes, sync } = of;
+fn disk(directory: &str, disk: &Disk) -> Vec<Finding> {
+    let Disk { free, total, inodes, sync } = disk;
     let size = |bytes: u64| format!("{:.1} GB", bytes as f64 / 1e9);
     let usage = format!("{} of {} free at {directory}", size(*free), size(*total));
     let mut findings = vec![if *free < MIN_FREE_BYTES {
@@ -386,23 +386,23 @@ fn port(port: &Port, root: bool) -> Finding {
 }
 
 /// A client cannot start without the executor.
-fn executor(sought: &[PathBuf]) -> Option<Finding> {
-    let places: Vec<String> = sought.iter().map(|path| path.display().to_string()).collect();
+fn executor(search_paths: &[PathBuf]) -> Option<Finding> {
+    let searched: Vec<String> = search_paths.iter().map(|path| path.display().to_string()).collect();
     let message =
-        format!("the binary nomadd-executor is missing, so a client cannot start; searched {}", places.join(", "));
+        format!("the binary nomadd-executor is missing, so a client cannot start; searched {}", searched.join(", "));
     let repair = "reinstall the package, or put nomadd-executor in the same directory as nomadd";
-    (!places.is_empty()).then(|| Finding::bad(Verdict::Problem, "executor", message, repair))
+    (!searched.is_empty()).then(|| Finding::bad(Verdict::Problem, "executor", message, repair))
 }
 
 fn open_files(limit: Limit) -> Finding {
     let Limit { soft, of_agent } = limit;
-    let whose = if of_agent { "the agent" } else { "a process started from this shell" };
+    let subject = if of_agent { "the agent" } else { "a process started from this shell" };
     if soft >= LOW_FILE_LIMIT || !of_agent {
         // An agent raises its own limit.
-        return Finding::passed("files", format!("{whose} may open {soft} files"));
+        return Finding::passed("files", format!("{subject} may open {soft} files"));
     }
     let message =
-        format!("{whose} may open only {soft} files, which is enough for just a few hundred tasks and connections");
+        format!("{subject} may open only {soft} files, which is enough for just a few hundred tasks and connections");
     Finding::bad(Verdict::Advice, "files", message, "systemctl edit nomadd: [Service] LimitNOFILE=65536:1048576")
 }
 

@@ -60,8 +60,11 @@ pub fn collect_facts(files: &[PathBuf]) -> Facts {
         facts.open_files = agent::open_files(pid);
         facts.exposed = agent::exposed(config, files);
         facts.absent = agent::absent(config);
-        facts.ahead_seconds =
-            agent::state_dirs(config).iter().map(|directory| disk::ahead(directory)).max().unwrap_or_default();
+        facts.ahead_seconds = agent::state_dirs(config)
+            .iter()
+            .map(|directory| disk::seconds_in_future(directory))
+            .max()
+            .unwrap_or_default();
         facts.disks =
             agent::dirs(config).into_iter().map(|directory| (directory.clone(), disk::inspect(&directory))).collect();
     }
@@ -78,7 +81,7 @@ fn configure(files: &[PathBuf]) -> (Option<Config>, Configuration) {
     if files.is_empty() {
         return (fallback(), Configuration::None);
     }
-    if let Some(path) = files.iter().find(|path| path.try_exists().is_ok_and(|there| !there)) {
+    if let Some(path) = files.iter().find(|path| path.try_exists().is_ok_and(|exists| !exists)) {
         return (fallback(), Configuration::Absent(path.clone()));
     }
     let sources = match nomadd_config::read(files) {
@@ -118,11 +121,13 @@ mod tests {
     fn missing_certificates_make_the_configuration_invalid() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("agent.hcl");
-        let starts = |tls: &str| {
+        let is_valid = |tls: &str| {
             std::fs::write(&file, format!("{DEFAULTS}{tls}")).unwrap();
             matches!(configure(std::slice::from_ref(&file)).1, Configuration::Valid { .. })
         };
-        assert!(starts(""));
-        assert!(!starts("tls { http = true, ca_file = \"/no/ca\", cert_file = \"/no/cert\", key_file = \"/no/key\" }"));
+        assert!(is_valid(""));
+        assert!(!is_valid(
+            "tls { http = true, ca_file = \"/no/ca\", cert_file = \"/no/cert\", key_file = \"/no/key\" }"
+        ));
     }
 }

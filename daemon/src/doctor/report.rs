@@ -17,9 +17,9 @@ pub enum Format {
 }
 
 /// Prints the findings to stdout. A closed pipe is ignored.
-pub fn write(findings: &[Finding], form: Format) {
+pub fn write(findings: &[Finding], format: Format) {
     let mut out = io::stdout().lock();
-    let text = match form {
+    let text = match format {
         Format::Json => format!("{:#}\n", json(findings)),
         Format::Text => {
             let coloured = out.is_terminal() && std::env::var_os("NO_COLOR").is_none();
@@ -35,7 +35,7 @@ enum Colour {
     Off,
 }
 
-fn word(verdict: Verdict) -> (&'static str, &'static str) {
+fn label_and_colour(verdict: Verdict) -> (&'static str, &'static str) {
     match verdict {
         Verdict::Passed => ("ok", "32"),
         Verdict::Advice => ("advice", "33"),
@@ -47,16 +47,16 @@ fn word(verdict: Verdict) -> (&'static str, &'static str) {
 fn lines(findings: &[Finding], colour: Colour) -> String {
     let mut text = String::new();
     for Finding { check, verdict, message, repair } in findings {
-        let (word, code) = word(*verdict);
+        let (word, code) = label_and_colour(*verdict);
         let padded = format!("{word:<8}");
-        let first = if colour == Colour::On { format!("\u{1b}[{code}m{padded}\u{1b}[0m") } else { padded };
-        text.push_str(&format!("{first} {check:<14} {message}\n"));
+        let label = if colour == Colour::On { format!("\u{1b}[{code}m{padded}\u{1b}[0m") } else { padded };
+        text.push_str(&format!("{label} {check:<14} {message}\n"));
         if let Some(repair) = repair {
             text.push_str(&format!("{:<8} {:<14} repair: {repair}\n", "", ""));
         }
     }
     let count = |wanted: Verdict| findings.iter().filter(|finding| finding.verdict == wanted).count();
-    let plural = |count: usize, one: &str, more: &str| format!("{count} {}", if count == 1 { one } else { more });
+    let plural = |count: usize, one: &str, many: &str| format!("{count} {}", if count == 1 { one } else { many });
     text.push_str(&format!(
         "\n{}, {}, {}.\n",
         plural(count(Verdict::Problem), "problem", "problems"),
@@ -67,8 +67,8 @@ fn lines(findings: &[Finding], colour: Colour) -> String {
 }
 
 fn json(findings: &[Finding]) -> serde_json::Value {
-    let one = |Finding { check, verdict, message, repair }: &Finding| json!({ "Check": check, "Verdict": word(*verdict).0, "Message": message, "Repair": repair });
-    json!({ "ExitCode": exit_code(findings), "Findings": findings.iter().map(one).collect::<Vec<_>>() })
+    let to_json = |Finding { check, verdict, message, repair }: &Finding| json!({ "Check": check, "Verdict": label_and_colour(*verdict).0, "Message": message, "Repair": repair });
+    json!({ "ExitCode": exit_code(findings), "Findings": findings.iter().map(to_json).collect::<Vec<_>>() })
 }
 
 #[cfg(test)]

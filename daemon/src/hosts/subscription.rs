@@ -18,7 +18,7 @@ const MIN_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// The delay after a rejection, which is how servers of release 0.1 respond.
 const REFUSED_BACKOFF: Duration = Duration::from_secs(60);
-/// A later report is useless.
+/// The timeout for reporting a probe result. The server has no use for a later one.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent probes, and of attempts per probe.
 const MAX_PROBES: usize = 64;
@@ -100,15 +100,15 @@ impl Subscriber {
         };
         let mut attempts: FuturesUnordered<_> =
             probe.attempts_ms.iter().copied().take(MAX_ATTEMPTS).map(attempt).collect();
-        let mut found = None;
-        while let Some(reach) = attempts.next().await {
-            match reach {
+        let mut sighting = None;
+        while let Some(reachability) = attempts.next().await {
+            match reachability {
                 Reachability::Answers => return Some(Sighting::Answers),
                 Reachability::Refuses => return Some(Sighting::Refuses),
-                Reachability::Silent => found = Some(Sighting::Silent),
+                Reachability::Silent => sighting = Some(Sighting::Silent),
                 Reachability::Unknown => {}
             }
         }
-        found
+        sighting
     }
 }

@@ -33,14 +33,14 @@ pub struct Interval {
 
 impl Distribution {
     /// Records a sample.
-    pub fn record(&mut self, value: f64, running: u64) {
+    pub fn record(&mut self, value: f64, current_interval: u64) {
         self.count += 1;
         self.sum += value;
         // A thread with an older interval number may arrive after one with a newer number.
-        if self.intervals.last().is_none_or(|newest| newest.number < running) {
-            self.intervals.retain(|before| before.number + 1 == running);
+        if self.intervals.last().is_none_or(|newest| newest.number < current_interval) {
+            self.intervals.retain(|before| before.number + 1 == current_interval);
             let sketch = Summary::new(ERROR, BUCKETS, MIN_VALUE);
-            self.intervals.push(Interval { number: running, squares: 0.0, sketch });
+            self.intervals.push(Interval { number: current_interval, squares: 0.0, sketch });
         }
         if let Some(newest) = self.intervals.last_mut() {
             newest.squares += value * value;
@@ -49,8 +49,8 @@ impl Distribution {
     }
 
     /// The interval that has just ended, or the current one if that had no samples.
-    pub fn newest(&self, running: u64) -> Option<&Interval> {
-        self.intervals.iter().find(|interval| interval.number + 1 >= running)
+    pub fn newest(&self, current_interval: u64) -> Option<&Interval> {
+        self.intervals.iter().find(|interval| interval.number + 1 >= current_interval)
     }
 }
 
@@ -80,12 +80,12 @@ impl Interval {
         ((count * self.squares - sum * sum) / (count * (count - 1.0))).max(0.0).sqrt()
     }
     /// The quantile for a fraction between 0 and 1.
-    pub fn quantile(&self, part: f64) -> f64 {
+    pub fn quantile(&self, fraction: f64) -> f64 {
         let count = self.count() as f64;
         // The sketch rounds ranks down, and would return the smaller of two samples for 0.99. Aiming half a rank higher
         // avoids that.
-        let place = (part * count).ceil() - 0.5;
-        self.sketch.quantile((place / (count - 1.0)).clamp(0.0, 1.0)).unwrap_or(f64::NAN)
+        let rank = (fraction * count).ceil() - 0.5;
+        self.sketch.quantile((rank / (count - 1.0)).clamp(0.0, 1.0)).unwrap_or(f64::NAN)
     }
 }
 
@@ -93,28 +93,30 @@ impl Interval {
 mod tests {
     use super::*;
 
-    fn of(samples: &[(f64, u64)]) -> Distribution {
-        let mut all = Distribution::default();
-        samples.iter().for_each(|(value, running)| all.record(*value, *running));
-        all
+    fn distribution_of(samples: &[(f64, u64)]) -> Distribution {
+        let mut distribution = Distribution::default();
+        samples.iter().for_each(|(value, current_interval)| distribution.record(*value, *current_interval));
+        distribution
     }
 
     #[test]
     fn an_interval_is_reported_until_the_next_one_ends() {
-        let all = of(&[(1.0, 4), (3.0, 4), (50.0, 5), (7.0, 4)]);
-        assert_eq!((all.count, all.sum), (4, 61.0));
-        let reported = |running| all.newest(running).map(|interval| (interval.count(), interval.sum(), interval.max()));
-        assert_eq!(reported(4), Some((2, 4.0, 3.0)), "the first one while it runs");
+        let distribution = distribution_of(&[(1.0, 4), (3.0, 4), (50.0, 5), (7.0, 4)]);
+        assert_eq!((distribution.count, distribution.sum), (4, 61.0));
+        let reported = |current_interval| {
+            distribution.newest(current_interval).map(|interval| (interval.count(), interval.sum(), interval.max()))
+        };
+        assert_eq!(reported(4), Some((2, 4.0, 3.0)), "the first interval is reported while it is current");
         assert_eq!(reported(5), Some((2, 4.0, 3.0)));
-        assert_eq!(reported(6), Some((2, 57.0, 50.0)), "with what came a moment late");
-        assert_eq!(reported(7), None, "nothing happened lately");
-        assert_eq!(of(&[(1.0, 4), (2.0, 9)]).newest(9).map(Interval::sum), Some(2.0));
+        assert_eq!(reported(6), Some((2, 57.0, 50.0)), "a late sample counts for the newer interval");
+        assert_eq!(reported(7), None, "there are no recent samples");
+        assert_eq!(distribution_of(&[(1.0, 4), (2.0, 9)]).newest(9).map(Interval::sum), Some(2.0));
     }
 
     #[test]
     fn quantiles_are_those_of_the_samples() {
         let hundred: Vec<(f64, u64)> = (1..=100).map(|value| (f64::from(value), 0)).collect();
-        for (samples, part, expected) in [
+        for (samples, fraction, expected) in [
             (&hundred[..], 0.5, 50.0),
             (&hundred[..], 0.9, 90.0),
             (&hundred[..], 0.99, 99.0),
@@ -122,14 +124,14 @@ mod tests {
             (&hundred[..2], 0.5, 1.0),
             (&hundred[..2], 0.99, 2.0),
         ] {
-            let found = of(samples).newest(0).unwrap().quantile(part);
-            assert!((found / expected - 1.0).abs() < 0.011, "{part} of {}: {found}", samples.len());
+            let found = distribution_of(samples).newest(0).unwrap().quantile(fraction);
+            assert!((found / expected - 1.0).abs() < 0.011, "{fraction} of {}: {found}", samples.len());
         }
     }
 
     #[test]
     fn the_deviation_is_that_of_a_sample() {
-        let deviation = |samples: &[(f64, u64)]| of(samples).newest(0).unwrap().deviation();
+        let deviation = |samples: &[(f64, u64)]| distribution_of(samples).newest(0).unwrap().deviation();
         assert_eq!((deviation(&[(2.0, 0), (4.0, 0), (6.0, 0)]), deviation(&[(0.3, 0)])), (2.0, 0.0));
     }
 }

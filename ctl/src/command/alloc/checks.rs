@@ -28,12 +28,12 @@ pub struct Args {
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.allocation, "<allocation>", "alloc checks")?;
-    let chosen = choose::allocation(&context, prefix, IdLength::of(args.verbose)).await?;
-    let request = Request::get(format!("/v1/client/allocation/{}/checks", chosen.id));
-    let response = chosen.client.call::<Value>(request).await;
+    let selected = choose::allocation(&context, prefix, IdLength::of(args.verbose)).await?;
+    let request = Request::get(format!("/v1/client/allocation/{}/checks", selected.id));
+    let response = selected.client.call::<Value>(request).await;
     let value = match response {
         Ok(response) => response.value,
-        Err(error) => return Err(chosen.explain("", Failure::request("querying allocation checks", &error)).await),
+        Err(error) => return Err(selected.explain("", Failure::request("querying allocation checks", &error)).await),
     };
     if let Some(text) = args.output.render(&value)? {
         print!("{text}");

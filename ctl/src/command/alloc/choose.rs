@@ -23,9 +23,9 @@ pub struct SelectedAllocation {
 
 /// Selects an allocation by ID or prefix.
 pub async fn allocation(context: &Context, prefix: &str, length: IdLength) -> Result<SelectedAllocation, Failure> {
-    let found = find::allocation(context, prefix, length).await?;
-    let client = find::within(context, &found.namespace).client;
-    Ok(SelectedAllocation { id: found.id.to_string(), client })
+    let stub = find::allocation(context, prefix, length).await?;
+    let client = find::with_namespace(context, &stub.namespace).client;
+    Ok(SelectedAllocation { id: stub.id.to_string(), client })
 }
 
 /// The flags and arguments that select an allocation.
@@ -50,7 +50,7 @@ pub async fn select(
     length: IdLength,
 ) -> Result<SelectedAllocation, Failure> {
     if selector.by_job {
-        return of_job(context, selector).await;
+        return select_in_job(context, selector).await;
     }
     if !selector.group.is_empty() {
         eprintln!("Warning: -group has no effect without -job");
@@ -60,31 +60,31 @@ pub async fn select(
 
 /// Selects among the allocations of a job that have the group and the task: the newest in which the task runs, else
 /// the newest running one, else the newest.
-pub async fn of_job(context: &Context, selector: Selector<'_>) -> Result<SelectedAllocation, Failure> {
+pub async fn select_in_job(context: &Context, selector: Selector<'_>) -> Result<SelectedAllocation, Failure> {
     let Selector { prefix, group, task, wait, by_job: _ } = selector;
-    let (found, context) = job::read::job(prefix, context).await?;
+    let (resolved, context) = job::read::job(prefix, context).await?;
     let mut is_announced = false;
     loop {
-        let all = job::read::allocations(&found, &context, false).await?;
+        let allocations = job::read::allocations(&resolved, &context, false).await?;
         if task.is_empty()
-            && let Some(id) = best_match(&all, None, group, task)
+            && let Some(id) = best_match(&allocations, None, group, task)
         {
-            return Ok(SelectedAllocation { id, client: found.client });
+            return Ok(SelectedAllocation { id, client: resolved.client });
         }
-        let job: Job = job::read::get(&context, Request::get(found.path("")), "querying job").await?;
-        if let Some(id) = best_match(&all, Some(&job), group, task) {
-            return Ok(SelectedAllocation { id, client: found.client });
+        let job: Job = job::read::get(&context, Request::get(resolved.path("")), "querying job").await?;
+        if let Some(id) = best_match(&allocations, Some(&job), group, task) {
+            return Ok(SelectedAllocation { id, client: resolved.client });
         }
-        job::names::check(&job, &all, &[group], &[task])?;
-        let suggest = |name| command(name, &found.client.namespace, &text::shell_word(&found.id));
+        job::names::check(&job, &allocations, &[group], &[task])?;
+        let suggest = |name| command(name, &resolved.client.namespace, &text::shell_word(&resolved.id));
         if job.periodic.is_some() || job::status::block::is_parameterized(&job) {
             return Err(Failure::new(format!(
                 "Job {:?} has no allocations of its own: name one of the child jobs that '{}' lists",
-                found.id,
+                resolved.id,
                 suggest("job status")
             )));
         }
-        let mut missing = format!("Job {:?} has no allocations", found.id);
+        let mut missing = format!("Job {:?} has no allocations", resolved.id);
         missing.extend((!group.is_empty()).then(|| format!(" in group {group:?}")));
         missing.extend((!task.is_empty()).then(|| format!(" with task {task:?}")));
         if !wait || job.stop || job.status == JobStatus::Dead {

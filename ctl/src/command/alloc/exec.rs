@@ -66,19 +66,20 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         Some((first, command)) => (first, command),
     };
     let selector = Selector { prefix: first, by_job: args.job, group: &args.group, task: &args.task, wait: false };
-    let chosen = choose::select(&context, selector, IdLength::Short).await?;
+    let selected = choose::select(&context, selector, IdLength::Short).await?;
     let task = if args.task.is_empty() {
-        chosen.only_task().await?
+        selected.only_task().await?
     } else {
-        chosen.require_task(&args.task).await?;
+        selected.require_task(&args.task).await?;
         args.task.clone()
     };
     let words = serde_json::to_string(command).map_err(|error| Failure::new(error.to_string()))?;
-    let request =
-        Request::get(format!("/v1/client/allocation/{}/exec", chosen.id)).query("task", &task).query("command", words);
-    match args.session.run(&chosen.client, request, &context, "alloc exec").await {
-        Err(failure) => Err(chosen.explain(&task, failure).await),
-        done => done,
+    let request = Request::get(format!("/v1/client/allocation/{}/exec", selected.id))
+        .query("task", &task)
+        .query("command", words);
+    match args.session.run(&selected.client, request, &context, "alloc exec").await {
+        Err(failure) => Err(selected.explain(&task, failure).await),
+        result => result,
     }
 }
 
@@ -87,17 +88,17 @@ impl Session {
     pub async fn run(&self, client: &Client, request: Request, context: &Context, command: &str) -> CommandResult {
         let escape =
             Escape::parse(&self.escape).ok_or_else(|| Failure::usage("-e takes one character, or none", command))?;
-        let at_terminal = std::io::stdin().is_terminal();
+        let stdin_is_terminal = std::io::stdin().is_terminal();
         // Redirected output must be byte-exact. A pseudo-terminal would translate newlines and mix in standard error.
-        let tty = self.terminal.unwrap_or(at_terminal && context.terminal);
+        let tty = self.terminal.unwrap_or(stdin_is_terminal && context.terminal);
         let session = client.exec(request.query("tty", tty)).await.map_err(|error| exec_failure(&error))?;
         let (sender, receiver) = session.split();
-        let raw = if tty && at_terminal && self.interactive { RawMode::enter() } else { None };
-        let input = Input { pass: self.interactive, tty, escape: raw.is_some().then_some(escape).flatten() };
-        let done = serve(sender, receiver, input).await;
+        let raw = if tty && stdin_is_terminal && self.interactive { RawMode::enter() } else { None };
+        let input = Input { forward_stdin: self.interactive, tty, escape: raw.is_some().then_some(escape).flatten() };
+        let result = serve(sender, receiver, input).await;
         // Restore the terminal before a failure is printed.
         drop(raw);
-        done
+        result
     }
 }
 
@@ -108,29 +109,29 @@ fn exec_failure(error: &ApiError) -> Failure {
         ApiError::Status { status: 400 | 403 | 1000.., body } => body.clone(),
         other => chain(other),
     };
-    let why = text.strip_prefix("failed to exec into task: ").unwrap_or(&text);
-    Failure::new(format!("failed to exec into task: {why}"))
+    let reason = text.strip_prefix("failed to exec into task: ").unwrap_or(&text);
+    Failure::new(format!("failed to exec into task: {reason}"))
 }
 
 /// Options for forwarding input.
 #[derive(Clone, Copy, Debug)]
 struct Input {
-    pass: bool,
+    forward_stdin: bool,
     tty: bool,
     escape: Option<Escape>,
 }
 
 async fn serve(sender: ExecSender, receiver: ExecReceiver, input: Input) -> CommandResult {
     // Notifies the sender that the command has closed its output.
-    let (ended, output_closed) = mpsc::channel(1);
-    let receiving = receive(receiver, ended);
+    let (output_closed_sender, output_closed) = mpsc::channel(1);
+    let receiving = receive(receiver, output_closed_sender);
     let sending = send(sender, input, output_closed);
     tokio::pin!(receiving, sending);
     let mut is_sending = true;
     loop {
         tokio::select! {
-            done = &mut receiving => return done,
-            left = &mut sending, if is_sending => match left {
+            result = &mut receiving => return result,
+            outcome = &mut sending, if is_sending => match outcome {
                 SendOutcome::Escaped => return Ok(0),
                 // Keep receiving: the agent's error is more informative than a send error.
                 SendOutcome::Finished => is_sending = false,
@@ -139,19 +140,19 @@ async fn serve(sender: ExecSender, receiver: ExecReceiver, input: Input) -> Comm
     }
 }
 
-async fn receive(mut receiver: ExecReceiver, ended: mpsc::Sender<()>) -> CommandResult {
-    let (mut out, mut error) = (true, true);
+async fn receive(mut receiver: ExecReceiver, output_closed: mpsc::Sender<()>) -> CommandResult {
+    let (mut stdout_open, mut error) = (true, true);
     while let Some(output) = receiver.next().await.map_err(|error| exec_failure(&error))? {
-        for (chunk, to, open) in
-            [(output.stdout, Destination::Stdout, &mut out), (output.stderr, Destination::Stderr, &mut error)]
+        for (chunk, destination, open) in
+            [(output.stdout, Destination::Stdout, &mut stdout_open), (output.stderr, Destination::Stderr, &mut error)]
         {
             let Some(chunk) = chunk else { continue };
-            stream::put(to, &chunk.data.0)?;
+            stream::put(destination, &chunk.data.0)?;
             *open &= !chunk.close;
         }
-        if !out && !error {
+        if !stdout_open && !error {
             // The agent reports the exit code only after standard input is closed.
-            let _best_effort = ended.try_send(());
+            let _best_effort = output_closed.try_send(());
         }
         if output.exited {
             let code = output.result.map(|result| result.exit_code).unwrap_or_default();
@@ -171,33 +172,33 @@ enum SendOutcome {
 }
 
 async fn send(mut sender: ExecSender, input: Input, mut output_closed: mpsc::Receiver<()>) -> SendOutcome {
-    let (chunks, mut typed) = mpsc::channel(INPUT_QUEUE_LEN);
-    if input.pass {
-        tokio::spawn(read(chunks));
+    let (chunks, mut keyboard_input) = mpsc::channel(INPUT_QUEUE_LEN);
+    if input.forward_stdin {
+        tokio::spawn(read_stdin(chunks));
     } else {
         drop(chunks);
     }
-    let mut sizes = if input.tty { signal(SignalKind::window_change()).ok() } else { None };
+    let mut resize_signal = if input.tty { signal(SignalKind::window_change()).ok() } else { None };
     if input.tty && sender.send(&size()).await.is_err() {
         return SendOutcome::Finished;
     }
-    let mut seen = EscapeScanner::default();
+    let mut scanner = EscapeScanner::default();
     loop {
         let resized = async {
-            match &mut sizes {
-                Some(sizes) => _ = sizes.recv().await,
+            match &mut resize_signal {
+                Some(resize_signal) => _ = resize_signal.recv().await,
                 None => std::future::pending().await,
             }
         };
         let next = tokio::select! {
             () = resized => size(),
-            chunk = typed.recv() => match chunk {
+            chunk = keyboard_input.recv() => match chunk {
                 Some(chunk) => {
-                    let (chunk, left) = match input.escape {
-                        Some(escape) => seen.pass(escape, chunk),
+                    let (chunk, escaped) = match input.escape {
+                        Some(escape) => scanner.scan(escape, chunk),
                         None => (chunk, false),
                     };
-                    if left {
+                    if escaped {
                         return SendOutcome::Escaped;
                     }
                     if chunk.is_empty() {
@@ -215,8 +216,8 @@ async fn send(mut sender: ExecSender, input: Input, mut output_closed: mpsc::Rec
     }
     // A connection error is reported by the receiver.
     let _best_effort = sender.send(&stdin_eof()).await;
-    while let Some(sizes) = &mut sizes {
-        if sizes.recv().await.is_none() || sender.send(&size()).await.is_err() {
+    while let Some(resize_signal) = &mut resize_signal {
+        if resize_signal.recv().await.is_none() || sender.send(&size()).await.is_err() {
             break;
         }
     }
@@ -224,7 +225,7 @@ async fn send(mut sender: ExecSender, input: Input, mut output_closed: mpsc::Rec
     std::future::pending().await
 }
 
-async fn read(chunks: mpsc::Sender<Vec<u8>>) {
+async fn read_stdin(chunks: mpsc::Sender<Vec<u8>>) {
     let mut input = tokio::io::stdin();
     let mut buffer = vec![0; CHUNK_BYTES];
     while let Ok(count @ 1..) = input.read(&mut buffer).await {

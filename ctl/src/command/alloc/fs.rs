@@ -50,52 +50,52 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let (first, path) = match args.what.as_slice() {
-        [first] => (first, "/"),
-        [first, path] => (first, path.as_str()),
+    let (prefix, path) = match args.what.as_slice() {
+        [prefix] => (prefix, "/"),
+        [prefix, path] => (prefix, path.as_str()),
         [] if args.job => return Err(Failure::usage("A job ID is required", "alloc fs")),
         [] => return Err(Failure::usage("An allocation ID is required", "alloc fs")),
         _ => return Err(Failure::usage("This command takes one or two arguments: <allocation> <path>", "alloc fs")),
     };
-    let part = stream::part(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc fs"))?;
-    let selector = Selector { prefix: first, by_job: args.job, group: &args.group, task: "", wait: args.follow };
-    let chosen = choose::select(&context, selector, IdLength::of(args.verbose)).await?;
-    let file = file_info(&chosen, path, args.follow).await?;
+    let extent = stream::extent(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc fs"))?;
+    let selector = Selector { prefix: prefix, by_job: args.job, group: &args.group, task: "", wait: args.follow };
+    let selected = choose::select(&context, selector, IdLength::of(args.verbose)).await?;
+    let file = file_info(&selected, path, args.follow).await?;
     if args.stat {
         return print(&args.output, &file, || stat(&file, args.machine));
     }
     if file.is_dir {
-        let files: Option<Vec<AllocFileInfo>> = fs_query(&chosen, "ls", path).await?;
+        let files: Option<Vec<AllocFileInfo>> = fs_query(&selected, "ls", path).await?;
         let files = files.unwrap_or_default();
         return print(&args.output, &files, || list(&files, args.machine));
     }
-    if part == Extent::Whole && !args.follow {
-        return cat(&chosen, path).await;
+    if extent == Extent::Whole && !args.follow {
+        return cat(&selected, path).await;
     }
-    let request = Request::get(format!("/v1/client/fs/stream/{}", chosen.id)).query("path", path);
-    let rendered = StreamOptions { part, follow: args.follow, to: Destination::Stdout };
+    let request = Request::get(format!("/v1/client/fs/stream/{}", selected.id)).query("path", path);
+    let options = StreamOptions { extent, follow: args.follow, to: Destination::Stdout };
     tokio::select! {
-        done = stream::show(&chosen.client, request, rendered) => {
-            done.map_err(|error| Failure::new(format!("error reading file: {}", chain(&error))))?.map(|()| 0)
+        result = stream::show(&selected.client, request, options) => {
+            result.map_err(|error| Failure::new(format!("error reading file: {}", chain(&error))))?.map(|()| 0)
         }
         _ = tokio::signal::ctrl_c() => Ok(0),
     }
 }
 
 /// Reads a file's metadata. With `follow` it waits for the file while the allocation is pending.
-async fn file_info(chosen: &SelectedAllocation, path: &str, follow: bool) -> Result<AllocFileInfo, Failure> {
-    let request = Request::get(format!("/v1/client/fs/stat/{}", chosen.id)).query("path", path);
+async fn file_info(selected: &SelectedAllocation, path: &str, follow: bool) -> Result<AllocFileInfo, Failure> {
+    let request = Request::get(format!("/v1/client/fs/stat/{}", selected.id)).query("path", path);
     let (mut may_appear, mut is_announced) = (follow, false);
     loop {
-        let error = match chosen.client.call(request.clone()).await {
+        let error = match selected.client.call(request.clone()).await {
             Ok(response) => return Ok(response.value),
             Err(error) => error,
         };
         // Like Nomad, the agent reports a missing file with one of several status codes.
         if !may_appear || !matches!(error.status(), Some(400 | 404 | 500)) {
-            return Err(chosen.explain("", Failure::new(chain(&error))).await);
+            return Err(selected.explain("", Failure::new(chain(&error))).await);
         }
-        may_appear = chosen.state().await?.client_status == ClientStatus::Pending;
+        may_appear = selected.state().await?.client_status == ClientStatus::Pending;
         if may_appear && !std::mem::replace(&mut is_announced, true) {
             eprintln!("Waiting for {path:?}: the allocation is pending");
         }
@@ -104,9 +104,9 @@ async fn file_info(chosen: &SelectedAllocation, path: &str, follow: bool) -> Res
 }
 
 /// Prints a response in the requested output format, or by default with `text`.
-fn print<T: serde::Serialize>(output: &Output, answer: &T, text: impl FnOnce() -> String) -> CommandResult {
+fn print<T: serde::Serialize>(output: &Output, response: &T, text: impl FnOnce() -> String) -> CommandResult {
     let value =
-        serde_json::to_value(answer).map_err(|error| Failure::new(format!("Error formatting the data: {error}")))?;
+        serde_json::to_value(response).map_err(|error| Failure::new(format!("Error formatting the data: {error}")))?;
     match output.render(&value)? {
         Some(rendered) => print!("{rendered}"),
         None => println!("{}", text()),
@@ -115,20 +115,20 @@ fn print<T: serde::Serialize>(output: &Output, answer: &T, text: impl FnOnce() -
 }
 
 async fn fs_query<T: serde::de::DeserializeOwned>(
-    chosen: &SelectedAllocation,
-    what: &str,
+    selected: &SelectedAllocation,
+    operation: &str,
     path: &str,
 ) -> Result<T, Failure> {
-    let request = Request::get(format!("/v1/client/fs/{what}/{}", chosen.id)).query("path", path);
-    let answer = chosen.client.call(request).await;
-    answer.map(|answer| answer.value).map_err(|error| Failure::new(chain(&error)))
+    let request = Request::get(format!("/v1/client/fs/{operation}/{}", selected.id)).query("path", path);
+    let response = selected.client.call(request).await;
+    response.map(|response| response.value).map_err(|error| Failure::new(chain(&error)))
 }
 
 /// Prints a whole file unchanged.
-async fn cat(chosen: &SelectedAllocation, path: &str) -> CommandResult {
+async fn cat(selected: &SelectedAllocation, path: &str) -> CommandResult {
     let failed = |error: ApiError| Failure::new(format!("Error reading file: {}", chain(&error)));
-    let request = Request::get(format!("/v1/client/fs/cat/{}", chosen.id)).query("path", path);
-    let mut bytes = chosen.client.lines(request).await.map_err(failed)?;
+    let request = Request::get(format!("/v1/client/fs/cat/{}", selected.id)).query("path", path);
+    let mut bytes = selected.client.lines(request).await.map_err(failed)?;
     while let Some(chunk) = bytes.chunk().await.map_err(failed)? {
         stream::put(Destination::Stdout, &chunk)?;
     }

@@ -51,52 +51,56 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let (first, task) = match args.what.as_slice() {
-        [first] => (first, None),
-        [first, task] => (first, Some(task.clone())),
+    let (prefix, task) = match args.what.as_slice() {
+        [prefix] => (prefix, None),
+        [prefix, task] => (prefix, Some(task.clone())),
         [] if args.job => return Err(Failure::usage("A job ID is required", "alloc logs")),
         [] => return Err(Failure::usage("An allocation ID is required", "alloc logs")),
         _ => return Err(Failure::usage("This command takes one or two arguments: <allocation> <task>", "alloc logs")),
     };
-    let part = stream::part(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc logs"))?;
+    let extent =
+        stream::extent(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc logs"))?;
     let task = args.task.clone().or(task);
-    let named = task.as_deref().unwrap_or_default();
-    let selector = Selector { prefix: first, by_job: args.job, group: &args.group, task: named, wait: args.follow };
-    let chosen = choose::select(&context, selector, IdLength::of(args.verbose)).await?;
+    let requested = task.as_deref().unwrap_or_default();
+    let selector =
+        Selector { prefix: prefix, by_job: args.job, group: &args.group, task: requested, wait: args.follow };
+    let selected = choose::select(&context, selector, IdLength::of(args.verbose)).await?;
     let task = match task {
         Some(task) => task,
-        None => chosen
+        None => selected
             .only_task()
             .await
             .map_err(|failure| Failure::new(format!("Failed to validate task: {}", failure.message)))?,
     };
     // Without -stdout or -stderr, only -f shows both streams.
-    let (out, error) = match (args.stdout, args.stderr) {
+    let (show_stdout, error) = match (args.stdout, args.stderr) {
         (false, false) => (true, args.follow),
-        named => named,
+        requested => requested,
     };
-    let both = out && error;
+    let both = show_stdout && error;
     let announce = Once::new();
-    let of = |kind: &'static str, to: Destination| {
-        let shown = StreamOptions { part, follow: args.follow, to };
-        print_log(&chosen, &task, kind, shown, &announce)
+    let print_stream = |kind: &'static str, to: Destination| {
+        let options = StreamOptions { extent, follow: args.follow, to };
+        print_log(&selected, &task, kind, options, &announce)
     };
-    let to_stderr = if both { Destination::Stderr } else { Destination::Stdout };
+    let stderr_destination = if both { Destination::Stderr } else { Destination::Stdout };
     let streams = async {
-        match (out, error) {
-            (true, true) if args.follow => {
-                tokio::try_join!(of("stdout", Destination::Stdout), of("stderr", to_stderr)).map(|_| ())
-            }
+        match (show_stdout, error) {
+            (true, true) if args.follow => tokio::try_join!(
+                print_stream("stdout", Destination::Stdout),
+                print_stream("stderr", stderr_destination)
+            )
+            .map(|_| ()),
             (true, true) => {
-                of("stdout", Destination::Stdout).await?;
-                of("stderr", to_stderr).await
+                print_stream("stdout", Destination::Stdout).await?;
+                print_stream("stderr", stderr_destination).await
             }
-            (false, true) => of("stderr", to_stderr).await,
-            _ => of("stdout", Destination::Stdout).await,
+            (false, true) => print_stream("stderr", stderr_destination).await,
+            _ => print_stream("stdout", Destination::Stdout).await,
         }
     };
     tokio::select! {
-        done = streams => done.map(|()| 0),
+        result = streams => result.map(|()| 0),
         // Ctrl-C is the normal way to stop following.
         _ = tokio::signal::ctrl_c() => Ok(0),
     }
@@ -104,20 +108,20 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 
 /// Prints one log. With `-f` it waits for a pending task, and `announce` makes both logs report that only once.
 async fn print_log(
-    chosen: &SelectedAllocation,
+    selected: &SelectedAllocation,
     task: &str,
     kind: &'static str,
-    shown: StreamOptions,
+    options: StreamOptions,
     announce: &Once,
 ) -> Result<(), Failure> {
-    let request = Request::get(format!("/v1/client/fs/logs/{}", chosen.id)).query("task", task).query("type", kind);
-    let mut may_start = shown.follow;
+    let request = Request::get(format!("/v1/client/fs/logs/{}", selected.id)).query("task", task).query("type", kind);
+    let mut may_start = options.follow;
     loop {
-        match stream::show(&chosen.client, request.clone(), shown).await {
+        match stream::show(&selected.client, request.clone(), options).await {
             // The task may start between the two requests, so retry once more after it is no longer pending.
             Err(error) if error.is_not_found() && may_start => {
-                chosen.require_task(task).await?;
-                let allocation = chosen.state().await?;
+                selected.require_task(task).await?;
+                let allocation = selected.state().await?;
                 may_start = matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Running)
                     && allocation.task_states.get(task).is_none_or(|state| state.state == TaskStatus::Pending);
                 if let Some(reason) = choose::not_running(&allocation, task).filter(|_| may_start) {
@@ -125,7 +129,7 @@ async fn print_log(
                 }
                 tokio::time::sleep(START_POLL).await;
             }
-            Err(error) => return Err(chosen.explain(task, read_failure(kind, &error)).await),
+            Err(error) => return Err(selected.explain(task, read_failure(kind, &error)).await),
             Ok(written) => return written,
         }
     }

@@ -40,18 +40,18 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         let text = "The -all-tasks option is not allowed when restarting a specific task";
         return Err(Failure::usage(text, "alloc restart"));
     }
-    let chosen = choose::allocation(&context, prefix, IdLength::of(args.verbose)).await?;
+    let selected = choose::allocation(&context, prefix, IdLength::of(args.verbose)).await?;
     if !task.is_empty() {
-        chosen.require_task(&task).await?;
+        selected.require_task(&task).await?;
     }
     let body = AllocationRestartRequest { all_tasks: args.all_tasks, task_name: task.clone() };
-    let request = Request::put(format!("/v1/client/allocation/{}/restart", chosen.id)).json(&body);
-    let sent = match request {
-        Ok(request) => chosen.client.bytes(request).await.map(|_| ()),
+    let request = Request::put(format!("/v1/client/allocation/{}/restart", selected.id)).json(&body);
+    let result = match request {
+        Ok(request) => selected.client.bytes(request).await.map(|_| ()),
         Err(error) => Err(error),
     };
-    let Err(error) = sent else { return Ok(0) };
-    Err(chosen
+    let Err(error) = result else { return Ok(0) };
+    Err(selected
         .explain(&task, Failure::new(format!("Failed to restart allocation:\n\n{}", failure::chain(&error))))
         .await)
 }

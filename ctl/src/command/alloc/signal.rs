@@ -35,17 +35,17 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
             return Err(Failure::usage(text, "alloc signal"));
         }
     };
-    let chosen = choose::allocation(&context, prefix, IdLength::of(args.verbose)).await?;
+    let selected = choose::allocation(&context, prefix, IdLength::of(args.verbose)).await?;
     let task = args.task.or(task).unwrap_or_default();
     if !task.is_empty() {
-        chosen.require_task(&task).await?;
+        selected.require_task(&task).await?;
     }
     let body = AllocSignalRequest { signal: args.signal, task: task.clone() };
-    let request = Request::put(format!("/v1/client/allocation/{}/signal", chosen.id)).json(&body);
-    let sent = match request {
-        Ok(request) => chosen.client.bytes(request).await.map(|_| ()),
+    let request = Request::put(format!("/v1/client/allocation/{}/signal", selected.id)).json(&body);
+    let result = match request {
+        Ok(request) => selected.client.bytes(request).await.map(|_| ()),
         Err(error) => Err(error),
     };
-    let Err(error) = sent else { return Ok(0) };
-    Err(chosen.explain(&task, Failure::request("signalling allocation", &error)).await)
+    let Err(error) = result else { return Ok(0) };
+    Err(selected.explain(&task, Failure::request("signalling allocation", &error)).await)
 }

@@ -64,22 +64,22 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Shows the object for the top-level `status` command, which passes only an ID.
-pub async fn of(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
+pub async fn show_by_id(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
     let args = Args { allocation: Vec::new(), short: false, stats: false, verbose, output };
     show(&args, prefix, context).await
 }
 
 async fn show(args: &Args, prefix: &str, context: &Context) -> CommandResult {
-    let chosen = choose::allocation(context, prefix, IdLength::of(args.verbose)).await?;
-    let value = chosen.read().await?;
+    let selected = choose::allocation(context, prefix, IdLength::of(args.verbose)).await?;
+    let value = selected.read().await?;
     if let Some(text) = args.output.render_complete(&value, Allocation::complete)? {
         print!("{text}");
         return Ok(0);
     }
     let mut view = decode(value)?;
-    view.usage = usage(&chosen.client, &view.allocation).await;
-    view.followup = followup(&chosen.client, &view.allocation).await?;
-    view.checks = checks(&chosen.client, &chosen.id).await;
+    view.usage = usage(&selected.client, &view.allocation).await;
+    view.followup = followup(&selected.client, &view.allocation).await?;
+    view.checks = checks(&selected.client, &selected.id).await;
     let now = text::now();
     if args.short {
         println!("{}", block::short(&view, args.verbose, context, now));
@@ -87,7 +87,7 @@ async fn show(args: &Args, prefix: &str, context: &Context) -> CommandResult {
         let options = details::Options { verbose: args.verbose, stats: args.stats };
         println!("{}", details::text(&view, options, context, now));
     }
-    hint::web_ui(context, "allocation details", &format!("/allocations/{}", chosen.id)).await;
+    hint::web_ui(context, "allocation details", &format!("/allocations/{}", selected.id)).await;
     Ok(0)
 }
 
@@ -95,7 +95,7 @@ async fn show(args: &Args, prefix: &str, context: &Context) -> CommandResult {
 async fn list(args: &Args, context: &Context) -> CommandResult {
     let response = context.client.call::<Value>(Request::get("/v1/allocations")).await;
     let mut value = response.map_err(|error| Failure::request("querying allocations", &error))?.value;
-    allocations::newest_first_of(&mut value);
+    allocations::newest_first_json(&mut value);
     print!("{}", args.output.render(&value)?.unwrap_or_default());
     Ok(0)
 }

@@ -30,16 +30,16 @@ pub struct Args {
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.allocation, "<alloc-id>", "alloc stop")?;
     let length = IdLength::of(args.verbose);
-    let chosen = choose::allocation(&context, prefix, length).await?;
-    let request = Request::post(format!("/v1/allocation/{}/stop", chosen.id))
+    let selected = choose::allocation(&context, prefix, length).await?;
+    let request = Request::post(format!("/v1/allocation/{}/stop", selected.id))
         .query("no_shutdown_delay", if args.no_shutdown_delay { "true" } else { "" });
-    let response = chosen.client.call::<AllocStopResponse>(request).await;
+    let response = selected.client.call::<AllocStopResponse>(request).await;
     let response = response.map_err(|error| Failure::request("stopping allocation", &error))?.value;
     let evaluation = response.eval_id.to_string();
     if args.detach {
         println!("{evaluation}");
         return Ok(0);
     }
-    let context = Context { client: chosen.client, ..context };
+    let context = Context { client: selected.client, ..context };
     monitor::evaluation(&context, &evaluation, length).await
 }

@@ -32,7 +32,7 @@ pub enum Destination {
 #[derive(Clone, Copy, Debug)]
 pub struct StreamOptions {
     /// The part to show.
-    pub part: Extent,
+    pub extent: Extent,
     /// Whether to follow new data.
     pub follow: bool,
     /// The output stream.
@@ -49,7 +49,7 @@ const MAX_TAIL_BYTES: u64 = 16 << 20;
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interprets `-tail`, `-n` and `-c`. The last two imply `-tail`.
-pub fn part(tail: bool, lines: Option<usize>, bytes: Option<u64>) -> Result<Extent, &'static str> {
+pub fn extent(tail: bool, lines: Option<usize>, bytes: Option<u64>) -> Result<Extent, &'static str> {
     match (lines, bytes) {
         (Some(_), Some(_)) => Err("Only one of '-n' and '-c' may be set"),
         (Some(lines), None) => Ok(Extent::Lines(lines)),
@@ -61,56 +61,58 @@ pub fn part(tail: bool, lines: Option<usize>, bytes: Option<u64>) -> Result<Exte
 
 /// Copies a stream to the output. `request` is a GET of `fs/logs` or `fs/stream`. The outer error is from reading, the
 /// inner one from writing.
-pub async fn show(client: &Client, request: Request, shown: StreamOptions) -> Result<Result<(), Failure>, ApiError> {
-    let lines = match shown.part {
-        Extent::Whole => return copy(client.frames(from(request, shown.follow, "start", 0)).await?, shown.to).await,
+pub async fn show(client: &Client, request: Request, options: StreamOptions) -> Result<Result<(), Failure>, ApiError> {
+    let lines = match options.extent {
+        Extent::Whole => {
+            return copy(client.frames(with_origin(request, options.follow, "start", 0)).await?, options.to).await;
+        }
         Extent::Bytes(bytes) => {
-            return copy(client.frames(from(request, shown.follow, "end", bytes)).await?, shown.to).await;
+            return copy(client.frames(with_origin(request, options.follow, "end", bytes)).await?, options.to).await;
         }
         Extent::Lines(lines) => lines,
     };
-    let (known, window) = end(client, &request, lines).await?;
-    let known = known.data.0;
-    if !shown.follow {
-        return Ok(put(shown.to, last_lines(&known, lines)));
+    let (tail, window) = read_tail(client, &request, lines).await?;
+    let tail = tail.data.0;
+    if !options.follow {
+        return Ok(put(options.to, last_lines(&tail, lines)));
     }
     // Follow from the same offset before the end. The first `known.len()` bytes are the backlog and the rest is new, so
     // no line is cut or missed between the two requests.
-    let mut frames = client.frames(from(request, true, "end", window)).await?;
-    let mut past = Vec::new();
-    let until = tokio::time::Instant::now() + BACKLOG_TIMEOUT;
-    while past.len() < known.len() {
-        match tokio::time::timeout_at(until, frames.next()).await {
+    let mut frames = client.frames(with_origin(request, true, "end", window)).await?;
+    let mut received = Vec::new();
+    let deadline = tokio::time::Instant::now() + BACKLOG_TIMEOUT;
+    while received.len() < tail.len() {
+        match tokio::time::timeout_at(deadline, frames.next()).await {
             Ok(next) => match next? {
-                Some(frame) => past.extend_from_slice(&frame.data.0),
+                Some(frame) => received.extend_from_slice(&frame.data.0),
                 None => break,
             },
             Err(_) => break,
         }
     }
-    let (before, after) = past.split_at(known.len().min(past.len()));
-    match put(shown.to, last_lines(before, lines)).and_then(|()| put(shown.to, after)) {
-        Ok(()) => copy(frames, shown.to).await,
+    let (backlog, new_data) = received.split_at(tail.len().min(received.len()));
+    match put(options.to, last_lines(backlog, lines)).and_then(|()| put(options.to, new_data)) {
+        Ok(()) => copy(frames, options.to).await,
         Err(failure) => Ok(Err(failure)),
     }
 }
 
 /// Reads enough of a stream's end to contain `lines` whole lines. Returns it as one frame, with the number of bytes
 /// requested.
-pub async fn end(client: &Client, request: &Request, lines: usize) -> Result<(StreamFrame, u64), ApiError> {
+pub async fn read_tail(client: &Client, request: &Request, lines: usize) -> Result<(StreamFrame, u64), ApiError> {
     let mut window = (lines as u64).saturating_mul(BYTES_PER_LINE).clamp(4096, MAX_TAIL_BYTES);
     loop {
-        let read = collect(client.frames(from(request.clone(), false, "end", window)).await?).await?;
-        let enough = newlines(&read.data.0) > lines || (read.data.0.len() as u64) < window;
+        let tail = collect(client.frames(with_origin(request.clone(), false, "end", window)).await?).await?;
+        let enough = newlines(&tail.data.0) > lines || (tail.data.0.len() as u64) < window;
         if enough || window >= MAX_TAIL_BYTES {
-            return Ok((read, window));
+            return Ok((tail, window));
         }
         window = window.saturating_mul(4).min(MAX_TAIL_BYTES);
     }
 }
 
 /// Adds the parameters that start a stream at `offset` bytes from its start or end.
-pub fn from(request: Request, follow: bool, origin: &str, offset: impl ToString) -> Request {
+pub fn with_origin(request: Request, follow: bool, origin: &str, offset: impl ToString) -> Request {
     request.query("follow", follow).query("origin", origin).query("offset", offset)
 }
 
@@ -156,7 +158,7 @@ fn last_lines(bytes: &[u8], lines: usize) -> &[u8] {
     }
     let body = bytes.strip_suffix(b"\n").unwrap_or(bytes);
     let ends = body.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n');
-    ends.map(|(at, _)| at + 1).nth(lines - 1).map_or(bytes, |start| &bytes[start..])
+    ends.map(|(index, _)| index + 1).nth(lines - 1).map_or(bytes, |start| &bytes[start..])
 }
 
 #[cfg(test)]
@@ -180,10 +182,10 @@ mod tests {
 
     #[test]
     fn counts_imply_the_tail_and_exclude_each_other() {
-        assert_eq!(part(false, None, None), Ok(Extent::Whole));
-        assert_eq!(part(true, None, None), Ok(Extent::Lines(10)));
-        assert_eq!(part(false, Some(3), None), Ok(Extent::Lines(3)));
-        assert_eq!(part(true, None, Some(70)), Ok(Extent::Bytes(70)));
-        assert!(part(true, Some(1), Some(1)).is_err());
+        assert_eq!(extent(false, None, None), Ok(Extent::Whole));
+        assert_eq!(extent(true, None, None), Ok(Extent::Lines(10)));
+        assert_eq!(extent(false, Some(3), None), Ok(Extent::Lines(3)));
+        assert_eq!(extent(true, None, Some(70)), Ok(Extent::Bytes(70)));
+        assert!(extent(true, Some(1), Some(1)).is_err());
     }
 }

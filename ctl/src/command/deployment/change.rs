@@ -38,7 +38,7 @@ pub enum Change {
 
 impl Change {
     /// Returns the command's name, the action for errors, and the past tense for the confirmation.
-    fn words(self) -> (&'static str, &'static str, &'static str) {
+    fn wording(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Fail => ("deployment fail", "failing deployment", "failed"),
             Self::Pause => ("deployment pause", "pausing deployment", "paused"),
@@ -50,12 +50,12 @@ impl Change {
 
 /// Applies the change.
 pub async fn run(args: Args, change: Change, context: Context) -> CommandResult {
-    let (command, action, done) = change.words();
+    let (command, action, past_tense) = change.wording();
     let prefix = arguments::one(&args.deployment, "<deployment id>", command)?;
     let length = IdLength::of(args.verbose);
-    let found = find::deployment(&context, prefix, length).await?;
-    let context = find::within(&context, &found.namespace);
-    let id = found.id.to_string();
+    let deployment = find::deployment(&context, prefix, length).await?;
+    let context = find::with_namespace(&context, &deployment.namespace);
+    let id = deployment.id.to_string();
     let failed = |error: ApiError| Failure::request(action, &error);
     let put = |action: &str| Request::put(format!("/v1/deployment/{action}/{id}"));
     let request = match change {
@@ -69,8 +69,8 @@ pub async fn run(args: Args, change: Change, context: Context) -> CommandResult 
     let response =
         context.client.call::<DeploymentUpdateResponse>(request.map_err(failed)?).await.map_err(failed)?.value;
     match response.reverted_job_version {
-        Some(version) => println!("Deployment {id:?} {done}. Auto-reverted to job version {version}."),
-        None => println!("Deployment {id:?} {done}"),
+        Some(version) => println!("Deployment {id:?} {past_tense}. Auto-reverted to job version {version}."),
+        None => println!("Deployment {id:?} {past_tense}"),
     }
     finish(&response, args.detach, length, &context).await
 }
@@ -91,10 +91,10 @@ pub async fn finish(
         return Ok(0);
     }
     println!();
-    let ended = monitor::watch(context, &evaluation, length).await?;
+    let result = monitor::watch(context, &evaluation, length).await?;
     // A user who fails a deployment on purpose needs the result of the rollback.
-    match ended.deployment.and_then(|rollout| rollout.rollback).filter(|_| response.reverted_job_version.is_some()) {
+    match result.deployment.and_then(|rollout| rollout.rollback).filter(|_| response.reverted_job_version.is_some()) {
         Some(status) => Ok(u8::from(status != DeploymentStatus::Successful)),
-        None => Ok(ended.code()),
+        None => Ok(result.code()),
     }
 }

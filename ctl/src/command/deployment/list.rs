@@ -40,7 +40,7 @@ async fn list(args: &Args, context: &Context) -> CommandResult {
         print!("{text}");
         return Ok(0);
     }
-    let found: Option<Vec<_>> = serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
-    println!("{}", deployment::table(&found.unwrap_or_default(), IdLength::of(args.verbose)));
+    let deployments: Option<Vec<_>> = serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
+    println!("{}", deployment::table(&deployments.unwrap_or_default(), IdLength::of(args.verbose)));
     Ok(0)
 }

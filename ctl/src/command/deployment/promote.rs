@@ -29,9 +29,9 @@ pub struct Args {
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.deployment, "<deployment id>", "deployment promote")?;
     let length = IdLength::of(args.verbose);
-    let found = find::deployment(&context, prefix, length).await?;
-    let context = find::within(&context, &found.namespace);
-    let id = found.id.to_string();
+    let deployment = find::deployment(&context, prefix, length).await?;
+    let context = find::with_namespace(&context, &deployment.namespace);
+    let id = deployment.id.to_string();
     let failed = |error: ApiError| Failure::request("promoting deployment", &error);
     let body = DeploymentPromoteRequest { deployment_id: id.clone(), all: args.group.is_empty(), groups: args.group };
     let request = Request::put(format!("/v1/deployment/promote/{id}")).json(&body).map_err(failed)?;

@@ -43,14 +43,14 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Shows the object for the top-level `status` command, which passes only an ID.
-pub async fn of(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
+pub async fn show_by_id(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
     show(prefix, false, verbose, output, context).await
 }
 
 async fn show(prefix: &str, watch: bool, verbose: bool, output: Output, context: &Context) -> CommandResult {
     let length = IdLength::of(verbose);
     let found = find::deployment(context, prefix, length).await?;
-    let context = &find::within(context, &found.namespace);
+    let context = &find::with_namespace(context, &found.namespace);
     let id = found.id.to_string();
     let failed = |error: ApiError| Failure::request("retrieving deployment", &error);
     if output.is_raw() {
@@ -60,18 +60,18 @@ async fn show(prefix: &str, watch: bool, verbose: bool, output: Output, context:
     }
     if watch {
         println!("{}: Monitoring deployment {:?}", text::local(text::now()), length.id(&id));
-        let ended = monitor::deployment(context, &id, length, "    ").await?;
+        let rollout = monitor::deployment(context, &id, length, "    ").await?;
         print_ui_link(&found, context).await;
-        return Ok(if ended.own == DeploymentStatus::Successful { 0 } else { 1 });
+        return Ok(if rollout.status == DeploymentStatus::Successful { 0 } else { 1 });
     }
     println!("{}", deployment::details(&found, length, context));
     if verbose {
         let request = Request::get(format!("/v1/deployment/allocations/{id}"));
-        let placed = context.client.call::<Option<Vec<AllocationListStub>>>(request).await.map_err(failed)?.value;
-        let mut placed = placed.unwrap_or_default();
-        if !placed.is_empty() {
-            allocations::newest_first(&mut placed);
-            println!("\n{}\n{}", context.bold("Allocations"), allocations::table(&placed, true, text::now()));
+        let stubs = context.client.call::<Option<Vec<AllocationListStub>>>(request).await.map_err(failed)?.value;
+        let mut stubs = stubs.unwrap_or_default();
+        if !stubs.is_empty() {
+            allocations::newest_first(&mut stubs);
+            println!("\n{}\n{}", context.bold("Allocations"), allocations::table(&stubs, true, text::now()));
         }
     }
     print_ui_link(&found, context).await;

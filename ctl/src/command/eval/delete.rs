@@ -47,8 +47,8 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         }
     };
     let failed = |error: ApiError| Failure::request("deleting evaluations", &error);
-    let result = Request::delete("/v1/evaluations").json(&request).map_err(failed)?;
-    let deleted = context.client.call::<Option<EvalDeleteResponse>>(result).await.map_err(failed)?.value;
+    let delete_request = Request::delete("/v1/evaluations").json(&request).map_err(failed)?;
+    let deleted = context.client.call::<Option<EvalDeleteResponse>>(delete_request).await.map_err(failed)?.value;
     let count = deleted.map(|deleted| deleted.count).filter(|count| *count > 0);
     let count = count.unwrap_or_else(|| i64::try_from(request.eval_ids.len()).unwrap_or_default());
     println!("Successfully deleted {count} {}", if count == 1 { "evaluation" } else { "evaluations" });

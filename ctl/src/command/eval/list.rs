@@ -53,12 +53,12 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         print!("{text}");
         return Ok(0);
     }
-    let found: Option<Vec<Evaluation>> =
+    let evaluations: Option<Vec<Evaluation>> =
         serde_json::from_value(response.value).map_err(|error| failed(ApiError::Decode(error)))?;
-    let found = found.unwrap_or_default();
-    match found.is_empty() {
+    let evaluations = evaluations.unwrap_or_default();
+    match evaluations.is_empty() {
         true => println!("No evals found"),
-        false => println!("{}", table(&found, IdLength::of(args.verbose))),
+        false => println!("{}", table(&evaluations, IdLength::of(args.verbose))),
     }
     let flags = [("job", args.job.as_str()), ("status", &args.status), ("filter", &args.filter)];
     page::print_next("eval list", &flags, args.per_page, &response.meta.next_token, &context);

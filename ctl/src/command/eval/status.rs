@@ -50,7 +50,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Shows the object for the top-level `status` command, which passes only an ID.
-pub async fn of(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
+pub async fn show_by_id(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
     let args = Args { evaluation: Vec::new(), monitor: false, verbose, output };
     show(&args, arguments::one(&[prefix.to_owned()], "<evaluation>", "status")?, context).await
 }
@@ -58,7 +58,7 @@ pub async fn of(prefix: &str, verbose: bool, output: Output, context: &Context) 
 async fn show(args: &Args, prefix: &str, context: &Context) -> CommandResult {
     let length = IdLength::of(args.verbose);
     let found = find::evaluation(context, prefix, length).await?;
-    let context = &find::within(context, &found.namespace);
+    let context = &find::with_namespace(context, &found.namespace);
     let id = found.id.to_string();
     if args.monitor {
         return monitor::evaluation(context, &id, length).await;
@@ -168,7 +168,7 @@ fn annotations(view: &EvaluationView, verbose: bool) -> Option<String> {
     let mut table = Table::new(&header);
     for (group, update) in updates {
         let counts = [update.ignore, update.place, update.stop, update.in_place_update, update.destructive_update];
-        let more = [
+        let verbose_counts = [
             update.migrate,
             update.canary,
             update.preemptions,
@@ -178,7 +178,7 @@ fn annotations(view: &EvaluationView, verbose: bool) -> Option<String> {
             update.reconnect,
         ];
         let mut row = vec![group.clone()];
-        row.extend(counts.iter().chain(more.iter().filter(|_| verbose)).map(u64::to_string));
+        row.extend(counts.iter().chain(verbose_counts.iter().filter(|_| verbose)).map(u64::to_string));
         table.row(row);
     }
     (!table.is_empty()).then(|| table.text())

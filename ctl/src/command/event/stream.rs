@@ -57,7 +57,7 @@ fn check_topic(topic: &str) -> Result<(), Failure> {
 pub async fn run(args: Args, context: Context) -> CommandResult {
     args.topic.iter().try_for_each(|topic| check_topic(topic))?;
     tokio::select! {
-        ended = follow(&args, &context) => ended,
+        result = follow(&args, &context) => result,
         _ = tokio::signal::ctrl_c() => Ok(0),
     }
 }
@@ -87,8 +87,8 @@ async fn follow(args: &Args, context: &Context) -> CommandResult {
 
 /// Formats an event as `INDEX  TOPIC  TYPE  KEY  DETAILS`.
 fn text(event: &Value) -> String {
-    let word = |name: &str| event[name].as_str().unwrap_or_default();
-    let object = &event["Payload"][match word("Topic") {
+    let event_field = |name: &str| event[name].as_str().unwrap_or_default();
+    let object = &event["Payload"][match event_field("Topic") {
         "CSIVolume" | "HostVolume" => "Volume",
         "CSIPlugin" => "Plugin",
         topic => topic,
@@ -110,7 +110,7 @@ fn text(event: &Value) -> String {
         ("SchedulingEligibility", "eligibility"),
     ] {
         // The name of an allocation or job adds nothing to its key and job ID.
-        if (name != "Name" || matches!(word("Topic"), "Node" | "HostVolume"))
+        if (name != "Name" || matches!(event_field("Topic"), "Node" | "HostVolume"))
             && let Some(text) = field(name)
         {
             details.push(format!("{label}={}", crate::text::printable(text)));
@@ -119,14 +119,18 @@ fn text(event: &Value) -> String {
     if event["Payload"]["Deleted"] == true {
         details.push("deleted".to_owned());
     }
-    let namespace = word("Namespace");
-    let key = if namespace.is_empty() { word("Key").to_owned() } else { format!("{namespace}/{}", word("Key")) };
+    let namespace = event_field("Namespace");
+    let key = if namespace.is_empty() {
+        event_field("Key").to_owned()
+    } else {
+        format!("{namespace}/{}", event_field("Key"))
+    };
     let key = crate::text::printable(&key);
     format!(
         "{:>8}  {:<10}  {:<29}  {key}  {}\n",
         event["Index"].to_string(),
-        word("Topic"),
-        word("Type"),
+        event_field("Topic"),
+        event_field("Type"),
         details.join(" ")
     )
 }
@@ -137,11 +141,11 @@ mod tests {
 
     #[test]
     fn an_unknown_topic_is_rejected_with_a_suggestion() {
-        let refused = |topic| super::check_topic(topic).err().map(|failure| failure.message).unwrap_or_default();
-        assert_eq!(["Job:web", "*", ""].map(refused), [""; 3]);
-        assert!(refused("job:web").contains("did you mean \"Job\"?"));
-        assert!(refused("Jobs").contains("did you mean \"Job\"?"));
-        assert!(refused("Flowers").contains("the topics are ACLPolicy, "));
+        let error_for = |topic| super::check_topic(topic).err().map(|failure| failure.message).unwrap_or_default();
+        assert_eq!(["Job:web", "*", ""].map(error_for), [""; 3]);
+        assert!(error_for("job:web").contains("did you mean \"Job\"?"));
+        assert!(error_for("Jobs").contains("did you mean \"Job\"?"));
+        assert!(error_for("Flowers").contains("the topics are ACLPolicy, "));
     }
 
     #[test]

@@ -41,11 +41,11 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     };
     let job = args.job.as_deref().or(allocation.as_ref().map(|allocation| &*allocation.job_id));
     let job = job.ok_or_else(|| Failure::usage("A job ID is required: name it with -job", "job action"))?;
-    let context = find::within(&context, allocation.as_ref().map_or("", |allocation| &*allocation.namespace));
-    let (found, context) = read::job(job, &context).await?;
+    let context = find::with_namespace(&context, allocation.as_ref().map_or("", |allocation| &*allocation.namespace));
+    let (resolved, context) = read::job(job, &context).await?;
     let mut group = args.group.clone();
     if let Some(allocation) = &allocation {
-        if *allocation.job_id != *found.id || !(group.is_empty() || *allocation.task_group == *group) {
+        if *allocation.job_id != *resolved.id || !(group.is_empty() || *allocation.task_group == *group) {
             let (id, job, group) = (allocation.id.short(), &*allocation.job_id, &*allocation.task_group);
             return Err(Failure::new(format!("Allocation {id:?} belongs to group {group:?} of job {job:?}")));
         }
@@ -54,33 +54,33 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     // If group and task are given, the client validates the action, because the allocation may run another job version.
     let mut task = args.task.clone();
     if task.is_empty() || group.is_empty() {
-        let request = Request::get(found.path("/actions"));
+        let request = Request::get(resolved.path("/actions"));
         let actions: Option<Vec<JobAction>> = read::get(&context, request, "listing actions").await?;
         let actions = actions.unwrap_or_default();
         let action = select(&actions, name, &group, &task)?;
         (group, task) = (action.task_group_name.to_string(), action.task_name.to_string());
     }
-    let selector = Selector { prefix: &found.id, by_job: true, group: &group, task: &task, wait: false };
-    let chosen = match allocation {
+    let selector = Selector { prefix: &resolved.id, by_job: true, group: &group, task: &task, wait: false };
+    let selected = match allocation {
         Some(allocation) => SelectedAllocation { id: allocation.id.to_string(), client: context.client.clone() },
-        None => choose::of_job(&context, selector).await?,
+        None => choose::select_in_job(&context, selector).await?,
     };
-    let request = Request::get(found.path("/action"))
+    let request = Request::get(resolved.path("/action"))
         .query("action", name)
-        .query("allocID", &chosen.id)
+        .query("allocID", &selected.id)
         .query("group", group)
         .query("task", &task);
     match args.session.run(&context.client, request, &context, "job action").await {
-        Err(failure) => Err(chosen.explain(&task, failure).await),
-        done => done,
+        Err(failure) => Err(selected.explain(&task, failure).await),
+        result => result,
     }
 }
 
 /// Finds the one action with this name. An empty group or task matches any.
 fn select<'a>(actions: &'a [JobAction], name: &str, group: &str, task: &str) -> Result<&'a JobAction, Failure> {
-    let fits = |wanted: &str, actual: &str| wanted.is_empty() || wanted == actual;
+    let matches_filter = |wanted: &str, actual: &str| wanted.is_empty() || wanted == actual;
     let is_wanted = |action: &&JobAction| {
-        action.name == name && fits(group, &action.task_group_name) && fits(task, &action.task_name)
+        action.name == name && matches_filter(group, &action.task_group_name) && matches_filter(task, &action.task_name)
     };
     let list = |actions: &mut dyn Iterator<Item = &JobAction>| -> String {
         let line = |action: &JobAction| {

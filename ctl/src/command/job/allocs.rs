@@ -29,15 +29,15 @@ pub struct Args {
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job allocs")?;
-    let (found, context) = read::job(prefix, &context).await?;
+    let (resolved, context) = read::job(prefix, &context).await?;
     if args.output.is_raw() {
-        let request = Request::get(found.path("/allocations")).query("all", if args.all { "true" } else { "" });
+        let request = Request::get(resolved.path("/allocations")).query("all", if args.all { "true" } else { "" });
         let mut value: Value = read::get(&context, request, "retrieving allocations").await?;
-        allocations::newest_first_of(&mut value);
+        allocations::newest_first_json(&mut value);
         print!("{}", args.output.render(&value)?.unwrap_or_default());
         return Ok(0);
     }
-    let list = read::allocations(&found, &context, args.all).await?;
+    let list = read::allocations(&resolved, &context, args.all).await?;
     println!("{}", allocations::table(&list, args.verbose, text::now()));
     Ok(0)
 }

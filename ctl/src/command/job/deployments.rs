@@ -33,25 +33,25 @@ pub struct Args {
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job deployments")?;
-    let (found, context) = read::job(prefix, &context).await?;
+    let (resolved, context) = read::job(prefix, &context).await?;
     let length = IdLength::of(args.verbose);
-    let below = if args.latest { "/deployment" } else { "/deployments" };
-    let request = Request::get(found.path(below)).query("all", if args.all { "true" } else { "" });
+    let subpath = if args.latest { "/deployment" } else { "/deployments" };
+    let request = Request::get(resolved.path(subpath)).query("all", if args.all { "true" } else { "" });
     let value: Value = read::get(&context, request, "retrieving deployments").await?;
     if let Some(rendered) = args.output.render(&value)? {
         print!("{rendered}");
         return Ok(0);
     }
-    let unreadable = |error| Failure::request("retrieving deployments", &nomadd_api::ApiError::Decode(error));
+    let decode_failure = |error| Failure::request("retrieving deployments", &nomadd_api::ApiError::Decode(error));
     if args.latest {
-        let newest: Option<Deployment> = serde_json::from_value(value).map_err(unreadable)?;
+        let newest: Option<Deployment> = serde_json::from_value(value).map_err(decode_failure)?;
         match newest {
             Some(newest) => println!("{}", deployment::details(&newest, length, &context)),
             None => println!("No deployment found"),
         }
         return Ok(0);
     }
-    let list: Option<Vec<Deployment>> = serde_json::from_value(value).map_err(unreadable)?;
+    let list: Option<Vec<Deployment>> = serde_json::from_value(value).map_err(decode_failure)?;
     let mut list = list.unwrap_or_default();
     list.sort_by_key(|deployment| std::cmp::Reverse(deployment.create_index));
     println!("{}", deployment::table(&list, length));

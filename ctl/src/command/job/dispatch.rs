@@ -63,17 +63,17 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         meta.insert(key.to_owned(), value.to_owned());
     }
     let payload = source.map(read).transpose()?.unwrap_or_default();
-    let found = resolve::parent(&context.client, prefix, "parameterized", |job| job.parameterized_job).await?;
-    let context = Context { client: found.client.clone(), ..context };
+    let resolved = resolve::parent(&context.client, prefix, "parameterized", |job| job.parameterized_job).await?;
+    let context = Context { client: resolved.client.clone(), ..context };
     let body = JobDispatchRequest {
         id_prefix_template: args.id_prefix_template,
-        job_id: found.id.clone(),
+        job_id: resolved.id.clone(),
         meta,
         payload: Bytes(payload),
         priority: args.priority,
     };
     let failed = |error: nomadd_api::ApiError| Failure::new(format!("Failed to dispatch job: {}", chain(&error)));
-    let request = Request::put(found.path("/dispatch")).query("idempotency_token", args.idempotency_token);
+    let request = Request::put(resolved.path("/dispatch")).query("idempotency_token", args.idempotency_token);
     let request = request.json(&body).map_err(failed)?;
     let response = context.client.call::<JobDispatchResponse>(request).await.map_err(failed)?.value;
     let length = IdLength::of(args.verbose);

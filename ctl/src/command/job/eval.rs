@@ -29,14 +29,14 @@ pub struct Args {
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job eval")?;
-    let (found, context) = read::job(prefix, &context).await?;
+    let (resolved, context) = read::job(prefix, &context).await?;
     let body = JobEvaluateRequest {
         eval_options: EvalOptions { force_reschedule: args.force_reschedule },
-        job_id: found.id.clone(),
+        job_id: resolved.id.clone(),
         ..JobEvaluateRequest::default()
     };
     let response: JobRegisterResponse =
-        read::send(&context, Request::put(found.path("/evaluate")), &body, "evaluating job").await?;
+        read::send(&context, Request::put(resolved.path("/evaluate")), &body, "evaluating job").await?;
     let length = IdLength::of(args.verbose);
     if args.detach {
         println!("Created eval ID: {:?} ", length.id(response.eval_id));

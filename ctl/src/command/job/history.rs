@@ -43,22 +43,26 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     if (args.diff_tag.is_some() || args.diff_version.is_some()) && !args.differences {
         return Err(Failure::usage("-diff-tag and -diff-version can only be used along with -p", "job history"));
     }
-    let (found, context) = read::job(prefix, &context).await?;
-    let request = Request::get(found.path("/versions"))
+    let (resolved, context) = read::job(prefix, &context).await?;
+    let request = Request::get(resolved.path("/versions"))
         .query("diffs", if args.differences { "true" } else { "" })
         .query("diff_tag", args.diff_tag.clone().unwrap_or_default())
         .query("diff_version", args.diff_version.map(|version| version.to_string()).unwrap_or_default());
     let mut response: Value = read::get(&context, request, "retrieving job versions").await?;
-    let unreadable = |error| Failure::request("retrieving job versions", &nomadd_api::ApiError::Decode(error));
-    let read: JobVersionsResponse = serde_json::from_value(response.clone()).map_err(unreadable)?;
-    let wanted = |job: &Job| args.version.is_none_or(|version| version == job.version);
-    if !read.versions.iter().any(|job| wanted(job)) {
+    let decode_failure = |error| Failure::request("retrieving job versions", &nomadd_api::ApiError::Decode(error));
+    let read: JobVersionsResponse = serde_json::from_value(response.clone()).map_err(decode_failure)?;
+    let is_selected = |job: &Job| args.version.is_none_or(|version| version == job.version);
+    if !read.versions.iter().any(|job| is_selected(job)) {
         let which = args.version.map(|version| format!(" {version}")).unwrap_or_default();
-        return Err(Failure::new(format!("Error retrieving job versions: job {:?} has no version{which}", found.id)));
+        return Err(Failure::new(format!(
+            "Error retrieving job versions: job {:?} has no version{which}",
+            resolved.id
+        )));
     }
-    let whole = response["Versions"].as_array_mut().map(std::mem::take).unwrap_or_default();
+    let raw_versions = response["Versions"].as_array_mut().map(std::mem::take).unwrap_or_default();
     if args.output.is_raw() {
-        let versions = read.versions.iter().zip(whole).filter(|(job, _)| wanted(job)).map(|(_, value)| value);
+        let versions =
+            read.versions.iter().zip(raw_versions).filter(|(job, _)| is_selected(job)).map(|(_, value)| value);
         let versions: Vec<Value> = versions.collect();
         let value = match (args.version, versions.as_slice()) {
             (Some(_), [only]) => only.clone(),
@@ -68,11 +72,11 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Ok(0);
     }
     let mut texts = Vec::new();
-    for (at, job) in read.versions.iter().enumerate().filter(|(_, job)| wanted(job)) {
-        let mut text = version(job, read.diffs.get(at), &context);
-        if let (true, Some(value)) = (args.full, whole.get(at)) {
-            let shown = Output { json: true, ..Output::default() }.render(value)?.unwrap_or_default();
-            text.push_str(&format!("\n{}", shown.trim_end()));
+    for (index, job) in read.versions.iter().enumerate().filter(|(_, job)| is_selected(job)) {
+        let mut text = version(job, read.diffs.get(index), &context);
+        if let (true, Some(value)) = (args.full, raw_versions.get(index)) {
+            let json = Output { json: true, ..Output::default() }.render(value)?.unwrap_or_default();
+            text.push_str(&format!("\n{}", json.trim_end()));
         }
         texts.push(text);
     }

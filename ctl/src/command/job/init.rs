@@ -34,7 +34,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     if Path::new(path).exists() {
         return Err(Failure::new(format!("Job '{path}' already exists")));
     }
-    let text = example::job(example::Workload::of(&drivers(&context).await), args.short);
+    let text = example::job(example::Workload::for_drivers(&drivers(&context).await), args.short);
     let failed = |error: std::io::Error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => Failure::new(format!("Job '{path}' already exists")),
         _ => Failure::new(format!("Failed to write '{path}': {error}")),

@@ -31,19 +31,22 @@ pub struct Args {
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job inspect")?;
-    let found = resolve::job(&context.client, prefix).await?;
-    let read = |error: &nomadd_api::ApiError| Failure::request("inspecting job", error);
+    let resolved = resolve::job(&context.client, prefix).await?;
+    let failed = |error: &nomadd_api::ApiError| Failure::request("inspecting job", error);
     if args.hcl {
         let version = match args.version {
             Some(version) => version,
             None => {
-                let job =
-                    found.client.call::<Value>(Request::get(found.path(""))).await.map_err(|error| read(&error))?;
+                let job = resolved
+                    .client
+                    .call::<Value>(Request::get(resolved.path("")))
+                    .await
+                    .map_err(|error| failed(&error))?;
                 job.value["Version"].as_u64().unwrap_or_default()
             }
         };
-        let request = Request::get(found.path("/submission")).query("version", version);
-        let submission: JobSubmission = found.client.call(request).await.map_err(|error| read(&error))?.value;
+        let request = Request::get(resolved.path("/submission")).query("version", version);
+        let submission: JobSubmission = resolved.client.call(request).await.map_err(|error| failed(&error))?.value;
         if args.with_vars {
             print!("{}", variables(&submission));
         }
@@ -51,28 +54,35 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Ok(0);
     }
     let job = match args.version {
-        None => found.client.call::<Value>(Request::get(found.path(""))).await.map_err(|error| read(&error))?.value,
+        None => {
+            resolved.client.call::<Value>(Request::get(resolved.path(""))).await.map_err(|error| failed(&error))?.value
+        }
         Some(version) => {
-            let mut response: Value =
-                found.client.call(Request::get(found.path("/versions"))).await.map_err(|error| read(&error))?.value;
+            let mut response: Value = resolved
+                .client
+                .call(Request::get(resolved.path("/versions")))
+                .await
+                .map_err(|error| failed(&error))?
+                .value;
             let versions = response["Versions"].as_array_mut().map(std::mem::take).unwrap_or_default();
-            let wanted = versions.into_iter().find(|job| job["Version"] == version);
-            wanted.ok_or_else(|| {
-                let history = command("job history", &found.client.namespace, &crate::text::shell_word(&found.id));
+            let matching = versions.into_iter().find(|job| job["Version"] == version);
+            matching.ok_or_else(|| {
+                let history =
+                    command("job history", &resolved.client.namespace, &crate::text::shell_word(&resolved.id));
                 Failure::new(format!(
                     "Error inspecting job: job {:?} has no version {version}: '{history}' lists the retained versions",
-                    found.id
+                    resolved.id
                 ))
             })?
         }
     };
     // The default output is wrapped in "Job", so that it can be registered again. With a format flag it is the bare
     // job.
-    let shown = match args.output.is_raw() {
+    let rendered = match args.output.is_raw() {
         true => args.output.render(&job)?,
         false => Output { json: true, ..Output::default() }.render(&json!({ "Job": job }))?,
     };
-    print!("{}", shown.unwrap_or_default());
+    print!("{}", rendered.unwrap_or_default());
     Ok(0)
 }
 

@@ -101,20 +101,20 @@ const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_secs(1), Duration::f
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job logs")?;
-    let (found, context) = read::job(prefix, &context).await?;
+    let (resolved, context) = read::job(prefix, &context).await?;
     let last = (args.tail || args.lines.is_some()).then(|| args.lines.unwrap_or(10));
     if args.journal || args.since.is_some() || args.until.is_some() {
-        return journal::run(&args, last, &found, &context).await;
+        return journal::run(&args, last, &resolved, &context).await;
     }
     if args.group.is_some() || args.task.is_some() {
-        let job = read::get(&context, Request::get(found.path("")), "querying job").await?;
-        let allocations = read::allocations(&found, &context, false).await?;
+        let job = read::get(&context, Request::get(resolved.path("")), "querying job").await?;
+        let allocations = read::allocations(&resolved, &context, false).await?;
         super::names::check(&job, &allocations, args.group.as_deref().as_slice(), args.task.as_deref().as_slice())?;
     }
     if args.follow {
         let mut open: BTreeSet<(AllocationId, String, &'static str)> = BTreeSet::new();
         let mut last = last;
-        let whole = follow(&found, &context, DRAIN_TIMEOUT, |allocations, log_streams| {
+        let completion = follow(&resolved, &context, DRAIN_TIMEOUT, |allocations, log_streams| {
             // Only logs that exist at the start are tailed. Later ones are shown in full.
             let last = last.take();
             for log in allocations.iter().rev().flat_map(|allocation| logs(allocation, &args, &context)) {
@@ -124,14 +124,14 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
                 }
             }
         });
-        return match whole.await? {
+        return match completion.await? {
             true => Ok(0),
             false => Err(Failure::new("Some logs could not be read completely")),
         };
     }
-    let mut allocations = read::allocations(&found, &context, false).await?;
+    let mut allocations = read::allocations(&resolved, &context, false).await?;
     allocations.reverse();
-    let (mut count, mut broken) = (0, 0);
+    let (mut count, mut interrupted) = (0, 0);
     for log in allocations.iter().flat_map(|allocation| logs(allocation, &args, &context)) {
         count += 1;
         let mut reader = Reader::new(context.client.clone(), log, last, false);
@@ -141,17 +141,17 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
                 Ok(None) => break,
                 Err(reason) => {
                     eprintln!("{reason}");
-                    broken += 1;
+                    interrupted += 1;
                     break;
                 }
             }
         }
     }
     if count == 0 {
-        return Err(Failure::new(format!("No allocation of job {:?} has logs yet; -f waits for them", found.id)));
+        return Err(Failure::new(format!("No allocation of job {:?} has logs yet; -f waits for them", resolved.id)));
     }
-    if broken > 0 {
-        return Err(Failure::new(format!("{broken} of {count} logs could not be read completely")));
+    if interrupted > 0 {
+        return Err(Failure::new(format!("{interrupted} of {count} logs could not be read completely")));
     }
     Ok(0)
 }
@@ -169,40 +169,40 @@ struct LogStreams {
 }
 
 /// Prints logs until the job is dead and all its allocations are terminal. `open` starts the streams that are not
-/// running yet. Returns whether all streams reached their end without being idle for longer than `quiet`.
+/// running yet. Returns whether all streams reached their end without being idle for longer than `idle_timeout`.
 async fn follow(
-    found: &ResolvedJob,
+    resolved: &ResolvedJob,
     context: &Context,
-    quiet: Duration,
+    idle_timeout: Duration,
     mut open: impl FnMut(&[AllocationListStub], &mut LogStreams),
 ) -> Result<bool, Failure> {
-    let (printer, mut printed) = mpsc::channel::<String>(LINE_QUEUE_LEN);
+    let (printer, mut line_queue) = mpsc::channel::<String>(LINE_QUEUE_LEN);
     let mut log_streams = LogStreams { streams: JoinSet::new(), printer };
     let mut index = 0;
     loop {
-        let asking = watch_allocations(found, context, index);
-        let mut asking = std::pin::pin!(asking);
+        let query = watch_allocations(resolved, context, index);
+        let mut query = std::pin::pin!(query);
         let response = loop {
             tokio::select! {
-                response = &mut asking => break response,
-                Some(line) = printed.recv() => println!("{line}"),
+                response = &mut query => break response,
+                Some(line) = line_queue.recv() => println!("{line}"),
             }
         };
-        let (allocations, newest) = match response {
+        let (allocations, response_index) = match response {
             // The agent may be restarting. The streams report their own errors.
             Err(_) if !log_streams.streams.is_empty() => (Vec::new(), 0),
             response => response?,
         };
         open(&allocations, &mut log_streams);
-        let ended = allocations.iter().all(|allocation| allocation.client_status.is_terminal());
-        if newest > 0 && ended && is_dead(found).await {
+        let all_terminal = allocations.iter().all(|allocation| allocation.client_status.is_terminal());
+        if response_index > 0 && all_terminal && is_dead(resolved).await {
             if log_streams.streams.is_empty() {
-                return Err(Failure::new(format!("No allocation of job {:?} has logs", found.id)));
+                return Err(Failure::new(format!("No allocation of job {:?} has logs", resolved.id)));
             }
             // Each stream drops its sender at its end, so the channel closes when all are done.
             drop(log_streams.printer);
             loop {
-                match tokio::time::timeout(quiet, printed.recv()).await {
+                match tokio::time::timeout(idle_timeout, line_queue.recv()).await {
                     Ok(Some(line)) => println!("{line}"),
                     Ok(None) => return Ok(true),
                     Err(_) => return Ok(false),
@@ -210,7 +210,7 @@ async fn follow(
             }
         }
         // A job becomes dead shortly after its allocations end, which does not wake a blocking query on them, so poll.
-        index = if ended && !allocations.is_empty() { 0 } else { newest };
+        index = if all_terminal && !allocations.is_empty() { 0 } else { response_index };
         if index == 0 {
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
@@ -218,18 +218,20 @@ async fn follow(
 }
 
 /// Whether the job is dead or purged, so that it gets no more allocations.
-async fn is_dead(found: &ResolvedJob) -> bool {
-    let jobs = resolve::matches(&found.client, &found.id).await;
-    jobs.is_ok_and(|jobs| jobs.iter().find(|job| *job.id == *found.id).is_none_or(|job| job.status == JobStatus::Dead))
+async fn is_dead(resolved: &ResolvedJob) -> bool {
+    let jobs = resolve::matches(&resolved.client, &resolved.id).await;
+    jobs.is_ok_and(|jobs| {
+        jobs.iter().find(|job| *job.id == *resolved.id).is_none_or(|job| job.status == JobStatus::Dead)
+    })
 }
 
 /// Runs a blocking query for the job's allocations.
 async fn watch_allocations(
-    found: &ResolvedJob,
+    resolved: &ResolvedJob,
     context: &Context,
     index: u64,
 ) -> Result<(Vec<AllocationListStub>, u64), Failure> {
-    let request = Request::get(found.path("/allocations")).query("index", index).query("wait", "30s");
+    let request = Request::get(resolved.path("/allocations")).query("index", index).query("wait", "30s");
     let response = context.client.call::<Option<Vec<AllocationListStub>>>(request).await;
     let response = response.map_err(|error| Failure::request("retrieving allocations", &error))?;
     // The index is 0 until the first allocation exists, and a query with index 0 would not block.
@@ -275,11 +277,11 @@ fn logs(allocation: &AllocationListStub, args: &Args, context: &Context) -> Vec<
         (false, true) => &["stderr"],
         _ => &["stdout", "stderr"],
     };
-    let began = allocation.task_states.iter().filter(|(task, state)| {
+    let started = allocation.task_states.iter().filter(|(task, state)| {
         state.started_at.0 != 0 && args.task.as_deref().is_none_or(|wanted| wanted == &***task)
     });
     let id = IdLength::of(args.verbose).id(allocation.id);
-    began
+    started
         .flat_map(|(task, _)| {
             let id = &id;
             kinds.iter().map(move |kind| {
@@ -291,7 +293,7 @@ fn logs(allocation: &AllocationListStub, args: &Args, context: &Context) -> Vec<
 }
 
 /// Formats a line prefix: the source and a marker for the stream.
-fn prefix(context: &Context, whose: &str, kind: &str) -> String {
+fn prefix(context: &Context, source: &str, kind: &str) -> String {
     let (style, mark) = if kind == "stderr" { ("31", "!") } else { ("36", "|") };
-    context.paint(style, &format!("{} {mark}", crate::text::printable(whose)))
+    context.paint(style, &format!("{} {mark}", crate::text::printable(source)))
 }

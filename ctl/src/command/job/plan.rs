@@ -80,11 +80,11 @@ async fn plan(args: Args, context: Context) -> CommandResult {
     let failed = |error: &nomadd_api::ApiError| file.submit_failure("during plan", error);
     let request = Request::put(format!("/v1/job/{}/plan", nomadd_api::segment(&file.id())));
     let request = request.json(&body).map_err(|error| failed(&error))?;
-    let answer = context.client.call::<Value>(request).await.map_err(|error| failed(&error))?.value;
+    let value = context.client.call::<Value>(request).await.map_err(|error| failed(&error))?.value;
     let response: JobPlanResponse =
-        serde_json::from_value(answer.clone()).map_err(|error| failed(&nomadd_api::ApiError::Decode(error)))?;
+        serde_json::from_value(value.clone()).map_err(|error| failed(&nomadd_api::ApiError::Decode(error)))?;
     let output = Output { json: args.json_output, template: args.template.clone(), format: args.format };
-    if let Some(rendered) = output.render(&answer)? {
+    if let Some(rendered) = output.render(&value)? {
         print!("{rendered}");
         return Ok(code(&response));
     }
@@ -116,8 +116,8 @@ fn dry_run(file: &JobFile, response: &JobPlanResponse, context: &Context, now: T
         let system = file.job.kind.as_deref().is_some_and(|kind| matches!(kind, "system" | "sysbatch"));
         let what = if system { "allocations on all nodes" } else { "all allocations" };
         lines.push(context.paint("1;33", &format!("- WARNING: Failed to place {what}.")));
-        for (at, (group, metric)) in response.failed_tg_allocs.iter().enumerate() {
-            if at > 0 {
+        for (index, (group, metric)) in response.failed_tg_allocs.iter().enumerate() {
+            if index > 0 {
                 lines.push(String::new());
             }
             lines.push(context.paint("33", &format!("  {}", placement::headline(group, metric))));
@@ -194,7 +194,8 @@ fn how_to_submit(index: u64, arguments: &str) -> String {
 fn code(response: &JobPlanResponse) -> u8 {
     let differs = response.diff.as_ref().is_none_or(|difference| difference.kind != "None");
     let mut updates = response.annotations.iter().flat_map(|annotations| annotations.desired_tg_updates.values());
-    let changes = updates.any(|one| one.place + one.stop + one.migrate + one.destructive_update + one.canary > 0);
+    let changes = updates
+        .any(|update| update.place + update.stop + update.migrate + update.destructive_update + update.canary > 0);
     // Groups that wait for a dependency will be placed later.
     let waits = response.dependencies.iter().any(|dependency| dependency.state == DependencyState::Waiting);
     u8::from(differs && (changes || waits))

@@ -29,17 +29,17 @@ pub struct Args {
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job id>", "job promote")?;
-    let (found, context) = read::job(prefix, &context).await?;
-    let request = Request::get(found.path("/deployment"));
+    let (resolved, context) = read::job(prefix, &context).await?;
+    let request = Request::get(resolved.path("/deployment"));
     let newest: Option<Deployment> = read::get(&context, request, "retrieving deployments").await?;
-    let newest = newest.ok_or_else(|| Failure::new(format!("Job {:?} has no deployment to promote", found.id)))?;
+    let newest = newest.ok_or_else(|| Failure::new(format!("Job {:?} has no deployment to promote", resolved.id)))?;
     let body = DeploymentPromoteRequest {
         deployment_id: newest.id.to_string(),
         all: args.groups.is_empty(),
         groups: args.groups.clone(),
     };
     let request = Request::put(format!("/v1/deployment/promote/{}", newest.id));
-    let action = format!("promoting deployment \"{}\" for job {:?}", newest.id, found.id);
+    let action = format!("promoting deployment \"{}\" for job {:?}", newest.id, resolved.id);
     let response: DeploymentUpdateResponse = read::send(&context, request, &body, &action).await?;
     if args.detach {
         println!("Evaluation ID: {}", response.eval_id);

@@ -10,9 +10,9 @@ use crate::failure::Failure;
 
 /// Resolves a job ID prefix, and returns a context for the job's namespace.
 pub async fn job(prefix: &str, context: &Context) -> Result<(ResolvedJob, Context), Failure> {
-    let found = resolve::job(&context.client, prefix.trim()).await?;
-    let context = Context { client: found.client.clone(), ..context.clone() };
-    Ok((found, context))
+    let resolved = resolve::job(&context.client, prefix.trim()).await?;
+    let context = Context { client: resolved.client.clone(), ..context.clone() };
+    Ok((resolved, context))
 }
 
 /// Sends a request and decodes the response. A failure reads `Error <action>: <cause>`.
@@ -45,11 +45,11 @@ pub async fn dependencies(client: &Client, job: &str) -> Result<Vec<DependencySt
 
 /// The allocations of a job, the newest first.
 pub async fn allocations(
-    found: &ResolvedJob,
+    resolved: &ResolvedJob,
     context: &Context,
     all: bool,
 ) -> Result<Vec<AllocationListStub>, Failure> {
-    let request = Request::get(found.path("/allocations")).query("all", if all { "true" } else { "" });
+    let request = Request::get(resolved.path("/allocations")).query("all", if all { "true" } else { "" });
     let list = get::<Option<Vec<AllocationListStub>>>(context, request, "retrieving allocations").await?;
     let mut list = list.unwrap_or_default();
     crate::show::allocations::newest_first(&mut list);

@@ -18,15 +18,17 @@ pub struct ResolvedJob {
 
 impl ResolvedJob {
     /// Returns the API path of the job or of a subresource: `path("")`, `path("/versions")`.
-    pub fn path(&self, below: &str) -> String {
-        format!("/v1/job/{}{below}", nomadd_api::segment(&self.id))
+    pub fn path(&self, subpath: &str) -> String {
+        format!("/v1/job/{}{subpath}", nomadd_api::segment(&self.id))
     }
 }
 
 /// Resolves a prefix to one job. An exact ID takes precedence.
 pub async fn job(client: &Client, prefix: &str) -> Result<ResolvedJob, Failure> {
-    let Some(jobs) = listed(client, Request::get("/v1/jobs"), prefix).await? else { return Ok(exact(client, prefix)) };
-    choose(&jobs, prefix, client.namespace == "*").map(|job| found(client, job))
+    let Some(jobs) = list_if_allowed(client, Request::get("/v1/jobs"), prefix).await? else {
+        return Ok(exact(client, prefix));
+    };
+    choose(&jobs, prefix, client.namespace == "*").map(|job| from_stub(client, job))
 }
 
 /// Like [`job`], but only among periodic or parameterized jobs. `kind` names them in errors and `is_kind` selects them.
@@ -37,7 +39,7 @@ pub async fn parent(
     is_kind: fn(&JobListStub) -> bool,
 ) -> Result<ResolvedJob, Failure> {
     // The exact ID sorts first, so the usual case does not list thousands of children.
-    let Some(first) = listed(client, Request::get("/v1/jobs").query("per_page", 1), prefix).await? else {
+    let Some(first) = list_if_allowed(client, Request::get("/v1/jobs").query("per_page", 1), prefix).await? else {
         return Ok(exact(client, prefix));
     };
     let is_exact = client.namespace != "*" && first.first().is_some_and(|job| *job.id == *prefix && is_kind(job));
@@ -46,11 +48,11 @@ pub async fn parent(
     if jobs.is_empty() {
         return Err(Failure::new(format!("No {kind} job(s) with prefix or ID {prefix:?} found")));
     }
-    choose(&jobs, prefix, client.namespace == "*").map(|job| found(client, job))
+    choose(&jobs, prefix, client.namespace == "*").map(|job| from_stub(client, job))
 }
 
 /// The jobs with a prefix; `None` if the token may not list jobs, though it may be allowed to use one by its exact ID.
-async fn listed(client: &Client, request: Request, prefix: &str) -> Result<Option<Vec<JobListStub>>, Failure> {
+async fn list_if_allowed(client: &Client, request: Request, prefix: &str) -> Result<Option<Vec<JobListStub>>, Failure> {
     match client.call::<Option<Vec<JobListStub>>>(request.query("prefix", prefix)).await {
         Ok(response) => Ok(Some(response.value.unwrap_or_default())),
         Err(error) if error.status() == Some(403) && !prefix.is_empty() => Ok(None),
@@ -72,7 +74,7 @@ pub async fn matches(client: &Client, prefix: &str) -> Result<Vec<JobListStub>, 
 }
 
 /// Converts a list entry into a resolved job.
-pub fn found(client: &Client, job: &JobListStub) -> ResolvedJob {
+pub fn from_stub(client: &Client, job: &JobListStub) -> ResolvedJob {
     let mut client = client.clone();
     if !job.namespace.is_empty() {
         client.namespace = job.namespace.to_string();
@@ -159,7 +161,7 @@ mod tests {
 
     #[test]
     fn an_empty_id_is_not_the_only_job() {
-        let refused = choose(&jobs(&["api"]), "", false).unwrap_err();
-        assert!(refused.message.starts_with("The job's ID is empty"), "{}", refused.message);
+        let failure = choose(&jobs(&["api"]), "", false).unwrap_err();
+        assert!(failure.message.starts_with("The job's ID is empty"), "{}", failure.message);
     }
 }

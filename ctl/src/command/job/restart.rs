@@ -85,10 +85,10 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
                 .to_std(),
         ),
     };
-    let (found, context) = read::job(prefix, &context).await?;
-    let mut allocations = read::allocations(&found, &context, false).await?;
+    let (resolved, context) = read::job(prefix, &context).await?;
+    let mut allocations = read::allocations(&resolved, &context, false).await?;
     if !args.groups.is_empty() || !args.tasks.is_empty() {
-        let job: Job = read::get(&context, Request::get(found.path("")), "retrieving job").await?;
+        let job: Job = read::get(&context, Request::get(resolved.path("")), "retrieving job").await?;
         let [groups, tasks] = [&args.groups, &args.tasks].map(|names| Vec::from_iter(names.iter().map(String::as_str)));
         super::names::check(&job, &allocations, &groups, &tasks)?;
     }
@@ -115,7 +115,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     for (number, batch) in allocations.chunks(size).enumerate() {
         let mut restarted = Vec::new();
         // Restart concurrently, because each request returns only after the old processes have exited.
-        let in_flight = batch.iter().map(|allocation| restart_allocation(allocation, &args, &found, &context));
+        let in_flight = batch.iter().map(|allocation| restart_allocation(allocation, &args, &resolved, &context));
         for outcome in stream::iter(in_flight).buffered(MAX_CONCURRENT_RESTARTS).collect::<Vec<_>>().await {
             match outcome {
                 Ok(before) => restarted.extend(before),
@@ -177,9 +177,9 @@ fn is_wanted(allocation: &AllocationListStub, args: &Args) -> bool {
 /// Parses a number or a percentage of `count`. The result is at least 1.
 fn batch_size(text: &str, count: usize) -> Option<usize> {
     let size = match text.strip_suffix('%') {
-        Some(share) => {
-            let share: usize = share.parse().ok().filter(|share| (1..=100).contains(share))?;
-            (count * share).div_ceil(100)
+        Some(percent) => {
+            let percent: usize = percent.parse().ok().filter(|percent| (1..=100).contains(percent))?;
+            (count * percent).div_ceil(100)
         }
         None => text.parse().ok().filter(|size| *size > 0)?,
     };
@@ -191,22 +191,22 @@ fn batch_size(text: &str, count: usize) -> Option<usize> {
 async fn restart_allocation(
     allocation: &AllocationListStub,
     args: &Args,
-    found: &ResolvedJob,
+    resolved: &ResolvedJob,
     context: &Context,
 ) -> Result<Option<AllocationListStub>, Failure> {
     let length = IdLength::of(args.verbose);
-    let what = format!("allocation {:?} for group {:?}", length.id(allocation.id), &*allocation.task_group);
+    let description = format!("allocation {:?} for group {:?}", length.id(allocation.id), &*allocation.task_group);
     if args.reschedule {
-        monitor::detail(&format!("Rescheduling {what}"));
-        return reschedule(allocation, args, found, context, length).await.map(|()| None);
+        monitor::detail(&format!("Rescheduling {description}"));
+        return reschedule(allocation, args, resolved, context, length).await.map(|()| None);
     }
     // Read it again, because its tasks may have restarted since the list was fetched.
     let before = blocking_query(&path(allocation), context, &mut 0).await?;
     let request = || Request::put(format!("/v1/client/allocation/{}/restart", allocation.id));
-    let action = format!("restarting {what}");
+    let action = format!("restarting {description}");
     if args.tasks.is_empty() {
         monitor::detail(&format!(
-            "Restarting {} in {what}",
+            "Restarting {} in {description}",
             if args.all_tasks { "all tasks" } else { "running tasks" }
         ));
         let body = AllocationRestartRequest { all_tasks: args.all_tasks, ..AllocationRestartRequest::default() };
@@ -214,7 +214,7 @@ async fn restart_allocation(
         return Ok(Some(before));
     }
     for task in args.tasks.iter().filter(|task| allocation.task_states.contains_key(task.as_str())) {
-        monitor::detail(&format!("Restarting task {task:?} in {what}"));
+        monitor::detail(&format!("Restarting task {task:?} in {description}"));
         let body = AllocationRestartRequest { task_name: task.clone(), ..AllocationRestartRequest::default() };
         let _: Value = read::send(context, request(), &body, &action).await?;
     }
@@ -259,23 +259,24 @@ async fn wait_until_restarted(before: &AllocationListStub, args: &Args, context:
 
 /// Whether the previously running tasks, or the named ones among them, have started again. Returns `None` while that is
 /// undecided.
-fn has_restarted(before: &AllocationListStub, now: &AllocationListStub, named: &[String]) -> Option<bool> {
+fn has_restarted(before: &AllocationListStub, now: &AllocationListStub, task_names: &[String]) -> Option<bool> {
     match now.client_status {
         ClientStatus::Failed | ClientStatus::Unknown => return Some(false),
         // It has completed, or was stopped in the meantime.
         ClientStatus::Complete | ClientStatus::Lost => return Some(true),
         ClientStatus::Pending | ClientStatus::Running => {}
     }
-    let ran = before.task_states.iter().filter(|(_, then)| then.state == TaskStatus::Running);
-    let selected = ran.filter(|(task, _)| named.is_empty() || named.iter().any(|name| **name == ***task));
-    let tries = selected.filter_map(|(task, then)| {
+    let previously_running = before.task_states.iter().filter(|(_, previous)| previous.state == TaskStatus::Running);
+    let selected =
+        previously_running.filter(|(task, _)| task_names.is_empty() || task_names.iter().any(|name| **name == ***task));
+    let tries = selected.filter_map(|(task, previous)| {
         let state = now.task_states.get(task)?;
-        let waits = match state.state {
+        let is_waiting = match state.state {
             TaskStatus::Pending => true,
-            TaskStatus::Running => state.started_at == then.started_at,
+            TaskStatus::Running => state.started_at == previous.started_at,
             TaskStatus::Dead => false,
         };
-        waits.then(|| state.restarts.saturating_sub(then.restarts))
+        is_waiting.then(|| state.restarts.saturating_sub(previous.restarts))
     });
     match tries.max() {
         None => Some(true),
@@ -288,7 +289,7 @@ fn has_restarted(before: &AllocationListStub, now: &AllocationListStub, named: &
 async fn reschedule(
     allocation: &AllocationListStub,
     args: &Args,
-    found: &ResolvedJob,
+    resolved: &ResolvedJob,
     context: &Context,
     length: IdLength,
 ) -> Result<(), Failure> {
@@ -302,7 +303,7 @@ async fn reschedule(
         let current = context.client.call::<Evaluation>(Request::get(&evaluation)).await;
         let is_decided = current.is_ok_and(|response| response.value.status == EvaluationStatus::Complete);
         let others: Option<Vec<AllocationListStub>> =
-            blocking_query(&found.path("/allocations"), context, &mut index).await?;
+            blocking_query(&resolved.path("/allocations"), context, &mut index).await?;
         match replacement(allocation, &others.unwrap_or_default()) {
             // A short task may already have completed.
             Some(other) if matches!(other.client_status, ClientStatus::Running | ClientStatus::Complete) => {
@@ -324,7 +325,7 @@ async fn reschedule(
                 return Err(Failure::new(format!(
                     "Error restarting allocation: {:?} is stopped, and no replacement could be placed: see '{}'",
                     length.id(allocation.id),
-                    command("job why", &found.client.namespace, &crate::text::shell_word(&found.id))
+                    command("job why", &resolved.client.namespace, &crate::text::shell_word(&resolved.id))
                 )));
             }
             _ => {}
@@ -350,7 +351,7 @@ mod tests {
 
     #[test]
     fn an_allocation_of_a_system_job_is_replaced_on_its_own_node() {
-        let of = |job_type, node, create_index| AllocationListStub {
+        let stub = |job_type, node, create_index| AllocationListStub {
             job_type,
             node_id: NodeId([node; 16]),
             create_index,
@@ -358,11 +359,11 @@ mod tests {
             ..AllocationListStub::default()
         };
         for (kind, expected) in [(JobType::System, None), (JobType::Service, Some(20))] {
-            let others = [of(kind, 1, 20), of(kind, 2, 10)];
+            let others = [stub(kind, 1, 20), stub(kind, 2, 10)];
             let found = |others: &[AllocationListStub]| replacement(&others[1], others).map(|found| found.create_index);
             assert_eq!(found(&others), expected);
             let [first, stopped] = others;
-            assert_eq!(found(&[of(kind, 2, 30), stopped, first]), Some(30));
+            assert_eq!(found(&[stub(kind, 2, 30), stopped, first]), Some(30));
         }
     }
 
@@ -370,12 +371,12 @@ mod tests {
     fn a_restart_finishes_when_tasks_start_exit_or_fail_too_often() {
         let task =
             |state, restarts, started| TaskState { state, restarts, started_at: Time(started), ..TaskState::default() };
-        let of = |client_status, web| AllocationListStub {
+        let stub = |client_status, web| AllocationListStub {
             client_status,
             task_states: [("init".into(), task(TaskStatus::Dead, 0, 1)), ("web".into(), web)].into(),
             ..AllocationListStub::default()
         };
-        let before = of(ClientStatus::Running, task(TaskStatus::Running, 5, 2));
+        let before = stub(ClientStatus::Running, task(TaskStatus::Running, 5, 2));
         for (client_status, state, restarts, started, expected) in [
             (ClientStatus::Running, TaskStatus::Running, 5, 2, None),
             (ClientStatus::Pending, TaskStatus::Pending, 6, 2, None),
@@ -390,7 +391,7 @@ mod tests {
             (ClientStatus::Failed, TaskStatus::Dead, 8, 3, Some(false)),
             (ClientStatus::Unknown, TaskStatus::Running, 5, 2, Some(false)),
         ] {
-            let now = of(client_status, task(state, restarts, started));
+            let now = stub(client_status, task(state, restarts, started));
             assert_eq!(has_restarted(&before, &now, &[]), expected, "{now:?}");
             assert_eq!(has_restarted(&before, &now, &["web".to_owned()]), expected, "{now:?}");
         }

@@ -27,25 +27,25 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let [prefix, version] = args.words.as_slice() else {
         return Err(Failure::usage("This command takes two arguments: <job> <version|tag>", "job revert"));
     };
-    let (found, context) = read::job(prefix, &context).await?;
+    let (resolved, context) = read::job(prefix, &context).await?;
     let job_version = match version.parse() {
         Ok(number) => number,
         Err(_) => {
-            let request = Request::get(found.path("/versions"));
-            let kept: JobVersionsResponse = read::get(&context, request, "retrieving job versions").await?;
+            let request = Request::get(resolved.path("/versions"));
+            let retained: JobVersionsResponse = read::get(&context, request, "retrieving job versions").await?;
             let tagged =
-                kept.versions.iter().find(|job| job.version_tag.as_ref().is_some_and(|tag| tag.name == *version));
+                retained.versions.iter().find(|job| job.version_tag.as_ref().is_some_and(|tag| tag.name == *version));
             let unknown = || {
                 Failure::new(format!(
                     "Error retrieving job versions: job {:?} has no version with the tag {version:?}",
-                    found.id
+                    resolved.id
                 ))
             };
             tagged.ok_or_else(unknown)?.version
         }
     };
-    let body = JobRevertRequest { job_id: found.id.clone(), job_version, ..JobRevertRequest::default() };
-    let request = Request::put(found.path("/revert"));
+    let body = JobRevertRequest { job_id: resolved.id.clone(), job_version, ..JobRevertRequest::default() };
+    let request = Request::put(resolved.path("/revert"));
     let response: JobRegisterResponse = read::send(&context, request, &body, "reverting job").await?;
     run::warnings(&response.warnings, &context);
     if response.eval_id.is_none() {

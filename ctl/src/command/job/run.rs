@@ -64,8 +64,8 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     }
     print_file_warnings(&file.warnings);
     if args.output {
-        let shown = Output { json: true, ..Output::default() }.render(&json!({ "Job": file.job }))?;
-        print!("{}", shown.unwrap_or_default());
+        let json = Output { json: true, ..Output::default() }.render(&json!({ "Job": file.job }))?;
+        print!("{}", json.unwrap_or_default());
         return Ok(0);
     }
     let context = file.context(&context);
@@ -88,12 +88,12 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Ok(0);
     }
     hint::web_ui(&context, "this job", &page).await;
-    let ended = monitor::watch(&context, &response.eval_id.to_string(), length).await?;
-    match (args.wait, ended.deployment) {
-        (false, _) => Ok(ended.code()),
-        (true, Some(rollout)) if rollout.own != DeploymentStatus::Successful => Ok(1),
+    let result = monitor::watch(&context, &response.eval_id.to_string(), length).await?;
+    match (args.wait, result.deployment) {
+        (false, _) => Ok(result.code()),
+        (true, Some(rollout)) if rollout.status != DeploymentStatus::Successful => Ok(1),
         (true, Some(_)) => Ok(0),
-        (true, None) if ended.unplaced => Ok(2),
+        (true, None) if result.unplaced => Ok(2),
         (true, None) => wait::wait(&context, &file.id(), response.eval_create_index).await,
     }
 }

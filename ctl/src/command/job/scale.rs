@@ -36,9 +36,9 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     };
     let not_a_number = |_| Failure::new(format!("Failed to convert count string to int: {count:?} is not an integer"));
     let count: i64 = count.parse().map_err(not_a_number)?;
-    let (found, context) = read::job(prefix, &context).await?;
+    let (resolved, context) = read::job(prefix, &context).await?;
     let status: JobScaleStatusResponse =
-        read::get(&context, Request::get(found.path("/scale")), "querying job").await?;
+        read::get(&context, Request::get(resolved.path("/scale")), "querying job").await?;
     let group = match group {
         Some(group) if status.task_groups.contains_key(group) => group.to_owned(),
         Some(group) => return Err(Failure::new(format!("Group {group} not found within job"))),
@@ -48,7 +48,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
             return Err(Failure::new(format!("Group name required: the job has the groups {}", groups.join(", "))));
         }
     };
-    let target = [("Namespace", context.namespace().to_owned()), ("Job", found.id.clone()), ("Group", group)];
+    let target = [("Namespace", context.namespace().to_owned()), ("Job", resolved.id.clone()), ("Group", group)];
     let body = ScalingRequest {
         count: Some(count),
         job_modify_index: args.check_index.unwrap_or_default(),
@@ -56,7 +56,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         target: target.into_iter().map(|(key, value)| (key.to_owned(), value)).collect::<BTreeMap<_, _>>(),
         ..ScalingRequest::default()
     };
-    let request = Request::put(found.path("/scale"));
+    let request = Request::put(resolved.path("/scale"));
     let response: JobRegisterResponse = read::send(&context, request, &body, "submitting scaling request").await?;
     run::warnings(&response.warnings, &context);
     if response.eval_id.is_none() {

@@ -27,8 +27,8 @@ pub struct Args {
 /// Lists the events, newest first.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job scaling-events")?;
-    let (found, context) = read::job(prefix, &context).await?;
-    let value: Value = read::get(&context, Request::get(found.path("/scale")), "listing scaling events").await?;
+    let (resolved, context) = read::job(prefix, &context).await?;
+    let value: Value = read::get(&context, Request::get(resolved.path("/scale")), "listing scaling events").await?;
     if args.output.is_raw() {
         let events: Vec<&Value> = value["TaskGroups"]
             .as_object()

@@ -27,24 +27,24 @@ pub struct Args {
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job start")?;
-    let (found, context) = read::job(prefix, &context).await?;
-    let job: Job = read::get(&context, Request::get(found.path("")), "querying job").await?;
+    let (resolved, context) = read::job(prefix, &context).await?;
+    let job: Job = read::get(&context, Request::get(resolved.path("")), "querying job").await?;
     if !job.stop {
-        return Err(Failure::new(format!("Job {:?} has not been stopped", found.id)));
+        return Err(Failure::new(format!("Job {:?} has not been stopped", resolved.id)));
     }
     let mut response: Value =
-        read::get(&context, Request::get(found.path("/versions")), "retrieving job versions").await?;
+        read::get(&context, Request::get(resolved.path("/versions")), "retrieving job versions").await?;
     let versions = response["Versions"].as_array_mut().map(std::mem::take).unwrap_or_default();
     let running = versions.into_iter().find(|version| version["Stop"] != true);
     // If no such version is retained, the stopped version is used.
-    let mut wanted = match running {
+    let mut job_to_start = match running {
         Some(version) => version,
-        None => read::get(&context, Request::get(found.path("")), "querying job").await?,
+        None => read::get(&context, Request::get(resolved.path("")), "querying job").await?,
     };
-    let request = Request::get(found.path("/submission")).query("version", wanted["Version"].to_string());
+    let request = Request::get(resolved.path("/submission")).query("version", job_to_start["Version"].to_string());
     let submission = context.client.call::<Value>(request).await.map(|response| response.value).unwrap_or_default();
-    wanted["Stop"] = json!(false);
-    let body = json!({ "Job": wanted, "Submission": submission });
+    job_to_start["Stop"] = json!(false);
+    let body = json!({ "Job": job_to_start, "Submission": submission });
     let response: JobRegisterResponse = read::send(&context, Request::put("/v1/jobs"), &body, "submitting job").await?;
     run::warnings(&response.warnings, &context);
     if args.detach || response.eval_id.is_none() {

@@ -67,7 +67,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Shows the object for the top-level `status` command, which passes only an ID.
-pub async fn of(prefix: Option<&str>, verbose: bool, output: Output, context: &Context) -> CommandResult {
+pub async fn show_by_id(prefix: Option<&str>, verbose: bool, output: Output, context: &Context) -> CommandResult {
     let args = Args { job: Vec::new(), all_allocs: false, evals: false, short: false, verbose, output };
     match prefix {
         None => show_all(&args, context).await,
@@ -87,7 +87,7 @@ async fn show_all(args: &Args, context: &Context) -> CommandResult {
     if args.output.is_raw() {
         let mut all = Vec::new();
         for job in &jobs {
-            all.push(raw(&resolve::found(&context.client, job), args.all_allocs).await?);
+            all.push(raw(&resolve::from_stub(&context.client, job), args.all_allocs).await?);
         }
         print!("{}", args.output.render_complete(&Value::from(all), |_| {})?.unwrap_or_default());
         return Ok(0);
@@ -102,19 +102,20 @@ async fn show_all(args: &Args, context: &Context) -> CommandResult {
 }
 
 async fn show_one(args: &Args, prefix: &str, context: &Context) -> CommandResult {
-    let found = resolve::job(&context.client, prefix).await?;
+    let resolved = resolve::job(&context.client, prefix).await?;
     if args.output.is_raw() {
-        let view = raw(&found, args.all_allocs).await?;
-        let value = if args.output.format == Some(Format::Name) { json!([{ "ID": found.id }]) } else { json!([view]) };
+        let view = raw(&resolved, args.all_allocs).await?;
+        let value =
+            if args.output.format == Some(Format::Name) { json!([{ "ID": resolved.id }]) } else { json!([view]) };
         print!("{}", args.output.render_complete(&value, |_| {})?.unwrap_or_default());
         return Ok(0);
     }
     let failed = |error: nomadd_api::ApiError| Failure::request("querying job", &error);
-    let job = found.client.call::<Job>(Request::get(found.path(""))).await.map_err(failed)?.value;
-    let page = hint::job_page(&found.id, &job.namespace);
+    let job = resolved.client.call::<Job>(Request::get(resolved.path(""))).await.map_err(failed)?.value;
+    let page = hint::job_page(&resolved.id, &job.namespace);
     println!("{}", block::job(&job, text::now()));
     if !args.short {
-        let view = read(&found, job, args.all_allocs).await?;
+        let view = read(&resolved, job, args.all_allocs).await?;
         let options = details::Options { verbose: args.verbose, evaluations: args.evals || args.verbose };
         println!("\n{}", details::text(&view, options, context, text::now()));
     }
@@ -123,17 +124,17 @@ async fn show_one(args: &Args, prefix: &str, context: &Context) -> CommandResult
 }
 
 /// Fetches the data related to a job.
-async fn read(found: &ResolvedJob, job: Job, all_allocations: bool) -> Result<JobView, Failure> {
+async fn read(resolved: &ResolvedJob, job: Job, all_allocations: bool) -> Result<JobView, Failure> {
     let failed = |what: &'static str| {
         move |error: nomadd_api::ApiError| Failure::request(&format!("querying job {what}"), &error)
     };
-    let get = |below: &str| Request::get(found.path(below));
-    let summary = found.client.call(get("/summary")).await.map_err(failed("summary"))?.value;
+    let get = |subpath: &str| Request::get(resolved.path(subpath));
+    let summary = resolved.client.call(get("/summary")).await.map_err(failed("summary"))?.value;
     let mut children = Vec::new();
     if job.periodic.is_some() || block::is_parameterized(&job) {
-        let prefix = format!("{}/", found.id);
-        children = resolve::matches(&found.client, &prefix).await?;
-        children.retain(|child| *child.parent_id == *found.id);
+        let prefix = format!("{}/", resolved.id);
+        children = resolve::matches(&resolved.client, &prefix).await?;
+        children.retain(|child| *child.parent_id == *resolved.id);
         return Ok(JobView {
             job,
             summary,
@@ -146,9 +147,9 @@ async fn read(found: &ResolvedJob, job: Job, all_allocations: bool) -> Result<Jo
     }
     let request = get("/allocations").query("all", if all_allocations { "true" } else { "" });
     let mut allocations: Vec<AllocationListStub> =
-        found.client.call::<Option<_>>(request).await.map_err(failed("allocations"))?.value.unwrap_or_default();
+        resolved.client.call::<Option<_>>(request).await.map_err(failed("allocations"))?.value.unwrap_or_default();
     allocations::newest_first(&mut allocations);
-    let mut evaluations: Vec<Evaluation> = found
+    let mut evaluations: Vec<Evaluation> = resolved
         .client
         .call::<Option<_>>(get("/evaluations"))
         .await
@@ -156,25 +157,25 @@ async fn read(found: &ResolvedJob, job: Job, all_allocations: bool) -> Result<Jo
         .value
         .unwrap_or_default();
     evaluations.sort_by_key(|evaluation| std::cmp::Reverse(evaluation.create_index));
-    let deployment = found.client.call(get("/deployment")).await.map_err(failed("deployment"))?.value;
+    let deployment = resolved.client.call(get("/deployment")).await.map_err(failed("deployment"))?.value;
     let dependencies = match super::read::has_dependencies(&job) {
-        true => super::read::dependencies(&found.client, &found.id).await?,
+        true => super::read::dependencies(&resolved.client, &resolved.id).await?,
         false => Vec::new(),
     };
     Ok(JobView { job, summary, allocations, evaluations, deployment, children, dependencies })
 }
 
 /// Fetches the same data as raw JSON, for `-json` and `-t`.
-async fn raw(found: &ResolvedJob, all_allocations: bool) -> Result<Value, Failure> {
+async fn raw(resolved: &ResolvedJob, all_allocations: bool) -> Result<Value, Failure> {
     let failed = |error: nomadd_api::ApiError| Failure::request("querying job", &error);
-    let get = |below: &str| Request::get(found.path(below));
+    let get = |subpath: &str| Request::get(resolved.path(subpath));
     let all = if all_allocations { "true" } else { "" };
-    let summary = found.client.call::<Value>(get("/summary")).await.map_err(failed)?.value;
-    let result = found.client.call::<Value>(get("/allocations").query("all", all)).await;
+    let summary = resolved.client.call::<Value>(get("/summary")).await.map_err(failed)?.value;
+    let result = resolved.client.call::<Value>(get("/allocations").query("all", all)).await;
     let mut allocations = result.map_err(failed)?.value;
-    allocations::newest_first_of(&mut allocations);
-    let evaluations = found.client.call::<Value>(get("/evaluations")).await.map_err(failed)?.value;
-    let deployment = found.client.call::<Value>(get("/deployment")).await.map_err(failed)?.value;
+    allocations::newest_first_json(&mut allocations);
+    let evaluations = resolved.client.call::<Value>(get("/evaluations")).await.map_err(failed)?.value;
+    let deployment = resolved.client.call::<Value>(get("/deployment")).await.map_err(failed)?.value;
     Ok(json!({
         "Allocations": allocations,
         "Evaluations": evaluations,

@@ -45,11 +45,11 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     }
     let mut code = 0;
     for prefix in &args.jobs {
-        let done = match resolve::job(&context.client, prefix.trim()).await {
-            Ok(found) => stop(&args, prefix.trim(), &found, &context).await,
+        let result = match resolve::job(&context.client, prefix.trim()).await {
+            Ok(resolved) => stop(&args, prefix.trim(), &resolved, &context).await,
             Err(failure) => Err(failure),
         };
-        match done {
+        match result {
             Ok(0) => {}
             Ok(other) => code = other,
             Err(failure) if args.jobs.len() == 1 => return Err(failure),
@@ -62,10 +62,10 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     Ok(code)
 }
 
-async fn stop(args: &Args, prefix: &str, found: &ResolvedJob, context: &Context) -> CommandResult {
-    let context = Context { client: found.client.clone(), ..context.clone() };
-    if found.id != prefix && !args.yes {
-        let question = format!("Are you sure you want to stop job {:?}?", found.id);
+async fn stop(args: &Args, prefix: &str, resolved: &ResolvedJob, context: &Context) -> CommandResult {
+    let context = Context { client: resolved.client.clone(), ..context.clone() };
+    if resolved.id != prefix && !args.yes {
+        let question = format!("Are you sure you want to stop job {:?}?", resolved.id);
         if !confirm::ask(&question)? {
             println!("Cancelling job stop");
             return Ok(0);
@@ -73,7 +73,7 @@ async fn stop(args: &Args, prefix: &str, found: &ResolvedJob, context: &Context)
     }
     let flag = |wanted: bool| if wanted { "true" } else { "" };
     let priority = if args.eval_priority == 0 { String::new() } else { args.eval_priority.to_string() };
-    let request = Request::delete(found.path(""))
+    let request = Request::delete(resolved.path(""))
         .query("purge", flag(args.purge))
         .query("global", flag(args.global))
         .query("no_shutdown_delay", flag(args.no_shutdown_delay))

@@ -42,8 +42,8 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         }
     };
     if !response.error.is_empty() {
-        let scope = file.locations(&response.error);
-        let text = format!("Job validation errors:\n{}\n{scope}", response.error.trim_end());
+        let locations = file.locations(&response.error);
+        let text = format!("Job validation errors:\n{}\n{locations}", response.error.trim_end());
         return Err(Failure::new(text));
     }
     warnings(&response.warnings, &context);
@@ -68,7 +68,7 @@ impl ScopeLookup for PermissiveCluster {
 }
 
 /// Validates a job without a server, skipping the checks that depend on the cluster.
-fn validate_locally(written: spec::Job, context: &Context) -> JobValidateResponse {
+fn validate_locally(job: spec::Job, context: &Context) -> JobValidateResponse {
     let region = Some(context.client.region.as_str()).filter(|region| !region.is_empty()).unwrap_or("global");
     let scheduler = SchedulerConfiguration { memory_oversubscription_enabled: true, ..Default::default() };
     let admission = AdmissionContext {
@@ -81,9 +81,9 @@ fn validate_locally(written: spec::Job, context: &Context) -> JobValidateRespons
         existing: None,
         now: text::now(),
     };
-    let (errors, warnings) = match admit(written, &admission) {
+    let (errors, warnings) = match admit(job, &admission) {
         Ok(admitted) => (Vec::new(), admitted.warnings),
-        Err(refused) => (refused.errors, refused.warnings),
+        Err(rejection) => (rejection.errors, rejection.warnings),
     };
     JobValidateResponse {
         driver_config_validated: true,

@@ -47,36 +47,36 @@ impl JobOutcome {
 pub async fn wait(context: &Context, id: &str, since: u64) -> CommandResult {
     monitor::head(context, &format!("Waiting for job {id:?}"));
     let path = format!("/v1/job/{}", nomadd_api::segment(id));
-    let of_allocations = format!("{path}/allocations");
+    let allocations_path = format!("{path}/allocations");
     let (mut ran, mut is_scheduled) = (false, false);
     loop {
-        let request = Request::get(&of_allocations);
+        let request = Request::get(&allocations_path);
         let failed = |error: &ApiError| Failure::request("reading allocations", error);
         let allocations = retry::call::<Option<Vec<AllocationListStub>>>(context, request, failed).await?;
         let failed = |error: &ApiError| Failure::request("reading job", error);
         let job = retry::call::<Job>(context, Request::get(&path), failed).await?;
-        let found = allocations.value.unwrap_or_default();
+        let stubs = allocations.value.unwrap_or_default();
         if job.value.periodic.is_some() {
             return Err(Failure::new(format!("Job {id:?} is periodic and never completes")));
         }
-        let mut decided = decide(&job.value, &found, since);
-        if decided == Some(JobOutcome::Succeeded) && super::read::has_dependencies(&job.value) {
+        let mut known_outcome = decide(&job.value, &stubs, since);
+        if known_outcome == Some(JobOutcome::Succeeded) && super::read::has_dependencies(&job.value) {
             let request = Request::get(format!("{path}/evaluations"));
             let failed = |error: &ApiError| Failure::request("reading evaluations", error);
             let evaluations = retry::call::<Option<Vec<Evaluation>>>(context, request, failed).await?;
-            decided = with_dependencies(&evaluations.value.unwrap_or_default(), since, &job.value);
+            known_outcome = with_dependencies(&evaluations.value.unwrap_or_default(), since, &job.value);
             // The allocations were read first, and an evaluation that ended since may have placed more: they are read again.
-            if decided == Some(JobOutcome::Succeeded) && !std::mem::replace(&mut is_scheduled, true) {
+            if known_outcome == Some(JobOutcome::Succeeded) && !std::mem::replace(&mut is_scheduled, true) {
                 continue;
             }
-            if decided.is_none() {
+            if known_outcome.is_none() {
                 tokio::time::sleep(DEPENDENCY_POLL).await;
                 continue;
             }
         }
-        if let Some(outcome) = decided {
+        if let Some(outcome) = known_outcome {
             // A job that was still running at the time of the registration has a real outcome.
-            if !ran && is_unchanged_rerun(&job.value, &found, since) {
+            if !ran && is_unchanged_rerun(&job.value, &stubs, since) {
                 return Err(nothing_ran(context.namespace(), id, job.value.kind, outcome));
             }
             monitor::head(context, &describe(context.namespace(), id, outcome));
@@ -84,8 +84,9 @@ pub async fn wait(context: &Context, id: &str, since: u64) -> CommandResult {
         }
         ran |= job.value.status == JobStatus::Running;
         // Block on the job for a batch job: it can become dead after a failure without any allocation changing.
-        let ends = job.value.kind.is_batch() && job.value.status != JobStatus::Dead;
-        let (path, index) = if ends { (&path, job.meta.index) } else { (&of_allocations, allocations.meta.index) };
+        let blocks_on_job = job.value.kind.is_batch() && job.value.status != JobStatus::Dead;
+        let (path, index) =
+            if blocks_on_job { (&path, job.meta.index) } else { (&allocations_path, allocations.meta.index) };
         if index == 0 {
             tokio::time::sleep(std::time::Duration::from_millis(200)).await;
             continue;
@@ -118,20 +119,20 @@ fn is_unchanged_rerun(job: &Job, allocations: &[AllocationListStub], since: u64)
 
 /// Reports that nothing ran and how to rerun the job. `outcome` is that of the previous run.
 fn nothing_ran(namespace: &str, id: &str, kind: JobType, outcome: JobOutcome) -> Failure {
-    let had = match outcome {
+    let previous_result = match outcome {
         JobOutcome::Succeeded => "had succeeded",
         JobOutcome::TimedOut => "had exceeded max_run_duration",
         JobOutcome::Failed(_) => "had failed",
     };
     let stop = command("job stop", namespace, &crate::text::shell_word(id));
     let mut message = format!(
-        "Nothing ran: job {id:?} was registered without a change, and {had} before\nTo run it again, make its file \
+        "Nothing ran: job {id:?} was registered without a change, and {previous_result} before\nTo run it again, make its file \
          differ on each run, for example with 'meta {{ run = uuidv4() }}', or stop it first: '{stop}'"
     );
     // A sysbatch job is not rescheduled on a node.
     if matches!(outcome, JobOutcome::Failed(_)) && kind == JobType::Batch {
-        let again = command("job eval -force-reschedule", namespace, &crate::text::shell_word(id));
-        message.push_str(&format!("; '{again}' retries the failed allocations"));
+        let retry_command = command("job eval -force-reschedule", namespace, &crate::text::shell_word(id));
+        message.push_str(&format!("; '{retry_command}' retries the failed allocations"));
     }
     Failure { code: NOTHING_RAN, message }
 }
@@ -142,20 +143,20 @@ fn decide(job: &Job, allocations: &[AllocationListStub], since: u64) -> Option<J
         // The job was updated or stopped before this version finished.
         return Some(JobOutcome::Failed(1));
     }
-    let newest = || allocations.iter().filter(|allocation| allocation.job_version == job.version);
+    let current_version = || allocations.iter().filter(|allocation| allocation.job_version == job.version);
     // The failure of an allocation that has been replaced does not count.
-    let last = || newest().filter(|found| found.next_allocation.is_none());
+    let unreplaced = || current_version().filter(|stub| stub.next_allocation.is_none());
     if !job.kind.is_batch() {
-        let wanted = || last().filter(|found| found.desired_status == DesiredStatus::Run);
-        let failed = wanted().filter(|found| found.client_status == ClientStatus::Failed).map(allocation_outcome).max();
+        let desired = || unreplaced().filter(|stub| stub.desired_status == DesiredStatus::Run);
+        let failed = desired().filter(|stub| stub.client_status == ClientStatus::Failed).map(allocation_outcome).max();
         // Scheduling is complete at this point, so a job without desired allocations has succeeded.
-        let runs = |found: &AllocationListStub| found.client_status == ClientStatus::Running;
-        return failed.or_else(|| wanted().all(runs).then_some(JobOutcome::Succeeded));
+        let is_running = |stub: &AllocationListStub| stub.client_status == ClientStatus::Running;
+        return failed.or_else(|| desired().all(is_running).then_some(JobOutcome::Succeeded));
     }
-    if job.status != JobStatus::Dead || !newest().all(|allocation| allocation.client_status.is_terminal()) {
+    if job.status != JobStatus::Dead || !current_version().all(|allocation| allocation.client_status.is_terminal()) {
         return None;
     }
-    last().map(allocation_outcome).max().or(Some(JobOutcome::Succeeded))
+    unreplaced().map(allocation_outcome).max().or(Some(JobOutcome::Succeeded))
 }
 
 /// Returns the outcome of a job whose allocations succeeded, but whose groups may have pending or failed dependencies.

@@ -41,8 +41,8 @@ struct Explanation {
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job why")?;
-    let (found, context) = read::job(prefix, &context).await?;
-    let request = Request::get(format!("/v1/why/job/{}", nomadd_api::segment(&found.id)));
+    let (resolved, context) = read::job(prefix, &context).await?;
+    let request = Request::get(format!("/v1/why/job/{}", nomadd_api::segment(&resolved.id)));
     let value: Value = match context.client.call(request).await {
         Ok(response) => response.value,
         Err(error) if error.is_not_found() => {
@@ -56,7 +56,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     }
     let response: WhyResponse = serde_json::from_value(value)
         .map_err(|error| Failure::request("explaining job", &nomadd_api::ApiError::Decode(error)))?;
-    println!("{}", text(&found.id, &response, &context));
+    println!("{}", text(&resolved.id, &response, &context));
     Ok(0)
 }
 

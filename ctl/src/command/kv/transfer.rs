@@ -73,10 +73,10 @@ pub async fn import(args: Import, context: &Context) -> CommandResult {
     };
     let writes = parse(&json, &args.prefix)
         .map_err(|error| Failure::new(format!("Error parsing {name}: {error}. Nothing was imported")))?;
-    for (done, write) in writes.iter().enumerate() {
+    for (imported, write) in writes.iter().enumerate() {
         super::write::apply(write, context).await.map_err(|failure| {
             Failure::new(format!(
-                "{}\n{done} of {} keys were imported; the import can be repeated",
+                "{}\n{imported} of {} keys were imported; the import can be repeated",
                 failure.message,
                 writes.len()
             ))
@@ -108,11 +108,11 @@ fn parse(json: &str, prefix: &str) -> Result<Vec<KvWrite>, ExportError> {
         ExportError::Json { line: error.line(), column: error.column(), expected }
     })?;
     let prefix = prefix.trim_matches('/');
-    let write = |(at, Entry { key, flags, value }): (usize, Entry)| {
-        let below = super::key(&key);
-        let key = if prefix.is_empty() { below.to_owned() } else { format!("{prefix}/{below}") };
-        if below.is_empty() || key.len() > MAX_KV_KEY_BYTES {
-            return Err(ExportError::Key(at + 1));
+    let write = |(index, Entry { key, flags, value }): (usize, Entry)| {
+        let relative_key = super::key(&key);
+        let key = if prefix.is_empty() { relative_key.to_owned() } else { format!("{prefix}/{relative_key}") };
+        if relative_key.is_empty() || key.len() > MAX_KV_KEY_BYTES {
+            return Err(ExportError::Key(index + 1));
         }
         match BASE64_STANDARD.decode(value.unwrap_or_default()) {
             Err(_) => Err(ExportError::Base64(key)),

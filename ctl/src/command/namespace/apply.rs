@@ -38,11 +38,11 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
             }
             match args.json || specfile::is_api_json(&text) {
                 true => specfile::parse_api_json(&name, &text, Namespace::FIELDS)?,
-                false => file(Fields::parse(&name, &text)?)?,
+                false => from_fields(Fields::parse(&name, &text)?)?,
             }
         }
         Err(error) if may_be_name && matches!(error.io_kind(), Some(ErrorKind::NotFound | ErrorKind::IsADirectory)) => {
-            named(input, &args, &context).await?
+            from_name_and_flags(input, &args, &context).await?
         }
         Err(error) => return Err(Failure::new(format!("Error reading {input}: {error}"))),
     };
@@ -54,7 +54,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Reads the named namespace, or creates an empty one, and applies the flags.
-async fn named(name: &str, args: &Args, context: &Context) -> Result<Namespace, Failure> {
+async fn from_name_and_flags(name: &str, args: &Args, context: &Context) -> Result<Namespace, Failure> {
     let result = context.client.call::<Namespace>(Request::get(format!("/v1/namespace/{}", nomadd_api::segment(name))));
     let mut namespace = match result.await {
         Ok(response) => response.value,
@@ -70,7 +70,7 @@ async fn named(name: &str, args: &Args, context: &Context) -> Result<Namespace, 
     Ok(namespace)
 }
 
-fn file(mut fields: Fields) -> Result<Namespace, Failure> {
+fn from_fields(mut fields: Fields) -> Result<Namespace, Failure> {
     let mut namespace = Namespace {
         name: fields.text("name")?.unwrap_or_default(),
         description: fields.text("description")?.unwrap_or_default(),
@@ -97,11 +97,11 @@ fn file(mut fields: Fields) -> Result<Namespace, Failure> {
         });
         block.finish()?;
     }
-    for (foreign, reason) in
+    for (block_name, reason) in
         [("vault", "each task selects its own Vault cluster"), ("consul", "an agent has at most one Consul cluster")]
     {
-        if fields.block(foreign)?.is_some() {
-            return Err(Failure::new(format!("Error parsing input: a {foreign} block is not supported: {reason}")));
+        if fields.block(block_name)?.is_some() {
+            return Err(Failure::new(format!("Error parsing input: a {block_name} block is not supported: {reason}")));
         }
     }
     fields.finish()?;
@@ -128,7 +128,7 @@ mod tests {
               allowed = ["arm*"]
             }
         "#;
-        let read = |text| file(Fields::parse("team-b.hcl", text)?);
+        let read = |text| from_fields(Fields::parse("team-b.hcl", text)?);
         let namespace = read(text).unwrap_or_else(|failure| panic!("{}", failure.message));
         assert_eq!((namespace.name.as_str(), namespace.meta["owner"].as_str()), ("team-b", "bob"));
         assert_eq!(namespace.required_extra_claims["team"], "b");

@@ -53,13 +53,13 @@ pub struct Args {
     monitor: bool,
     /// Use the node of the local agent
     #[arg(long = "self")]
-    own: bool,
+    local_node: bool,
     /// Skip the confirmation prompt
     #[arg(long, short = 'y')]
     yes: bool,
 }
 
-/// Begins, changes or ends it, or only watches.
+/// Starts, updates or cancels the drain, or only monitors it.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     if args.monitor && (args.enable || args.disable) {
         return usage_error("The -monitor flag cannot be used with the '-enable' or '-disable' flags");
@@ -68,7 +68,8 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return usage_error("Either the '-enable' or '-disable' flag must be set, unless using '-monitor'");
     }
     let deadline = deadline(&args)?;
-    let id = eligibility::resolve_node(&args.node, args.own, "node drain", "toggling drain mode", &context).await?;
+    let id =
+        eligibility::resolve_node(&args.node, args.local_node, "node drain", "toggling drain mode", &context).await?;
     let failed = |error: ApiError| Failure::request("toggling drain mode", &error);
     let found = context.client.call::<Node>(Request::get(format!("/v1/node/{id}"))).await.map_err(failed)?;
     let node = found.value;
@@ -82,8 +83,9 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return monitor::watch(&id, system, &context).await;
     }
     // A full node ID is unambiguous and needs no confirmation.
-    let sure = args.yes || args.own || args.node.first().is_some_and(|given| given.eq_ignore_ascii_case(&id));
-    if !sure {
+    let is_confirmed =
+        args.yes || args.local_node || args.node.first().is_some_and(|given| given.eq_ignore_ascii_case(&id));
+    if !is_confirmed {
         let verb = if args.enable { "enable" } else { "disable" };
         if !confirm::ask(&format!("Are you sure you want to {verb} drain mode for node {id:?}?"))? {
             println!("Canceling drain toggle");
@@ -112,8 +114,8 @@ fn usage_error<T>(text: &str) -> Result<T, Failure> {
 
 /// Builds the drain's metadata. Disabling a drain keeps the metadata from when it was enabled.
 fn drain_meta(args: &Args, node: &Node) -> BTreeMap<String, String> {
-    let begun = node.last_drain.as_ref().filter(|_| args.disable);
-    let mut meta = begun.map(|last| last.meta.clone()).unwrap_or_default();
+    let last_drain = node.last_drain.as_ref().filter(|_| args.disable);
+    let mut meta = last_drain.map(|last| last.meta.clone()).unwrap_or_default();
     if !args.message.is_empty() {
         let key = if args.enable { "message" } else { "cancel_message" };
         meta.insert(key.to_owned(), args.message.clone());
@@ -127,11 +129,11 @@ fn drain_meta(args: &Args, node: &Node) -> BTreeMap<String, String> {
 
 /// Converts the flags into a deadline. A negative one means immediately, and 0 means none.
 fn deadline(args: &Args) -> Result<Duration, Failure> {
-    let given = args.deadline.is_some();
-    if args.disable && (given || args.force || args.no_deadline || args.ignore_system) {
+    let has_deadline = args.deadline.is_some();
+    if args.disable && (has_deadline || args.force || args.no_deadline || args.ignore_system) {
         return usage_error("-disable can't be combined with flags configuring drain strategy");
     }
-    if given && (args.force || args.no_deadline) {
+    if has_deadline && (args.force || args.no_deadline) {
         return usage_error("-deadline can't be combined with -force or -no-deadline");
     }
     if args.force && args.no_deadline {
@@ -139,7 +141,7 @@ fn deadline(args: &Args) -> Result<Duration, Failure> {
     }
     match &args.deadline {
         Some(text) => match Duration::parse(text) {
-            Ok(span) if span.0 > 0 => Ok(span),
+            Ok(duration) if duration.0 > 0 => Ok(duration),
             Ok(_) => Err(Failure::new("A positive drain duration must be given")),
             Err(error) => Err(Failure::new(format!("Failed to parse deadline {text:?}: {error}"))),
         },
@@ -188,8 +190,9 @@ mod tests {
 
     #[test]
     fn disabling_a_drain_keeps_its_metadata() {
-        let begun = DrainMetadata { meta: [("message".to_owned(), "why".to_owned())].into(), ..Default::default() };
-        let node = Node { last_drain: Some(begun), ..Node::default() };
+        let last_drain =
+            DrainMetadata { meta: [("message".to_owned(), "why".to_owned())].into(), ..Default::default() };
+        let node = Node { last_drain: Some(last_drain), ..Node::default() };
         let ended = drain_meta(&args("--disable -m enough --meta who=me"), &node);
         assert_eq!(ended.keys().map(String::as_str).collect::<Vec<_>>(), ["cancel_message", "message", "who"]);
         assert_eq!(drain_meta(&args("--enable -m again"), &node)["message"], "again");

@@ -21,7 +21,7 @@ pub struct Args {
     enable: bool,
     /// Use the node of the local agent
     #[arg(long = "self")]
-    own: bool,
+    local_node: bool,
 }
 
 /// Runs the command.
@@ -29,8 +29,8 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     if args.enable == args.disable {
         return Err(Failure::usage("Either the '-enable' or '-disable' flag must be set", "node eligibility"));
     }
-    let id =
-        resolve_node(&args.node, args.own, "node eligibility", "updating scheduling eligibility", &context).await?;
+    let id = resolve_node(&args.node, args.local_node, "node eligibility", "updating scheduling eligibility", &context)
+        .await?;
     let (word, text) = match args.enable {
         true => ("eligible", "eligible for scheduling"),
         false => ("ineligible", "ineligible for scheduling"),
@@ -43,15 +43,15 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     Ok(0)
 }
 
-/// Resolves the node argument or `-self` to a node ID. `action` words a failed request.
+/// Resolves the node argument or `-self` to a node ID. `action` names the operation in errors.
 pub async fn resolve_node(
     words: &[String],
-    own: bool,
+    local_node: bool,
     command: &str,
     action: &str,
     context: &Context,
 ) -> Result<String, Failure> {
-    match (words, own) {
+    match (words, local_node) {
         ([], true) => find::local_node_id(context).await,
         ([prefix], false) => {
             Ok(find::node(context, prefix, IdLength::Full, action, "prefix or id").await?.id.to_string())

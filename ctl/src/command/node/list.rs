@@ -11,7 +11,7 @@ use crate::text::{IdLength, or_none};
 #[derive(Debug, Default)]
 pub struct Columns {
     /// Omits the node pool column, because all nodes are in one pool.
-    pub of_pool: bool,
+    pub omit_pool: bool,
     /// Adds the operating system.
     pub os: bool,
     /// Adds the number of running allocations per node.
@@ -22,7 +22,7 @@ pub struct Columns {
 pub fn table(nodes: &[NodeListStub], length: IdLength, columns: Columns) -> String {
     let verbose = length == IdLength::Full;
     let mut header = vec!["ID"];
-    header.extend((!columns.of_pool).then_some("Node Pool"));
+    header.extend((!columns.omit_pool).then_some("Node Pool"));
     header.extend(["DC", "Name", "Class"]);
     header.extend(columns.os.then_some("OS"));
     if verbose {
@@ -33,7 +33,7 @@ pub fn table(nodes: &[NodeListStub], length: IdLength, columns: Columns) -> Stri
     let mut table = Table::new(&header);
     for node in nodes {
         let mut row = vec![length.id(node.id)];
-        row.extend((!columns.of_pool).then(|| node.node_pool.to_string()));
+        row.extend((!columns.omit_pool).then(|| node.node_pool.to_string()));
         row.extend([&*node.datacenter, &*node.name, or_none(&node.node_class)].map(str::to_owned));
         row.extend(columns.os.then(|| {
             let name = node.attributes.get("os.name").map(|name| name.to_string()).unwrap_or_default();

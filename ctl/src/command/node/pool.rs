@@ -67,7 +67,7 @@ pub struct Page {
 }
 
 impl Page {
-    fn of(&self, request: Request) -> Request {
+    fn apply_to(&self, request: Request) -> Request {
         let per_page = self.per_page.map(|count| count.to_string()).unwrap_or_default();
         request.query("per_page", per_page).query("next_token", &self.page_token)
     }
@@ -112,7 +112,7 @@ pub async fn info_of(name: &str, output: Output, context: &Context) -> CommandRe
 }
 
 async fn show_all(args: List, context: &Context) -> CommandResult {
-    let request = args.page.of(Request::get("/v1/node/pools").query("filter", &args.filter));
+    let request = args.page.apply_to(Request::get("/v1/node/pools").query("filter", &args.filter));
     let response = context.client.call::<Value>(request).await;
     let response = response.map_err(|error| Failure::request("querying node pools", &error))?;
     let (value, next_token) = (response.value, response.meta.next_token);
@@ -133,13 +133,13 @@ async fn show_all(args: List, context: &Context) -> CommandResult {
 async fn show_one(
     args: ShowArgs,
     context: &Context,
-    below: &str,
+    subpath: &str,
     show: fn(Value, &ShowArgs, &Context) -> Result<String, Failure>,
 ) -> CommandResult {
-    let command = if below.is_empty() { "info" } else { below.trim_start_matches('/') };
+    let command = if subpath.is_empty() { "info" } else { subpath.trim_start_matches('/') };
     let name = arguments::one(&args.pool, "<node-pool>", &format!("node pool {command}"))?;
-    let path = format!("/v1/node/pool/{}{below}", nomadd_api::segment(name));
-    let request = args.page.of(Request::get(path).query("filter", &args.filter));
+    let path = format!("/v1/node/pool/{}{subpath}", nomadd_api::segment(name));
+    let request = args.page.apply_to(Request::get(path).query("filter", &args.filter));
     let (value, next_token) = match context.client.call::<Value>(request).await {
         Ok(response) => (response.value, response.meta.next_token),
         Err(error) if error.is_not_found() => return Err(Failure::new(format!("Node pool {name:?} not found"))),
@@ -192,7 +192,7 @@ fn nodes(value: Value, args: &ShowArgs, _: &Context) -> Result<String, Failure> 
     if nodes.is_empty() {
         return Ok("No nodes".to_owned());
     }
-    Ok(list::table(&nodes, IdLength::of(args.verbose), Columns { of_pool: true, ..Columns::default() }))
+    Ok(list::table(&nodes, IdLength::of(args.verbose), Columns { omit_pool: true, ..Columns::default() }))
 }
 
 fn jobs(value: Value, _: &ShowArgs, context: &Context) -> Result<String, Failure> {

@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::failure::{CommandResult, Failure, chain};
 use crate::hint;
 use crate::output::Output;
-use crate::show::allocations::newest_first_of;
+use crate::show::allocations::newest_first_json;
 use crate::text::{self, IdLength};
 
 pub mod block;
@@ -26,7 +26,7 @@ pub struct Args {
     node: Vec<String>,
     /// Use the node of the local agent
     #[arg(long = "self")]
-    own: bool,
+    local_node: bool,
     /// Show detailed resource usage statistics
     #[arg(long)]
     stats: bool,
@@ -75,7 +75,7 @@ pub struct NodeView {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    match (args.node.as_slice(), args.own) {
+    match (args.node.as_slice(), args.local_node) {
         ([], false) => show_all(&args, &context).await,
         ([], true) => show_one(&args, &find::local_node_id(&context).await?, &context).await,
         ([prefix], _) => show_one(&args, prefix, &context).await,
@@ -84,10 +84,10 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Shows the object for the top-level `status` command, which passes only an ID.
-pub async fn of(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
+pub async fn show_by_id(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
     let args = Args {
         node: Vec::new(),
-        own: false,
+        local_node: false,
         stats: false,
         allocs: false,
         short: false,
@@ -110,7 +110,7 @@ async fn show_all(args: &Args, context: &Context) -> CommandResult {
         .query("next_token", &args.page_token);
     let failed = |error: &ApiError| Failure::request("querying node status", error);
     let mut response = context.client.call::<Value>(request).await.map_err(|error| failed(&error))?;
-    newest_first_of(&mut response.value);
+    newest_first_json(&mut response.value);
     if let Some(text) = args.output.render(&response.value)? {
         print!("{text}");
         return Ok(0);
@@ -127,10 +127,10 @@ async fn show_all(args: &Args, context: &Context) -> CommandResult {
         return Ok(0);
     } else {
         let running = match args.allocs {
-            true => Some(running(&context.client, &nodes).await?),
+            true => Some(count_running(&context.client, &nodes).await?),
             false => None,
         };
-        println!("{}", list::table(&nodes, length, Columns { of_pool: false, os: args.os, running }));
+        println!("{}", list::table(&nodes, length, Columns { omit_pool: false, os: args.os, running }));
     }
     page::print_next("node status", &[("filter", &args.filter)], args.per_page, &response.meta.next_token, context);
     hint::web_ui(context, "and manage Nomad clients", "/clients").await;
@@ -138,16 +138,19 @@ async fn show_all(args: &Args, context: &Context) -> CommandResult {
 }
 
 /// Counts the running allocations of each node.
-async fn running(client: &Client, nodes: &[NodeListStub]) -> Result<BTreeMap<nomadd_model::NodeId, usize>, Failure> {
+async fn count_running(
+    client: &Client,
+    nodes: &[NodeListStub],
+) -> Result<BTreeMap<nomadd_model::NodeId, usize>, Failure> {
     let mut counts = BTreeMap::new();
     for node in nodes {
-        let count = allocations(client, &node.id.to_string()).await?.iter().filter(|found| runs(found)).count();
+        let count = allocations(client, &node.id.to_string()).await?.iter().filter(|found| is_running(found)).count();
         counts.insert(node.id, count);
     }
     Ok(counts)
 }
 
-fn runs(allocation: &AllocationListStub) -> bool {
+fn is_running(allocation: &AllocationListStub) -> bool {
     allocation.client_status == ClientStatus::Running
 }
 
@@ -165,7 +168,7 @@ async fn show_one(args: &Args, prefix: &str, context: &Context) -> CommandResult
     let allocations = allocations(&context.client, &id).await?;
     let mut view = NodeView { node, allocations, ..NodeView::default() };
     if !view.node.csi_node_plugins.is_empty() {
-        match find::within(context, "*").client.csi_volumes("", &id).await {
+        match find::with_namespace(context, "*").client.csi_volumes("", &id).await {
             Ok(volumes) => view.csi_volumes = volumes,
             Err(error) => eprintln!("error fetching the node's CSI volumes: {}", chain(&error)),
         }
@@ -176,7 +179,7 @@ async fn show_one(args: &Args, prefix: &str, context: &Context) -> CommandResult
             Ok(response) => view.stats = Some(response.value),
             Err(error) => eprintln!("error fetching node stats: {}", chain(&error)),
         }
-        for allocation in view.allocations.iter().filter(|found| runs(found)) {
+        for allocation in view.allocations.iter().filter(|found| is_running(found)) {
             let request = Request::get(format!("/v1/client/allocation/{}/stats", allocation.id));
             // An allocation that has ended in the meantime has no statistics.
             if let Ok(response) = context.client.call(request).await {

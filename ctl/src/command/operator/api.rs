@@ -43,12 +43,12 @@ pub struct Args {
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let (agent, path) = split_url(arguments::one(&args.path, "<path>", "operator api")?);
     let context = match agent {
-        Some(agent) => at(agent, context)?,
+        Some(agent) => switch_agent(agent, context)?,
         None => context,
     };
     let body = match args.body.as_deref() {
-        Some(body) => Some(read(body)?),
-        None => input(args.method.as_deref())?,
+        Some(body) => Some(read_body(body)?),
+        None => body_from_stdin(args.method.as_deref())?,
     };
     let method = args.method.clone().unwrap_or_else(|| if body.is_some() { "POST" } else { "GET" }.to_owned());
     let invalid = || Failure::new(format!("Error parsing request: {method:?} is not an HTTP method"));
@@ -75,12 +75,12 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     if args.verbose {
         eprintln!("< {:?} {}", response.version(), response.status());
         for (name, value) in response.headers() {
-            eprintln!("< {}: {}", canonical(name.as_str()), String::from_utf8_lossy(value.as_bytes()));
+            eprintln!("< {}: {}", canonical_header_name(name.as_str()), String::from_utf8_lossy(value.as_bytes()));
         }
     }
     let status = response.status();
-    let (mut answer, mut is_empty) = (response.into_body(), true);
-    while let Some(frame) = answer.frame().await {
+    let (mut response_body, mut is_empty) = (response.into_body(), true);
+    while let Some(frame) = response_body.frame().await {
         let frame = frame.map_err(|error| failed(chain(&error)))?;
         if let Ok(data) = frame.into_data() {
             is_empty &= data.is_empty();
@@ -102,7 +102,7 @@ fn split_url(text: &str) -> (Option<&str>, String) {
         return (None, text.to_owned());
     }
     let scheme = ["http://", "https://"].into_iter().find(|scheme| text.starts_with(scheme)).map_or(0, str::len);
-    let end = text[scheme..].find(['/', '?']).map_or(text.len(), |at| scheme + at);
+    let end = text[scheme..].find(['/', '?']).map_or(text.len(), |index| scheme + index);
     let (agent, path) = text.split_at(end);
     if scheme == 0 && !agent.contains([':', '.']) {
         return (None, format!("/v1/{text}"));
@@ -111,12 +111,12 @@ fn split_url(text: &str) -> (Option<&str>, String) {
 }
 
 /// Switches to another agent. Without a scheme, it uses HTTPS if TLS is configured.
-fn at(agent: &str, context: Context) -> Result<Context, Failure> {
+fn switch_agent(agent: &str, context: Context) -> Result<Context, Failure> {
     let encrypted = matches!(context.client.address, Address::Tls { .. }) || context.tls != TlsSettings::default();
     match (agent.contains("://"), encrypted) {
-        (true, _) => context.at(agent),
-        (false, true) => context.at(&format!("https://{agent}")),
-        (false, false) => context.at(&format!("http://{agent}")),
+        (true, _) => context.with_address(agent),
+        (false, true) => context.with_address(&format!("https://{agent}")),
+        (false, false) => context.with_address(&format!("http://{agent}")),
     }
 }
 
@@ -127,7 +127,7 @@ fn stdin() -> std::io::Result<File> {
 
 /// Reads the body from standard input if it is meant for this request. Empty input means no body. Without `-X`, only an
 /// unread regular file counts: a pipe may never close, or may hold the input of an enclosing shell loop.
-fn input(method: Option<&str>) -> Result<Option<Vec<u8>>, Failure> {
+fn body_from_stdin(method: Option<&str>) -> Result<Option<Vec<u8>>, Failure> {
     let failed = |error: std::io::Error| Failure::new(format!("Error reading stdin: {error}"));
     let mut input = stdin().map_err(failed)?;
     let kind = input.metadata().map_err(failed)?.file_type();
@@ -147,11 +147,11 @@ fn input(method: Option<&str>) -> Result<Option<Vec<u8>>, Failure> {
 
 /// Whether standard input is a pipe with unread data. Never blocks.
 fn has_unread_input() -> bool {
-    let is_pipe = |input: &File| input.metadata().is_ok_and(|found| found.file_type().is_fifo());
+    let is_pipe = |input: &File| input.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo());
     stdin().is_ok_and(|input| is_pipe(&input) && rustix::io::ioctl_fionread(&input).is_ok_and(|bytes| bytes > 0))
 }
 
-fn read(body: &str) -> Result<Vec<u8>, Failure> {
+fn read_body(body: &str) -> Result<Vec<u8>, Failure> {
     let Some(path) = crate::input::path_of(body) else { return Ok(body.as_bytes().to_vec()) };
     let name = if path == "-" { "standard input" } else { path };
     crate::input::bytes(path, MAX_UPLOAD_BYTES)
@@ -203,7 +203,7 @@ fn curl(method: &str, path: &str, body: Option<&str>, headers: &[String], filter
 }
 
 /// Capitalises each word of a header name.
-fn canonical(name: &str) -> String {
+fn canonical_header_name(name: &str) -> String {
     let word = |word: &str| {
         let mut letters = word.chars();
         letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).collect::<String>()
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn headers_are_shown_as_they_are_sent() {
-        assert_eq!(canonical("x-nomad-index"), "X-Nomad-Index");
+        assert_eq!(canonical_header_name("x-nomad-index"), "X-Nomad-Index");
     }
 
     #[test]

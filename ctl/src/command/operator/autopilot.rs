@@ -99,7 +99,7 @@ impl Autopilot {
         let response = context.client.call::<Value>(Request::get(format!("/v1/operator/autopilot/{path}"))).await;
         let (value, code) = match response {
             Ok(response) => (response.value, 0),
-            Err(error) => match unhealthy(&error) {
+            Err(error) => match unhealthy_report(&error) {
                 Some(health) => (health, 1),
                 None => return Err(Failure::request("querying Autopilot configuration", &error)),
             },
@@ -113,7 +113,7 @@ impl Autopilot {
 }
 
 /// Extracts the health report from an error. The API sends it with status 429 if a server is unhealthy.
-pub(super) fn unhealthy(error: &ApiError) -> Option<Value> {
+pub(super) fn unhealthy_report(error: &ApiError) -> Option<Value> {
     match error {
         ApiError::Status { status: 429, body } => serde_json::from_str(body).ok().filter(Value::is_object),
         _ => None,
@@ -121,7 +121,7 @@ pub(super) fn unhealthy(error: &ApiError) -> Option<Value> {
 }
 
 /// Formats a value as Go does, with strings unquoted.
-fn plain(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => String::new(),
@@ -130,11 +130,11 @@ fn plain(value: &Value) -> String {
 }
 
 fn configuration(config: &Value) -> String {
-    KEYS.iter().map(|key| format!("{key} = {}", plain(&config[key]))).collect::<Vec<_>>().join("\n")
+    KEYS.iter().map(|key| format!("{key} = {}", format_value(&config[key]))).collect::<Vec<_>>().join("\n")
 }
 
 fn health(health: &Value) -> String {
-    let voters: Vec<String> = health["Voters"].as_array().into_iter().flatten().map(plain).collect();
+    let voters: Vec<String> = health["Voters"].as_array().into_iter().flatten().map(format_value).collect();
     let mut table = Table::new(&[
         "ID",
         "Name",
@@ -151,23 +151,23 @@ fn health(health: &Value) -> String {
     ]);
     for server in health["Servers"].as_array().into_iter().flatten() {
         let first = ["ID", "Name", "Address", "SerfStatus", "Version", "Leader", "Voter", "Healthy"];
-        let mut row: Vec<String> = first.iter().map(|key| plain(&server[*key])).collect();
-        row.extend(["LastContact", "LastTerm", "LastIndex"].map(|key| plain(&server[key])));
-        row.push(since(&plain(&server["StableSince"])));
+        let mut row: Vec<String> = first.iter().map(|key| format_value(&server[*key])).collect();
+        row.extend(["LastContact", "LastTerm", "LastIndex"].map(|key| format_value(&server[key])));
+        row.push(format_go_time(&format_value(&server["StableSince"])));
         table.row(row);
     }
     format!(
         "Healthy: {}\nFailureTolerance: {}\nLeader: {}\nVoters:  \n\t{}\nServers: \n{}\n",
-        plain(&health["Healthy"]),
-        plain(&health["FailureTolerance"]),
-        plain(&health["Leader"]),
+        format_value(&health["Healthy"]),
+        format_value(&health["FailureTolerance"]),
+        format_value(&health["Leader"]),
         voters.join("\n"),
         table.text()
     )
 }
 
 /// Formats a time as Go does: `2026-11-21 02:51:44 +0000 UTC`.
-fn since(text: &str) -> String {
+fn format_go_time(text: &str) -> String {
     match text.split_once('T') {
         Some((day, time)) => {
             let time = time.split(['.', 'Z', '+']).next().unwrap_or_default();
@@ -184,9 +184,9 @@ mod tests {
     #[test]
     fn health_is_shown_even_if_servers_are_unhealthy() {
         let error = |status, body: &str| ApiError::Status { status, body: body.to_owned() };
-        assert_eq!(unhealthy(&error(429, r#"{"Healthy":false}"#)).unwrap()["Healthy"], false);
-        assert!(unhealthy(&error(429, "too many requests")).is_none());
-        assert!(unhealthy(&error(500, "{}")).is_none());
+        assert_eq!(unhealthy_report(&error(429, r#"{"Healthy":false}"#)).unwrap()["Healthy"], false);
+        assert!(unhealthy_report(&error(429, "too many requests")).is_none());
+        assert!(unhealthy_report(&error(500, "{}")).is_none());
     }
 
     #[test]

@@ -85,77 +85,80 @@ const WRITE_FAILED: u8 = 2;
 
 /// Runs the capture, packs it and prints its path.
 pub async fn run(mut args: Args, context: Context) -> CommandResult {
-    let wanted = parse_options(&args)?;
+    let options = parse_options(&args)?;
     let mut client = context.client.clone();
     let namespace = if client.namespace.is_empty() { "*".to_owned() } else { std::mem::take(&mut client.namespace) };
-    let about = client.call::<Value>(Request::get("/v1/agent/self")).await;
-    let about = about.map_err(|error| Failure::request("querying agent", &error))?.value;
+    let agent_info = client.call::<Value>(Request::get("/v1/agent/self")).await;
+    let agent_info = agent_info.map_err(|error| Failure::request("querying agent", &error))?.value;
     // Without a leader every consistent read would time out, while stale reads mostly succeed.
     if !args.stale && !has_leader(&client).await {
         println!("There is no leader: the captured data may be outdated, as with -stale\n");
         args.stale = true;
     }
-    let targets = agents::choose(&client, &args, &about).await?;
+    let targets = agents::choose(&client, &args, &agent_info).await?;
 
     let progress = Progress::new(context.terminal, args.verbose);
     println!("Starting debugger...\n");
-    print!("{}", banner(&args, &targets, &about, &client, &namespace));
+    print!("{}", banner(&args, &targets, &agent_info, &client, &namespace));
     println!("\nCapturing cluster data...");
     let stamp: String =
         text::utc(text::now()).chars().filter(|c| *c != ':').map(|c| if c == 'T' { '-' } else { c }).collect();
     let name = format!("nomad-debug-{stamp}");
-    let kept = |error: &dyn std::fmt::Display| Failure {
+    let write_failure = |error: &dyn std::fmt::Display| Failure {
         code: WRITE_FAILED,
         message: format!("Error collecting data: {error}"),
     };
-    let directory = CaptureDir::create(args.output.as_deref(), &name).map_err(|error| kept(&error))?;
+    let directory = CaptureDir::create(args.output.as_deref(), &name).map_err(|error| write_failure(&error))?;
 
     let capture = Capture::new(client, namespace, args.stale, directory, progress);
     let start = Instant::now();
-    let early = tokio::select! {
+    let interrupted = tokio::select! {
         // Poll the signal first, so that its handler is installed before the first progress line is printed.
         biased;
         _ = tokio::signal::ctrl_c() => true,
-        () = capture.everything(&targets, &wanted, start) => false,
+        () = capture.capture_all(&targets, &options, start) => false,
     };
-    let took = start.elapsed();
+    let elapsed = start.elapsed();
     capture.progress.clear();
-    if early {
+    if interrupted {
         println!("Interrupted: the archive contains the data captured so far");
     }
     let flags = flags(&args, &capture.namespace, &context);
     let (directory, missing, files) = capture.finish(json!({
         "Version": VERSION,
-        "Agent": { "Version": about["config"]["Version"]["Version"], "Nomadd": about["config"]["Version"]["Nomadd"], "Name": about["member"]["Name"] },
+        "Agent": { "Version": agent_info["config"]["Version"]["Version"], "Nomadd": agent_info["config"]["Version"]["Nomadd"], "Name": agent_info["member"]["Name"] },
         "CreatedAt": text::utc(text::now()),
-        "CapturedSeconds": took.as_secs_f64(),
-        "Interrupted": early,
+        "CapturedSeconds": elapsed.as_secs_f64(),
+        "Interrupted": interrupted,
         "Flags": flags,
         "Servers": targets.servers,
         "Clients": targets.nodes.iter().map(|node| &node.id).collect::<Vec<_>>(),
         "NotAsked": targets.skipped,
-    })).map_err(|error| kept(&error))?;
-    let made = if args.output.is_some() {
+    })).map_err(|error| write_failure(&error))?;
+    let output_path = if args.output.is_some() {
         directory.path().to_owned()
     } else {
-        directory.pack(&name).map_err(|error| kept(&error))?
+        directory.pack(&name).map_err(|error| write_failure(&error))?
     };
     if missing > 0 {
         println!("{missing} of {} requests failed: index.json lists them with their errors", missing + files);
     }
     let what = if args.output.is_some() { "directory" } else { "archive" };
-    println!("Created debug {what}: {}", made.display());
+    println!("Created debug {what}: {}", output_path.display());
     Ok(0)
 }
 
 fn parse_options(args: &Args) -> Result<CaptureOptions, Failure> {
-    let span = |name: &str, text: &str| {
-        let parsed =
-            nomadd_model::Duration::parse(text).ok().filter(|span| span.0 > 0).map(nomadd_model::Duration::to_std);
+    let parse_duration = |name: &str, text: &str| {
+        let parsed = nomadd_model::Duration::parse(text)
+            .ok()
+            .filter(|parse_duration| parse_duration.0 > 0)
+            .map(nomadd_model::Duration::to_std);
         parsed
             .ok_or_else(|| Failure::new(format!("Error parsing {name}: {text:?} is not a duration such as 30s or 2m")))
     };
-    let (duration, interval) = (span("duration", &args.duration)?, span("interval", &args.interval)?);
+    let (duration, interval) =
+        (parse_duration("duration", &args.duration)?, parse_duration("interval", &args.interval)?);
     if interval > duration {
         return Err(Failure::new(format!(
             "Error parsing interval: {} is greater than duration {}",
@@ -175,11 +178,14 @@ fn parse_options(args: &Args) -> Result<CaptureOptions, Failure> {
 }
 
 /// Formats the summary of what will be captured, as Nomad does.
-fn banner(args: &Args, targets: &Targets, about: &Value, client: &Client, namespace: &str) -> String {
-    let region =
-        if client.region.is_empty() { about["config"]["Region"].as_str().unwrap_or_default() } else { &client.region };
-    let short = text::IdLength::of(args.verbose);
-    let nodes: Vec<String> = targets.nodes.iter().map(|node| short.id(&node.id)).collect();
+fn banner(args: &Args, targets: &Targets, agent_info: &Value, client: &Client, namespace: &str) -> String {
+    let region = if client.region.is_empty() {
+        agent_info["config"]["Region"].as_str().unwrap_or_default()
+    } else {
+        &client.region
+    };
+    let length = text::IdLength::of(args.verbose);
+    let nodes: Vec<String> = targets.nodes.iter().map(|node| length.id(&node.id)).collect();
     let rows = [
         ("nomadctl Version", VERSION.to_owned()),
         ("Region", region.to_owned()),
@@ -221,17 +227,20 @@ mod tests {
 
     #[test]
     fn durations_levels_and_topics_are_parsed_or_rejected() {
-        let usual = check(&[]).unwrap();
-        assert_eq!((usual.duration.as_secs(), usual.interval.as_secs(), usual.topics.len()), (120, 30, 0));
-        let some = check(&["--event-topic", "Job:web, Node", "--log-level", "TRACE"]).unwrap();
-        assert_eq!((some.topics, some.log_level), (vec!["Job:web".to_owned(), "Node".to_owned()], "trace".to_owned()));
-        let refused = |words: &[&str], expected: &str| {
+        let defaults = check(&[]).unwrap();
+        assert_eq!((defaults.duration.as_secs(), defaults.interval.as_secs(), defaults.topics.len()), (120, 30, 0));
+        let custom = check(&["--event-topic", "Job:web, Node", "--log-level", "TRACE"]).unwrap();
+        assert_eq!(
+            (custom.topics, custom.log_level),
+            (vec!["Job:web".to_owned(), "Node".to_owned()], "trace".to_owned())
+        );
+        let assert_rejected = |words: &[&str], expected: &str| {
             let text = check(words).err().unwrap();
             assert!(text.starts_with(expected), "{text}");
         };
-        refused(&["--duration", "soon"], "Error parsing duration: \"soon\"");
-        refused(&["--interval", "0s"], "Error parsing interval: \"0s\"");
-        refused(&["--duration", "1s"], "Error parsing interval: 30s is greater than duration 1s");
-        refused(&["--log-level", "loud"], "Unknown log level: \"loud\"");
+        assert_rejected(&["--duration", "soon"], "Error parsing duration: \"soon\"");
+        assert_rejected(&["--interval", "0s"], "Error parsing interval: \"0s\"");
+        assert_rejected(&["--duration", "1s"], "Error parsing interval: 30s is greater than duration 1s");
+        assert_rejected(&["--log-level", "loud"], "Unknown log level: \"loud\"");
     }
 }

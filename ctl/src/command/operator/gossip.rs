@@ -52,8 +52,9 @@ impl Gossip {
         let key = arguments::one(&key.key, "<key>", &format!("operator gossip keyring {operation}"))?;
         println!("{action}");
         let request = Request::put(format!("/v1/agent/keyring/{operation}")).json(&json!({ "Key": key }));
-        let done = context.client.bytes(request.map_err(|error| Failure::new(format!("error: {}", chain(&error))))?);
-        done.await.map_err(|error| Failure::new(format!("error: {}", chain(&error))))?;
+        let response =
+            context.client.bytes(request.map_err(|error| Failure::new(format!("error: {}", chain(&error))))?);
+        response.await.map_err(|error| Failure::new(format!("error: {}", chain(&error))))?;
         Ok(0)
     }
 }

@@ -124,14 +124,14 @@ async fn export(args: KeyFile, context: &Context) -> CommandResult {
 
 async fn import(args: KeyFile, context: &Context) -> CommandResult {
     let (name, text) = specfile::read_spec(arguments::one(&args.file, "<file>", "operator root keyring import")?)?;
-    let refused = |place: String| {
-        Failure::new(format!("Error parsing {place}: the output of 'operator root keyring export' is expected"))
+    let parse_failure = |location: String| {
+        Failure::new(format!("Error parsing {location}: the output of 'operator root keyring export' is expected"))
     };
     // The parser's own message may quote a key.
-    let keys: Vec<ExportedRootKey> =
-        serde_json::from_str(&text).map_err(|error| refused(format!("{name}:{}:{}", error.line(), error.column())))?;
+    let keys: Vec<ExportedRootKey> = serde_json::from_str(&text)
+        .map_err(|error| parse_failure(format!("{name}:{}:{}", error.line(), error.column())))?;
     if keys.is_empty() || keys.iter().any(|key| *key.key == Default::default()) {
-        return Err(refused(name));
+        return Err(parse_failure(name));
     }
     context.client.import_root_keys(&keys).await.map_err(failed)?;
     println!("Imported {} root key(s)", keys.len());
@@ -163,12 +163,12 @@ async fn rotate(args: Rotate, context: &Context) -> CommandResult {
     let publish = match (args.now, &args.prepublish) {
         (true, None) => String::new(),
         (false, Some(text)) => {
-            let span = Duration::parse(text).map_err(|_| {
+            let delay = Duration::parse(text).map_err(|_| {
                 Failure::new(format!(
                     "invalid value {text:?} for flag -prepublish: a duration such as 1h or 90m is expected"
                 ))
             })?;
-            text::now().0.saturating_add(span.0).to_string()
+            text::now().0.saturating_add(delay.0).to_string()
         }
         _ => {
             return Err(Failure::new(

@@ -63,8 +63,9 @@ async fn list(args: List, context: &Context) -> CommandResult {
         print!("{text}");
         return Ok(0);
     }
-    let found: RaftConfiguration = serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
-    println!("{}", table(&found.servers));
+    let configuration: RaftConfiguration =
+        serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
+    println!("{}", table(&configuration.servers));
     Ok(0)
 }
 
@@ -80,7 +81,7 @@ fn table(servers: &[RaftServer]) -> String {
 }
 
 /// Returns the name and value of the query parameter that selects the peer.
-fn named<'a>(args: &'a Peer, command: &str) -> Result<(&'static str, &'a str), Failure> {
+fn peer_parameter<'a>(args: &'a Peer, command: &str) -> Result<(&'static str, &'a str), Failure> {
     match (args.peer_id.as_str(), args.peer_address.as_str()) {
         ("", "") => Err(Failure::usage("Either '-peer-address' or '-peer-id' must be given", command)),
         (id, "") => Ok(("id", id)),
@@ -90,7 +91,7 @@ fn named<'a>(args: &'a Peer, command: &str) -> Result<(&'static str, &'a str), F
 }
 
 async fn remove(args: Peer, context: &Context) -> CommandResult {
-    let (name, value) = named(&args, "operator raft remove-peer")?;
+    let (name, value) = peer_parameter(&args, "operator raft remove-peer")?;
     let request = Request::delete("/v1/operator/raft/peer").query(name, value);
     let removed = context.client.bytes(request).await;
     removed.map_err(|error| Failure::request("removing raft peer", &error))?;
@@ -99,10 +100,10 @@ async fn remove(args: Peer, context: &Context) -> CommandResult {
 }
 
 async fn transfer(args: Peer, context: &Context) -> CommandResult {
-    let (name, value) = named(&args, "operator raft transfer-leadership")?;
+    let (name, value) = peer_parameter(&args, "operator raft transfer-leadership")?;
     let request = Request::put("/v1/operator/raft/transfer-leadership").query(name, value);
-    let moved = context.client.bytes(request).await;
-    moved.map_err(|error| Failure::request("transferring leadership", &error))?;
+    let result = context.client.bytes(request).await;
+    result.map_err(|error| Failure::request("transferring leadership", &error))?;
     println!("Transferred leadership to peer with {name} {value:?}");
     Ok(0)
 }

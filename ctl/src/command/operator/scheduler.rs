@@ -121,8 +121,8 @@ async fn set(args: Set, context: &Context) -> CommandResult {
     let failed = |error: ApiError| Failure::request("setting scheduler configuration", &error);
     // Check-and-set prevents concurrent updates from overwriting each other.
     let request = Request::put(PATH).query("cas", index).json(&config).map_err(failed)?;
-    let done = context.client.call::<SchedulerSetConfigurationResponse>(request).await.map_err(failed)?.value;
-    if !done.updated {
+    let response = context.client.call::<SchedulerSetConfigurationResponse>(request).await.map_err(failed)?.value;
+    if !response.updated {
         return Err(Failure::new("Scheduler configuration could not be atomically updated, please try again"));
     }
     println!("Scheduler configuration updated!");

@@ -68,8 +68,8 @@ impl Snapshot {
 }
 
 async fn save(args: Save, context: &Context) -> CommandResult {
-    let named = arguments::optional(&args.file, "<file>", "operator snapshot save")?;
-    let file = named.map(PathBuf::from).unwrap_or_else(|| {
+    let file_argument = arguments::optional(&args.file, "<file>", "operator snapshot save")?;
+    let file = file_argument.map(PathBuf::from).unwrap_or_else(|| {
         let stamp: String = text::utc(text::now()).chars().filter(|c| *c != ':').collect();
         PathBuf::from(format!("nomad-state-{stamp}.snap"))
     });
@@ -82,11 +82,11 @@ async fn save(args: Save, context: &Context) -> CommandResult {
     let partial = PathBuf::from(partial);
     let request = Request::get(PATH).query("stale", if args.stale { "true" } else { "" });
     let written = fetch(context, request, &partial).await;
-    let named = match written {
+    let renamed = match written {
         Ok(()) => tokio::fs::rename(&partial, &file).await.map_err(|error| write_failure(&file, &error)),
         Err(failure) => Err(failure),
     };
-    if let Err(failure) = named {
+    if let Err(failure) = renamed {
         let _best_effort = tokio::fs::remove_file(&partial).await;
         return Err(failure);
     }
@@ -108,16 +108,16 @@ async fn fetch(context: &Context, request: Request, file: &Path) -> Result<(), F
     let mut options = tokio::fs::OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600);
     let mut out = options.open(file).await.map_err(|error| write_failure(file, &error))?;
-    let mut sum = Sha256::new();
+    let mut hasher = Sha256::new();
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame.map_err(|error| failed(chain(&error)))?.into_data() else { continue };
-        sum.update(&data);
+        hasher.update(&data);
         out.write_all(&data).await.map_err(|error| write_failure(file, &error))?;
     }
     // Detect a truncated download now, and not when the backup is needed.
-    let got = format!("sha-256={}", base64::engine::general_purpose::STANDARD.encode(sum.finalize()));
-    if !expected.is_empty() && expected != got {
-        return Err(failed(format!("the download is corrupt: its checksum is {got}, not {expected}")));
+    let actual = format!("sha-256={}", base64::engine::general_purpose::STANDARD.encode(hasher.finalize()));
+    if !expected.is_empty() && expected != actual {
+        return Err(failed(format!("the download is corrupt: its checksum is {actual}, not {expected}")));
     }
     out.sync_all().await.map_err(|error| write_failure(file, &error))
 }

@@ -30,16 +30,16 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let response = context.client.call::<ServerMembers>(Request::get("/v1/agent/members")).await.map_err(failed)?;
     let mut members = response.value.members;
     members.sort_by(|a, b| (tag(a, "region"), &a.name).cmp(&(tag(b, "region"), &b.name)));
-    let (leaders, unknown) = leaders(&members, &context).await;
+    let (leaders, leader_errors) = leaders(&members, &context).await;
     if args.output.is_raw() {
         // Leadership is not a gossip tag, but scripts expect it among the tags.
         for member in &mut members {
             let leads = leads(member, &leaders).to_string();
             member.tags.insert("Leader".to_owned(), leads);
         }
-        let shown = serde_json::to_value(&members)
+        let value = serde_json::to_value(&members)
             .map_err(|error| Failure::new(format!("Error formatting the data: {error}")))?;
-        print!("{}", args.output.render(&shown)?.unwrap_or_default());
+        print!("{}", args.output.render(&value)?.unwrap_or_default());
         return Ok(0);
     }
     if members.is_empty() {
@@ -50,10 +50,10 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     if let Some(hint) = region_hint(&members).filter(|_| leaders.values().all(String::is_empty)) {
         eprintln!("{hint}");
     }
-    if !unknown.is_empty() {
-        let noun = if unknown.len() == 1 { "error" } else { "errors" };
-        let list: String = unknown.iter().map(|text| format!("\n\t* {text}")).collect();
-        return Err(Failure::new(format!("Error determining leaders: {} {noun} occurred:{list}", unknown.len())));
+    if !leader_errors.is_empty() {
+        let noun = if leader_errors.len() == 1 { "error" } else { "errors" };
+        let list: String = leader_errors.iter().map(|text| format!("\n\t* {text}")).collect();
+        return Err(Failure::new(format!("Error determining leaders: {} {noun} occurred:{list}", leader_errors.len())));
     }
     hint::web_ui(&context, "and manage Nomad servers", "/servers").await;
     Ok(0)
@@ -83,17 +83,17 @@ fn tag<'a>(member: &'a AgentMember, name: &str) -> &'a str {
 /// Returns the leader's RPC address per region, and an error for each region without one. Regions whose servers have
 /// all left are skipped.
 async fn leaders(members: &[AgentMember], context: &Context) -> (BTreeMap<String, String>, Vec<String>) {
-    let there = members.iter().filter(|member| member.status != "left");
-    let regions: BTreeSet<&str> = there.map(|member| tag(member, "region")).collect();
-    let (mut known, mut unknown) = (BTreeMap::new(), Vec::new());
+    let present = members.iter().filter(|member| member.status != "left");
+    let regions: BTreeSet<&str> = present.map(|member| tag(member, "region")).collect();
+    let (mut known, mut errors) = (BTreeMap::new(), Vec::new());
     for region in regions {
         let request = Request::get("/v1/status/leader").query("region", region);
         match context.client.call::<String>(request).await {
             Ok(response) => _ = known.insert(region.to_owned(), response.value),
-            Err(error) => unknown.push(format!("Region {region:?}: {}", chain(&error))),
+            Err(error) => errors.push(format!("Region {region:?}: {}", chain(&error))),
         }
     }
-    (known, unknown)
+    (known, errors)
 }
 
 /// Whether this is the leader of its region.

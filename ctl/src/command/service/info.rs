@@ -67,11 +67,11 @@ async fn namespace_of(name: &str, provider: Option<Provider>, context: &Context)
         return Ok(context.clone());
     }
     let stubs = context.client.services(provider).await.map_err(failed)?;
-    let having = stubs.iter().filter(|stub| stub.services.iter().any(|service| service.service_name == name));
-    let namespaces: BTreeSet<&str> = having.map(|stub| stub.namespace.as_str()).collect();
+    let matching = stubs.iter().filter(|stub| stub.services.iter().any(|service| service.service_name == name));
+    let namespaces: BTreeSet<&str> = matching.map(|stub| stub.namespace.as_str()).collect();
     match Vec::from_iter(namespaces).as_slice() {
-        [] => Ok(find::within(context, "default")),
-        [namespace] => Ok(find::within(context, namespace)),
+        [] => Ok(find::with_namespace(context, "default")),
+        [namespace] => Ok(find::with_namespace(context, namespace)),
         many => Err(Failure::new(format!(
             "Service {name:?} is in several namespaces: {}. Choose one with -namespace",
             many.join(", ")

@@ -36,7 +36,7 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
         .flat_map(|stub| stub.services.iter().map(|service| (service.service_name.as_str(), stub.namespace.as_str())))
         .collect();
     let queries = stream::iter(names).map(|(name, namespace)| async move {
-        let client = find::within(context, namespace).client;
+        let client = find::with_namespace(context, namespace).client;
         client.service(name, args.provider, &ListOptions::default()).await.map(|response| response.value)
     });
     let services: Vec<_> = queries.buffered(CONCURRENCY).try_collect().await.map_err(failed)?;
@@ -55,7 +55,8 @@ fn table(services: &[Vec<ServiceDetail>], with_namespace: bool) -> Table {
         for provider in Provider::ALL {
             let instances: Vec<_> = instances.iter().filter(|instance| instance.provider == *provider).collect();
             let Some(first) = instances.first() else { continue };
-            let tags: BTreeSet<&str> = instances.iter().flat_map(|one| &one.tags).map(|tag| tag.as_str()).collect();
+            let tags: BTreeSet<&str> =
+                instances.iter().flat_map(|detail| &detail.tags).map(|tag| tag.as_str()).collect();
             let healthy = instances.iter().filter(|instance| instance.status != CheckState::Critical).count();
             let mut row = vec![first.name.to_string()];
             row.extend(with_namespace.then(|| first.namespace.to_string()));

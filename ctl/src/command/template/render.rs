@@ -63,11 +63,13 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         region: source.region().await,
         ..Request::default()
     };
-    let mut shown = None;
+    let mut last_printed = None;
     loop {
         let rendered = match render(&request, &mut source).await {
             Ok(rendered) => rendered,
-            Err(error) if shown.is_none() => return Err(Failure::request("reading the template's data", &error)),
+            Err(error) if last_printed.is_none() => {
+                return Err(Failure::request("reading the template's data", &error));
+            }
             Err(error) => {
                 eprintln!("{}", Failure::request("reading the template's data", &error).message);
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -81,7 +83,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         };
         let follows = watch && source.has_queries();
         match &result {
-            _ if shown.as_ref() == Some(&result) => {}
+            _ if last_printed.as_ref() == Some(&result) => {}
             Ok(output) => {
                 let mut stdout = std::io::stdout().lock();
                 stdout
@@ -95,7 +97,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         if !follows {
             return Ok(0);
         }
-        shown = Some(result);
+        last_printed = Some(result);
         if source.changed().await.is_err() {
             // The next render reports the error if it lasts.
             tokio::time::sleep(RETRY_DELAY).await;

@@ -116,9 +116,9 @@ impl<'a> Source<'a> {
     }
 
     async fn list<T: DeserializeOwned>(&mut self, request: Request) -> Result<Vec<T>, ApiError> {
-        let answer = self.client.call::<Option<Vec<T>>>(request.clone()).await?;
-        self.queries.push(request.query("index", answer.meta.index.max(1)));
-        Ok(answer.value.unwrap_or_default())
+        let response = self.client.call::<Option<Vec<T>>>(request.clone()).await?;
+        self.queries.push(request.query("index", response.meta.index.max(1)));
+        Ok(response.value.unwrap_or_default())
     }
 
     async fn instances(

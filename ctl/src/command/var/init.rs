@@ -43,13 +43,13 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> CommandResult {
-    let named = arguments::optional(&args.file, "<filename>", "var init")?;
-    let by_name = if named.is_some_and(|file| file.ends_with(".json")) { Syntax::Json } else { Syntax::Hcl };
+    let file_argument = arguments::optional(&args.file, "<filename>", "var init")?;
+    let by_name = if file_argument.is_some_and(|file| file.ends_with(".json")) { Syntax::Json } else { Syntax::Hcl };
     let (default, text) = match args.out.unwrap_or(by_name) {
         Syntax::Hcl => ("spec.nv.hcl", HCL),
         Syntax::Json => ("spec.nv.json", JSON),
     };
-    let file = named.unwrap_or(default);
+    let file = file_argument.unwrap_or(default);
     specfile::write_private(Path::new(file), text.as_bytes())?;
     if !args.quiet {
         println!("Example variable specification written to {file}");

@@ -50,7 +50,7 @@ pub struct Args {
 }
 
 fn duration(text: &str) -> Result<Duration, &'static str> {
-    let nanoseconds = nomadd_model::Duration::parse(text).ok().and_then(|span| u64::try_from(span.0).ok());
+    let nanoseconds = nomadd_model::Duration::parse(text).ok().and_then(|duration| u64::try_from(duration.0).ok());
     nanoseconds.filter(|count| *count > 0).map(Duration::from_nanos).ok_or("a duration such as 15s is expected")
 }
 
@@ -102,7 +102,8 @@ fn usage() -> Failure {
 /// Waits for the lock. `None` means that it is held and `-early-return` was given.
 async fn acquire<'a>(args: &Args, path: &'a str, context: &'a Context) -> Result<Option<Lease<'a>>, Failure> {
     let client = &context.client;
-    let text = |span: Duration| nomadd_model::Duration(i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)).to_string();
+    let text =
+        |duration: Duration| nomadd_model::Duration(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)).to_string();
     let lock = VariableLock { ttl: text(args.ttl), lock_delay: text(args.delay), id: String::new() };
     // Without items in the request, the variable keeps those that it has.
     let request =
@@ -162,14 +163,14 @@ async fn supervise(command: &mut Command, lease: &Lease<'_>, ttl: Duration) -> C
         let _ = pid.map(|pid| if own_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) });
     };
     let mut lost = std::pin::pin!(renew_until_lost(lease, ttl));
-    let why = loop {
+    let reason = loop {
         tokio::select! {
             status = child.wait() => {
                 let status = status.map_err(failed)?;
                 let code = status.code().or(status.signal().map(|signal| 128 + signal));
                 return Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1));
             }
-            why = &mut lost => break why,
+            reason = &mut lost => break reason,
             // On a terminal, Ctrl-C reaches the command by itself.
             _ = interrupt.recv() => if own_group { send(Signal::INT) },
             _ = terminate.recv() => send(Signal::TERM),
@@ -182,5 +183,5 @@ async fn supervise(command: &mut Command, lease: &Lease<'_>, ttl: Duration) -> C
         send(Signal::KILL);
     }
     child.wait().await.map_err(failed)?;
-    Err(Failure::new(format!("Lost the lock on {:?}, so the command was stopped: {why}", lease.path)))
+    Err(Failure::new(format!("Lost the lock on {:?}, so the command was stopped: {reason}", lease.path)))
 }

@@ -46,7 +46,7 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
     }
     // A namespace that the command line or the environment names wins, so that a file can be copied into another one.
     let from_file = if context.client.namespace.is_empty() { variable.namespace.as_str() } else { "" };
-    let context = &find::within(context, from_file);
+    let context = &find::with_namespace(context, from_file);
     variable.namespace = context.namespace().into();
     variable.path = super::checked_path(&variable.path, context)?.into();
     let check_index = (!args.force).then(|| args.check_index.unwrap_or(variable.modify_index));
@@ -104,10 +104,10 @@ fn assemble(words: &[String], syntax: Option<Syntax>) -> Result<Variable, Failur
         }
         variable.path = path.into();
     }
-    for (at, pair) in pairs.iter().enumerate() {
+    for (index, pair) in pairs.iter().enumerate() {
         // The argument is not quoted in the error, because it may be a part of a secret.
         let (key, value) = pair.split_once('=').filter(|(key, _)| !key.is_empty()).ok_or_else(|| {
-            let position = words.len() - pairs.len() + at + 1;
+            let position = words.len() - pairs.len() + index + 1;
             Failure::usage(
                 &format!("Argument {position} is not KEY=VALUE; put a value with spaces in quotes"),
                 "var put",
@@ -123,7 +123,7 @@ fn item_value(key: &str, value: &str) -> Result<String, Failure> {
     let Some(file) = input::path_of(value) else {
         return Ok(value.strip_prefix("\\@").map_or_else(|| value.to_owned(), |rest| format!("@{rest}")));
     };
-    let failed = |why: &dyn std::fmt::Display| Failure::new(format!("Error reading the value of {key:?}: {why}"));
+    let failed = |reason: &dyn std::fmt::Display| Failure::new(format!("Error reading the value of {key:?}: {reason}"));
     // The name is left out of the error: it may be a password that begins with @.
     let bytes = input::bytes(file, MAX_VARIABLE_BYTES).map_err(|error| match error {
         InputError::Io(_) => {

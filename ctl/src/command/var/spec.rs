@@ -32,13 +32,13 @@ mod tests {
     fn unquoted_numbers_keep_their_digits() {
         let variable = parse("v.hcl", "items {\n  pin = 0123\n  version = 1.10\n  on = true\n}").unwrap();
         assert_eq!(Vec::from_iter(variable.items.values()), ["true", "0123", "1.10"]);
-        let refused = parse("v.json", r#"{"Items": {"version": 1.10}}"#).unwrap_err().message;
-        assert!(refused.contains("items.version") && refused.contains("quotes"), "{refused}");
+        let message = parse("v.json", r#"{"Items": {"version": 1.10}}"#).unwrap_err().message;
+        assert!(message.contains("items.version") && message.contains("quotes"), "{message}");
     }
 
     #[test]
     fn a_wrong_key_is_named_with_its_position_and_the_right_one() {
-        let refused = parse("v.hcl", "path = \"a\"\nitem {\n  a = \"secret\"\n}").unwrap_err().message;
-        assert_eq!(refused, "Error parsing v.hcl:2:1: \"item\" is not known here; did you mean \"items\"?");
+        let message = parse("v.hcl", "path = \"a\"\nitem {\n  a = \"secret\"\n}").unwrap_err().message;
+        assert_eq!(message, "Error parsing v.hcl:2:1: \"item\" is not known here; did you mean \"items\"?");
     }
 }

@@ -66,12 +66,12 @@ async fn all(context: &Context) -> Result<Vec<TaskGroupHostVolumeClaim>, Failure
 }
 
 async fn list(args: List, context: &Context) -> CommandResult {
-    let selects = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
+    let matches_filter = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
     let mut claims = all(context).await?;
     claims.retain(|claim| {
-        selects(&args.job, &claim.job_id)
-            && selects(&args.group, &claim.task_group_name)
-            && selects(&args.volume_name, &claim.volume_name)
+        matches_filter(&args.job, &claim.job_id)
+            && matches_filter(&args.group, &claim.task_group_name)
+            && matches_filter(&args.volume_name, &claim.volume_name)
     });
     if !args.output.print(&claims)? {
         match claims.is_empty() {
@@ -103,7 +103,7 @@ async fn delete(args: Delete, context: &Context) -> CommandResult {
         println!("Cancelling claim deletion");
         return Ok(0);
     }
-    let deleted = find::within(context, &claim.namespace).client.delete_host_volume_claim(&claim.id).await;
+    let deleted = find::with_namespace(context, &claim.namespace).client.delete_host_volume_claim(&claim.id).await;
     deleted.map_err(|error| Failure::request("deleting claim", &error))?;
     println!("Task group host volume claim {} successfully deleted", claim.id);
     Ok(0)

@@ -115,8 +115,12 @@ pub async fn create(args: Create, context: &Context) -> CommandResult {
             let arrow = if args.detach { "" } else { "==> " };
             println!("{arrow}Created host volume {} with ID {}", printable(&volume.name), volume.id);
             if !args.detach {
-                wait_until_ready(&volume, IdLength::of(args.verbose), &find::within(context, &volume.namespace))
-                    .await?;
+                wait_until_ready(
+                    &volume,
+                    IdLength::of(args.verbose),
+                    &find::with_namespace(context, &volume.namespace),
+                )
+                .await?;
             }
         }
     }

@@ -50,26 +50,32 @@ pub struct Detach {
 
 /// Deleting destroys data, so a volume is never chosen by an arbitrary prefix.
 pub async fn delete(args: Delete, context: &Context) -> CommandResult {
-    let typed = arguments::one(&args.id, "<vol id>", "volume delete")?;
+    let argument = arguments::one(&args.id, "<vol id>", "volume delete")?;
     let (id, deleted) = match args.kind {
         Kind::Csi if args.force => return Err(Failure::new("-force is for host volumes; add -type host")),
         Kind::Host if !args.secret.is_empty() => return Err(Failure::new("-secret is for CSI volumes")),
         Kind::Csi => {
             let secrets = super::header_secrets(&args.secret)?;
-            (typed.to_owned(), context.client.delete_csi_volume(typed, &secrets).await)
+            (argument.to_owned(), context.client.delete_csi_volume(argument, &secrets).await)
         }
-        Kind::Host if is_uuid(typed) => (typed.to_owned(), context.client.delete_host_volume(typed, args.force).await),
+        Kind::Host if is_uuid(argument) => {
+            (argument.to_owned(), context.client.delete_host_volume(argument, args.force).await)
+        }
         Kind::Host => {
-            let mut found = lookup::host_matches(typed, context).await?;
-            found.retain(|volume| volume.name == typed || (typed.len() >= MIN_PREFIX && volume.id.starts_with(typed)));
+            let mut found = lookup::host_matches(argument, context).await?;
+            found.retain(|volume| {
+                volume.name == argument || (argument.len() >= MIN_PREFIX && volume.id.starts_with(argument))
+            });
             if found.is_empty() {
                 return Err(Failure::new(format!(
-                    "Error deleting volume: no host volume has the name or ID {typed:?}"
+                    "Error deleting volume: no host volume has the name or ID {argument:?}"
                 )));
             }
-            let volume = lookup::one_host(found, typed)?;
-            let deleted =
-                find::within(context, &volume.namespace).client.delete_host_volume(&volume.id, args.force).await;
+            let volume = lookup::one_host(found, argument)?;
+            let deleted = find::with_namespace(context, &volume.namespace)
+                .client
+                .delete_host_volume(&volume.id, args.force)
+                .await;
             (volume.id, deleted)
         }
     };
@@ -89,7 +95,8 @@ pub async fn deregister(args: Deregister, context: &Context) -> CommandResult {
         println!("Cancelling volume deregister");
         return Ok(0);
     }
-    let removed = find::within(context, &volume.namespace).client.deregister_csi_volume(&volume.id, args.force).await;
+    let removed =
+        find::with_namespace(context, &volume.namespace).client.deregister_csi_volume(&volume.id, args.force).await;
     removed.map_err(|error| Failure::request("deregistering volume", &error))?;
     println!("Successfully deregistered volume {:?}!", volume.id);
     Ok(0)
@@ -105,8 +112,10 @@ pub async fn detach(args: Detach, context: &Context) -> CommandResult {
         true => node.clone(),
         false => find::node(context, node, IdLength::Short, "detaching volume", "prefix").await?.id.to_string(),
     };
-    let detached =
-        find::within(context, &volume.namespace).client.detach_csi_volume(&volume.id, &node_id, args.force).await;
+    let detached = find::with_namespace(context, &volume.namespace)
+        .client
+        .detach_csi_volume(&volume.id, &node_id, args.force)
+        .await;
     detached.map_err(|error| Failure::request("detaching volume", &error))?;
     Ok(0)
 }

@@ -38,14 +38,14 @@ pub struct Args {
 }
 
 /// Shows the object for the top-level `status` command, which passes only an ID.
-pub async fn of(kind: Kind, id: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
+pub async fn show_by_id(kind: Kind, id: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
     run(Args { id: vec![id.to_owned()], kind: Some(kind), verbose, output, ..Args::default() }, context).await
 }
 
 /// Runs the command.
 pub async fn run(args: Args, context: &Context) -> CommandResult {
     match arguments::optional(&args.id, "<id>", "volume status")? {
-        Some(prefix) => one(&args, prefix, context).await?,
+        Some(prefix) => show_one(&args, prefix, context).await?,
         None => list(&args, context).await?,
     }
     Ok(0)
@@ -55,7 +55,7 @@ fn failed(error: ApiError) -> Failure {
     Failure::request("querying volumes", &error)
 }
 
-async fn one(args: &Args, prefix: &str, context: &Context) -> Result<(), Failure> {
+async fn show_one(args: &Args, prefix: &str, context: &Context) -> Result<(), Failure> {
     let csi = if args.kind == Some(Kind::Host) { Vec::new() } else { lookup::csi_matches(prefix, context).await? };
     let host = if args.kind == Some(Kind::Csi) { Vec::new() } else { lookup::host_matches(prefix, context).await? };
     let exact_csi = csi.iter().any(|volume| volume.id == prefix);
@@ -72,14 +72,15 @@ async fn one(args: &Args, prefix: &str, context: &Context) -> Result<(), Failure
     match kind {
         Kind::Csi => {
             let found = lookup::one_csi(csi, prefix)?;
-            let volume = find::within(context, &found.namespace).client.csi_volume(&found.id).await.map_err(failed)?;
+            let volume =
+                find::with_namespace(context, &found.namespace).client.csi_volume(&found.id).await.map_err(failed)?;
             if !args.output.print(&volume)? {
                 println!("{}", details::csi(&volume, options, context));
             }
         }
         Kind::Host => {
             let found = lookup::one_host(host, prefix)?;
-            let response = find::within(context, &found.namespace).client.host_volume(&found.id, 0).await;
+            let response = find::with_namespace(context, &found.namespace).client.host_volume(&found.id, 0).await;
             let volume = response.map_err(failed)?.value;
             if !args.output.print(&volume)? {
                 println!("{}", details::host(&volume, options, context));
@@ -141,7 +142,7 @@ async fn print_csi(volumes: &[CSIVolumeListStub], verbose: bool, context: &Conte
             continue;
         }
         // Listing is optional for a plugin, so one that cannot must not hide the others.
-        match external(&plugin.id, context).await {
+        match external_volumes_table(&plugin.id, context).await {
             Ok(table) => println!("\n{}\n{table}", context.bold(&format!("External Volumes of {:?}", plugin.id))),
             Err(error) => {
                 eprintln!("{}", Failure::request(&format!("listing the volumes of {:?}", plugin.id), &error).message)
@@ -152,7 +153,7 @@ async fn print_csi(volumes: &[CSIVolumeListStub], verbose: bool, context: &Conte
 }
 
 /// The table of the volumes that a plugin's storage provider has.
-async fn external(plugin_id: &str, context: &Context) -> Result<String, ApiError> {
+async fn external_volumes_table(plugin_id: &str, context: &Context) -> Result<String, ApiError> {
     let mut table = Table::new(&["External ID", "Size", "Condition", "Nodes"]);
     let mut options = ListOptions::default();
     loop {

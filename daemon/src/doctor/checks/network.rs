@@ -22,7 +22,7 @@ fn modules(facts: &Facts) -> Option<Finding> {
 }
 
 fn firewalld(Firewalld { bridge, zone }: &Firewalld) -> Finding {
-    let place = match zone.as_deref() {
+    let zone_text = match zone.as_deref() {
         Some(zone) if OPEN_ZONES.contains(&zone) => {
             return Finding::passed("firewalld", format!("the bridge {bridge} is in the zone {zone}"));
         }
@@ -30,7 +30,7 @@ fn firewalld(Firewalld { bridge, zone }: &Firewalld) -> Finding {
         None => "its default zone".to_owned(),
     };
     let message = format!(
-        "firewalld has the bridge {bridge} in {place}: unless that forwards, allocations on the bridge reach nothing outside, DNS included"
+        "firewalld has the bridge {bridge} in {zone_text}: unless that forwards, allocations on the bridge reach nothing outside, DNS included"
     );
     let repair =
         format!("firewall-cmd --permanent --zone=trusted --change-interface={bridge} && firewall-cmd --reload");

@@ -147,7 +147,7 @@ fn incomplete_checks_are_unknown_and_not_problems() {
         facts.kernel = "3.10.0".to_owned();
         facts.configuration = Configuration::Unreadable("x".to_owned());
     });
-    assert_eq!(both.0, 1, "a problem weighs more");
+    assert_eq!(both.0, 1, "a problem takes precedence over an incomplete check");
 }
 
 #[test]

@@ -20,15 +20,15 @@ pub fn ports(config: &Config) -> (Vec<Port>, Option<u32>) {
     let mut pid = None;
     let mut check = |name: &str, addresses: &[SocketAddr], protocols: &[Protocol]| -> Vec<Port> {
         let listeners = Listeners::read(protocols);
-        let one = |address: &SocketAddr| {
+        let probe_port = |address: &SocketAddr| {
             let holder = listeners.holder(address.ip(), address.port()).map(|holder| {
-                let own = holder.process.as_ref().filter(|(_, program)| program == AGENT);
-                pid = pid.or(own.map(|(id, _)| *id));
-                Holder { text: holder.to_string(), agent: holder.process.as_ref().map(|_| own.is_some()) }
+                let agent_process = holder.process.as_ref().filter(|(_, program)| program == AGENT);
+                pid = pid.or(agent_process.map(|(id, _)| *id));
+                Holder { text: holder.to_string(), agent: holder.process.as_ref().map(|_| agent_process.is_some()) }
             });
             Port { name: name.to_owned(), address: address.to_string(), holder }
         };
-        addresses.iter().map(one).collect()
+        addresses.iter().map(probe_port).collect()
     };
     let mut ports = check("http", &config.http, &[Protocol::Tcp]);
     if config.server.enabled {
@@ -40,8 +40,8 @@ pub fn ports(config: &Config) -> (Vec<Port>, Option<u32>) {
 
 /// The paths searched for the executor, if it was not found.
 pub fn executor_search_paths() -> Vec<PathBuf> {
-    let named = std::env::var_os("NOMADD_EXECUTOR").map(PathBuf::from);
-    nomadd_runtime::program::find("nomadd-executor", named).err().unwrap_or_default()
+    let configured = std::env::var_os("NOMADD_EXECUTOR").map(PathBuf::from);
+    nomadd_runtime::program::find("nomadd-executor", configured).err().unwrap_or_default()
 }
 
 /// The messages about the helpers of containers and artifacts that are missing.
@@ -52,8 +52,11 @@ pub fn missing_helpers() -> Vec<String> {
     let launcher = executor.and_then(|executor| nomadd_supervisor::launcher_program(&executor).err());
     // This binary contains the image helper, which can be missing only if the environment names another one.
     let image = std::env::var_os("NOMADD_IMAGE").and_then(|_| find("nomadd-image", "NOMADD_IMAGE").err());
-    let sought = [("nomadd-launcher", launcher), ("nomadd-image", image)];
-    sought.into_iter().filter_map(|(name, places)| Some(nomadd_runtime::program::missing(name, &places?))).collect()
+    let helpers = [("nomadd-launcher", launcher), ("nomadd-image", image)];
+    helpers
+        .into_iter()
+        .filter_map(|(name, search_paths)| Some(nomadd_runtime::program::missing(name, &search_paths?)))
+        .collect()
 }
 
 /// The addresses beyond loopback at which the API asks for neither a token nor a client certificate.
@@ -75,13 +78,13 @@ pub fn open_files(pid: Option<u32>) -> Limit {
 
 /// The directories that the agent writes to.
 pub fn dirs(config: &Config) -> BTreeSet<PathBuf> {
-    let own = [
+    let configured = [
         config.data_dir.clone(),
         config.server.data_dir.clone().filter(|_| config.server.enabled),
         config.client.state_dir.clone().filter(|_| config.client.enabled),
         config.client.alloc_dir.clone().filter(|_| config.client.enabled),
     ];
-    own.into_iter().flatten().collect()
+    configured.into_iter().flatten().collect()
 }
 
 /// The directories that only the agent writes to. Files of tasks, images and mounts can have any timestamps.
@@ -92,28 +95,28 @@ pub fn state_dirs(config: &Config) -> [PathBuf; 2] {
 
 /// Files with secrets that every user may read.
 pub fn exposed(config: &Config, files: &[PathBuf]) -> Vec<(PathBuf, String)> {
-    let mut found = Vec::new();
-    let is_open = |path: &Path| {
+    let mut exposed = Vec::new();
+    let is_world_readable = |path: &Path| {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let mode = fs::metadata(&path).map(|metadata| metadata.permissions().mode()).unwrap_or(0);
         // A directory without execute permission for others protects its files.
-        let reached = path
+        let is_reachable = path
             .ancestors()
             .skip(1)
             .all(|directory| fs::metadata(directory).is_ok_and(|metadata| metadata.permissions().mode() & 0o001 != 0));
-        mode & 0o004 != 0 && reached
+        mode & 0o004 != 0 && is_reachable
     };
-    if let Some(key) = config.tls.key_file.as_ref().filter(|path| is_open(path)) {
-        found.push((key.clone(), "the TLS private key".to_owned()));
+    if let Some(key) = config.tls.key_file.as_ref().filter(|path| is_world_readable(path)) {
+        exposed.push((key.clone(), "the TLS private key".to_owned()));
     }
     if !config.server.encrypt.0.is_empty() {
         let sources = nomadd_config::read(files).unwrap_or_default();
         // Search the text, because the configuration does not record which file set a key.
-        let holding = sources.iter().filter(|source| source.text.contains(&config.server.encrypt.0));
-        let open = holding.map(|source| PathBuf::from(&source.name)).filter(|path| is_open(path));
-        found.extend(open.map(|path| (path, "the gossip key (server.encrypt)".to_owned())));
+        let with_key = sources.iter().filter(|source| source.text.contains(&config.server.encrypt.0));
+        let open = with_key.map(|source| PathBuf::from(&source.name)).filter(|path| is_world_readable(path));
+        exposed.extend(open.map(|path| (path, "the gossip key (server.encrypt)".to_owned())));
     }
-    found
+    exposed
 }
 
 /// Configured directories that do not exist.

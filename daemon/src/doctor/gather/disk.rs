@@ -14,64 +14,64 @@ const MAX_FILES: usize = 10_000;
 
 /// Inspects the disk of a directory, or of its nearest existing ancestor.
 pub fn inspect(directory: &Path) -> Disk {
-    let there = existing(directory);
-    let Ok(of) = rustix::fs::statvfs(&there) else { return Disk::default() };
-    let used = of.f_files.saturating_sub(of.f_favail);
+    let existing_dir = existing_ancestor(directory);
+    let Ok(stats) = rustix::fs::statvfs(&existing_dir) else { return Disk::default() };
+    let used = stats.f_files.saturating_sub(stats.f_favail);
     Disk {
-        free: of.f_bavail.saturating_mul(of.f_frsize),
-        total: of.f_blocks.saturating_mul(of.f_frsize),
-        inodes: (used * 100).checked_div(of.f_files).unwrap_or(0),
-        sync: Some(time(&there).map_err(|error| error.to_string())),
+        free: stats.f_bavail.saturating_mul(stats.f_frsize),
+        total: stats.f_blocks.saturating_mul(stats.f_frsize),
+        inodes: (used * 100).checked_div(stats.f_files).unwrap_or(0),
+        sync: Some(sync_latency(&existing_dir).map_err(|error| error.to_string())),
     }
 }
 
 /// The directory itself or its nearest existing ancestor.
-fn existing(directory: &Path) -> PathBuf {
+fn existing_ancestor(directory: &Path) -> PathBuf {
     directory.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("/")).to_owned()
 }
 
 /// The median latency of a synced write like that of a Raft log entry, in microseconds.
-fn time(directory: &Path) -> io::Result<u64> {
+fn sync_latency(directory: &Path) -> io::Result<u64> {
     let path = directory.join(format!(".nomadd-doctor-{}", std::process::id()));
-    let timed = write(&path);
+    let timed = time_synced_writes(&path);
     drop(fs::remove_file(&path));
     timed
 }
 
-fn write(path: &Path) -> io::Result<u64> {
+fn time_synced_writes(path: &Path) -> io::Result<u64> {
     let mut file = File::options().write(true).create_new(true).open(path)?;
-    let mut spans = Vec::with_capacity(WRITES);
+    let mut latencies = Vec::with_capacity(WRITES);
     for _ in 0..WRITES {
-        let begun = Instant::now();
+        let start = Instant::now();
         file.write_all(&[0; 4096])?;
         file.sync_data()?;
-        spans.push(u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX));
+        latencies.push(u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX));
     }
-    spans.sort_unstable();
-    Ok(spans.get(WRITES / 2).copied().unwrap_or_default())
+    latencies.sort_unstable();
+    Ok(latencies.get(WRITES / 2).copied().unwrap_or_default())
 }
 
 /// How many seconds the newest file in a directory is in the future; 0 if none is.
-pub fn ahead(directory: &Path) -> i64 {
+pub fn seconds_in_future(directory: &Path) -> i64 {
     let now = SystemTime::now();
-    let mut open = vec![directory.to_owned()];
-    let (mut seen, mut most) = (0, 0);
-    while let Some(directory) = open.pop() {
+    let mut pending = vec![directory.to_owned()];
+    let (mut visited, mut max_seconds) = (0, 0);
+    while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            seen += 1;
-            if seen > MAX_FILES {
-                return most;
+            visited += 1;
+            if visited > MAX_FILES {
+                return max_seconds;
             }
             // Links are not followed, and other file systems below (tasks' memory) are small.
             let Ok(metadata) = entry.metadata() else { continue };
             if metadata.is_dir() {
-                open.push(entry.path());
-            } else if let Some(span) = metadata.modified().ok().and_then(|time| time.duration_since(now).ok()) {
-                most = most.max(i64::try_from(span.as_secs()).unwrap_or(i64::MAX));
+                pending.push(entry.path());
+            } else if let Some(lead) = metadata.modified().ok().and_then(|time| time.duration_since(now).ok()) {
+                max_seconds = max_seconds.max(i64::try_from(lead.as_secs()).unwrap_or(i64::MAX));
             }
         }
     }
-    most
+    max_seconds
 }
 
 #[cfg(test)]
@@ -86,9 +86,9 @@ mod tests {
         let disk = inspect(&directory.path().join("not/there/yet"));
         assert!(disk.total > 0 && disk.free <= disk.total && disk.sync.unwrap().is_ok());
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
-        assert_eq!(ahead(directory.path()), 0);
+        assert_eq!(seconds_in_future(directory.path()), 0);
         let file = File::create(directory.path().join("log")).unwrap();
         file.set_modified(SystemTime::now() + Duration::from_secs(86_400)).unwrap();
-        assert!((86_000..=86_400).contains(&ahead(directory.path())));
+        assert!((86_000..=86_400).contains(&seconds_in_future(directory.path())));
     }
 }

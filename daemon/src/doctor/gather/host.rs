@@ -23,11 +23,11 @@ fn read(path: &str) -> String {
 /// The distribution family, from `/etc/os-release`.
 pub fn family() -> Family {
     let text = read("/etc/os-release");
-    let of = |key: &str| {
+    let value_of = |key: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
         line.trim_matches('"').to_owned()
     };
-    let names = format!("{} {}", of("ID="), of("ID_LIKE="));
+    let names = format!("{} {}", value_of("ID="), value_of("ID_LIKE="));
     let any = |known: &[&str]| names.split_ascii_whitespace().any(|name| known.contains(&name));
     if any(&["debian", "ubuntu"]) {
         Family::Debian
@@ -58,9 +58,9 @@ pub fn cgroups() -> Cgroups {
     if unified.iter().any(|name| name == "memory" || name == "cpu") {
         return Cgroups { version: 2, controllers: unified };
     }
-    let old = |name: &&str| Path::new("/sys/fs/cgroup").join(name).join("cgroup.procs").exists();
+    let is_v1_controller = |name: &&str| Path::new("/sys/fs/cgroup").join(name).join("cgroup.procs").exists();
     let controllers: Vec<String> =
-        ["cpu", "cpuset", "memory", "pids", "blkio"].into_iter().filter(old).map(str::to_owned).collect();
+        ["cpu", "cpuset", "memory", "pids", "blkio"].into_iter().filter(is_v1_controller).map(str::to_owned).collect();
     let version =
         if !controllers.is_empty() { 1 } else { 2 * u8::from(Path::new("/sys/fs/cgroup/cgroup.controllers").exists()) };
     Cgroups { version, controllers }
@@ -121,11 +121,11 @@ pub fn run_command(command: &mut Command) -> Result<String, String> {
         .stderr(Stdio::piped())
         .spawn()
         .map_err(|error| error.to_string())?;
-    let begun = Instant::now();
+    let start = Instant::now();
     let status = loop {
         match child.try_wait() {
             Ok(Some(status)) => break status,
-            Ok(None) if begun.elapsed() < COMMAND_TIMEOUT => std::thread::sleep(Duration::from_millis(5)),
+            Ok(None) if start.elapsed() < COMMAND_TIMEOUT => std::thread::sleep(Duration::from_millis(5)),
             _ => {
                 drop(child.kill());
                 drop(child.wait());

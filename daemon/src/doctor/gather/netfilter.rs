@@ -35,13 +35,13 @@ fn names_missing_module(message: &str) -> bool {
 
 /// How firewalld treats the bridge, if it runs.
 pub fn firewalld(bridge: &str, subnet: &str) -> Option<Firewalld> {
-    let ask = |question: &str| {
-        run_command(Command::new("firewall-cmd").arg(question)).ok().map(|answer| answer.trim().to_owned())
+    let firewall_cmd = |argument: &str| {
+        run_command(Command::new("firewall-cmd").arg(argument)).ok().map(|output| output.trim().to_owned())
     };
-    ask("--state")?;
+    firewall_cmd("--state")?;
     // A zone of the source takes precedence over one of the interface.
-    let zone =
-        ask(&format!("--get-zone-of-source={subnet}")).or_else(|| ask(&format!("--get-zone-of-interface={bridge}")));
+    let zone = firewall_cmd(&format!("--get-zone-of-source={subnet}"))
+        .or_else(|| firewall_cmd(&format!("--get-zone-of-interface={bridge}")));
     Some(Firewalld { bridge: bridge.to_owned(), zone })
 }
 

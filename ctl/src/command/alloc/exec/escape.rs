@@ -31,8 +31,8 @@ pub struct EscapeScanner(Position);
 
 impl EscapeScanner {
     /// Returns the bytes to forward, and whether the escape sequence was typed.
-    pub fn pass(&mut self, escape: Escape, typed: Vec<u8>) -> (Vec<u8>, bool) {
-        let mut on = Vec::with_capacity(typed.len() + 1);
+    pub fn scan(&mut self, escape: Escape, typed: Vec<u8>) -> (Vec<u8>, bool) {
+        let mut forwarded = Vec::with_capacity(typed.len() + 1);
         for byte in typed {
             match self.0 {
                 Position::LineStart if byte == escape.0 => {
@@ -40,16 +40,16 @@ impl EscapeScanner {
                     self.0 = Position::Escape;
                     continue;
                 }
-                Position::Escape if byte == b'.' => return (on, true),
+                Position::Escape if byte == b'.' => return (forwarded, true),
                 // Typing the escape character twice sends it once.
                 Position::Escape if byte == escape.0 => {}
-                Position::Escape => on.push(escape.0),
+                Position::Escape => forwarded.push(escape.0),
                 _ => {}
             }
-            on.push(byte);
+            forwarded.push(byte);
             self.0 = if matches!(byte, b'\r' | b'\n') { Position::LineStart } else { Position::MidLine };
         }
-        (on, false)
+        (forwarded, false)
     }
 }
 
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn the_escape_counts_only_at_the_beginning_of_a_line() {
-        for (typed, on, left) in [
+        for (typed, forwarded, escaped) in [
             (vec!["~."], "", true),
             (vec!["~", "."], "", true),
             (vec!["ls\r~."], "ls\r", true),
@@ -68,14 +68,14 @@ mod tests {
             (vec!["~x"], "~x", false),
             (vec!["cd ~\r"], "cd ~\r", false),
         ] {
-            let mut seen = EscapeScanner::default();
+            let mut scanner = EscapeScanner::default();
             let (mut passed, mut ended) = (Vec::new(), false);
             for chunk in &typed {
-                let (bytes, left) = seen.pass(Escape(b'~'), chunk.as_bytes().to_vec());
+                let (bytes, escaped) = scanner.scan(Escape(b'~'), chunk.as_bytes().to_vec());
                 passed.extend(bytes);
-                ended |= left;
+                ended |= escaped;
             }
-            assert_eq!((String::from_utf8(passed).unwrap().as_str(), ended), (on, left), "{typed:?}");
+            assert_eq!((String::from_utf8(passed).unwrap().as_str(), ended), (forwarded, escaped), "{typed:?}");
         }
         assert_eq!(Escape::parse("none"), Some(None));
         assert_eq!(Escape::parse("ab"), None);

@@ -47,9 +47,9 @@ fn addresses(view: &AllocationView, context: &Context) -> Option<String> {
     let mut table = Table::new(&["Label", "Dynamic", "Address"]);
     let mut add = |label: &str, ip: &str, value: i64, to: i64| {
         // A static port is one that the job reserves by number.
-        let fixed = network.is_some_and(|network| network.reserved_ports.iter().any(|port| port.label == label));
+        let is_static = network.is_some_and(|network| network.reserved_ports.iter().any(|port| port.label == label));
         let to = if to > 0 { format!(" -> {to}") } else { String::new() };
-        let dynamic = if fixed { "no" } else { "yes" };
+        let dynamic = if is_static { "no" } else { "yes" };
         table.row([format!("*{label}"), dynamic.to_owned(), format!("{ip}:{value}{to}")]);
     };
     for port in &shared.ports {
@@ -107,13 +107,13 @@ fn task(view: &AllocationView, name: &str, state: &TaskState, options: Options, 
 
 /// The tables of the host volumes and the CSI volumes that a task mounts.
 fn volumes(view: &AllocationView, task: &str) -> Vec<String> {
-    fn named<'a>(list: &'a Value, name: &str) -> &'a Value {
+    fn find_by_name<'a>(list: &'a Value, name: &str) -> &'a Value {
         list.as_array().and_then(|items| items.iter().find(|item| item["Name"] == name)).unwrap_or(&Value::Null)
     }
-    let group = named(&view.job["TaskGroups"], &view.allocation.task_group);
+    let group = find_by_name(&view.job["TaskGroups"], &view.allocation.task_group);
     let index = view.allocation.name.rsplit_once('[').and_then(|(_, rest)| rest.strip_suffix(']')?.parse().ok());
     let (mut host, mut csi) = (Table::new(&["ID", "Read Only"]), Table::new(&["ID", "Read Only"]));
-    for mount in named(&group["Tasks"], task)["VolumeMounts"].as_array().into_iter().flatten() {
+    for mount in find_by_name(&group["Tasks"], task)["VolumeMounts"].as_array().into_iter().flatten() {
         let name = mount["Volume"].as_str().unwrap_or_default();
         let Ok(request) = VolumeRequest::deserialize(&group["Volumes"][name]) else { continue };
         let read_only = (request.read_only || mount["ReadOnly"] == true).to_string();
@@ -128,9 +128,9 @@ fn volumes(view: &AllocationView, task: &str) -> Vec<String> {
 
 /// Formats a task's resources as `usage/limit`.
 fn resources(view: &AllocationView, name: &str, usage: Option<&ResourceUsage>) -> String {
-    let held = &view.allocation.allocated_resources;
+    let allocated = &view.allocation.allocated_resources;
     let mut table = Table::new(&["CPU", "Memory", "Disk", "Addresses"]);
-    let Some(task) = held.tasks.get(name) else { return table.text() };
+    let Some(task) = allocated.tasks.get(name) else { return table.text() };
     let size = |megabytes: i64| text::bytes(u64::try_from(megabytes.saturating_mul(MEGABYTE)).unwrap_or_default());
     let mut cpu = task.cpu.cpu_shares.to_string();
     let mut memory = size(task.memory.memory_mb);
@@ -138,9 +138,9 @@ fn resources(view: &AllocationView, name: &str, usage: Option<&ResourceUsage>) -
         cpu = format!("{}/{cpu}", stats.total_ticks.floor());
     }
     if let Some(stats) = usage.and_then(|usage| usage.memory_stats.as_ref()) {
-        memory = format!("{}/{memory}", text::bytes(resident(stats)));
+        memory = format!("{}/{memory}", text::bytes(resident_memory(stats)));
     }
-    table.row([format!("{cpu} MHz"), memory, size(held.shared.disk_mb), addresses_of(task).unwrap_or_default()]);
+    table.row([format!("{cpu} MHz"), memory, size(allocated.shared.disk_mb), task_addresses(task).unwrap_or_default()]);
     match task.memory.memory_max_mb {
         0 => {}
         max if max == task.memory.memory_mb => {}
@@ -151,7 +151,7 @@ fn resources(view: &AllocationView, name: &str, usage: Option<&ResourceUsage>) -
 }
 
 /// Formats the addresses of the deprecated task-level network.
-fn addresses_of(task: &nomadd_model::AllocatedTaskResources) -> Option<String> {
+fn task_addresses(task: &nomadd_model::AllocatedTaskResources) -> Option<String> {
     let network = task.networks.first()?;
     let ports = network.dynamic_ports.iter().chain(&network.reserved_ports);
     let texts: Vec<String> = ports.map(|port| format!("{}: {}:{}", port.label, network.ip, port.value)).collect();
@@ -159,7 +159,7 @@ fn addresses_of(task: &nomadd_model::AllocatedTaskResources) -> Option<String> {
 }
 
 /// Returns the resident set size, or the total usage if RSS is not measured.
-pub fn resident(stats: &MemoryStats) -> u64 {
+pub fn resident_memory(stats: &MemoryStats) -> u64 {
     match stats.rss {
         0 if !stats.measured.iter().any(|name| name == "RSS") => stats.usage,
         rss => rss,
@@ -239,10 +239,10 @@ fn three_digits(value: f64) -> String {
     if value == 0.0 || !value.is_finite() {
         return if value == 0.0 { "0".to_owned() } else { value.to_string() };
     }
-    let written = format!("{value:.2e}");
-    let exponent: i32 = written.rsplit_once('e').and_then(|(_, text)| text.parse().ok()).unwrap_or_default();
+    let scientific = format!("{value:.2e}");
+    let exponent: i32 = scientific.rsplit_once('e').and_then(|(_, text)| text.parse().ok()).unwrap_or_default();
     if !(-4..3).contains(&exponent) {
-        let (digits, _) = written.split_once('e').unwrap_or((&written, ""));
+        let (digits, _) = scientific.split_once('e').unwrap_or((&scientific, ""));
         let digits = if digits.contains('.') { digits.trim_end_matches('0').trim_end_matches('.') } else { digits };
         return format!("{digits}e{}{:02}", if exponent < 0 { '-' } else { '+' }, exponent.abs());
     }

@@ -7,7 +7,7 @@ use super::*;
 const NOW: i64 = 1_795_229_692_000_000_000;
 const SECOND: i64 = 1_000_000_000;
 
-fn plain() -> Context {
+fn plain_context() -> Context {
     Context::new(&crate::context::Global { no_color: true, ..Default::default() }, crate::context::Needs::Agent)
         .unwrap()
 }
@@ -54,7 +54,7 @@ abba2f5c  50        job-register  <none>   complete  <none>
 Failed Placements
 Task Group \"g\" (failed to place 1 allocation):
   * Constraint \"${attr.kernel.name} = windows\": 1 nodes excluded by filter";
-    assert_eq!(text(&view, false, &plain(), Time(NOW)), expected);
+    assert_eq!(text(&view, false, &plain_context(), Time(NOW)), expected);
 }
 
 #[test]
@@ -81,9 +81,9 @@ app         0       2      0     1        0
 Placed Allocations
 ID        Node ID   Task Group  Version  Desired  Status    Created  Modified
 6c95ec2e  cffa1cd8  app         1        stop     complete  55s ago  39s ago";
-    let shown = text(&view, false, &plain(), Time(NOW));
-    assert!(shown.ends_with(expected), "{shown}");
-    let verbose = text(&view, true, &plain(), Time(NOW));
+    let output = text(&view, false, &plain_context(), Time(NOW));
+    assert!(output.ends_with(expected), "{output}");
+    let verbose = text(&view, true, &plain_context(), Time(NOW));
     assert!(
         verbose.contains("Migrate  Canary  Preemptions  Reschedule Now  Reschedule Later  Disconnect  Reconnect\n")
     );

@@ -26,7 +26,7 @@ pub enum Program {
 
 impl Workload {
     /// Chooses a workload for the available drivers, preferring those that isolate tasks.
-    pub fn of(drivers: &BTreeSet<String>) -> Self {
+    pub fn for_drivers(drivers: &BTreeSet<String>) -> Self {
         let program = || match Path::new("/usr/bin/redis-server").exists() {
             true => Program::Redis,
             false if Path::new("/usr/bin/python3").exists() => Program::Python,
@@ -91,22 +91,22 @@ impl Text {
             }
         }
     }
-    fn gap(&mut self) {
+    fn blank_line(&mut self) {
         self.out.push('\n');
     }
     /// Adds lines, followed by an empty one, to the long form only.
-    fn long(&mut self, indent: usize, text: &str) {
+    fn long_form_line(&mut self, indent: usize, text: &str) {
         if !self.short {
             self.line(indent, text);
-            self.gap();
+            self.blank_line();
         }
     }
 }
 
 /// Returns the text of the job file.
-pub fn job(work: Workload, short: bool) -> String {
+pub fn job(workload: Workload, short: bool) -> String {
     let mut text = Text { out: String::new(), short };
-    let (group, task, port) = work.names();
+    let (group, task, port) = workload.names();
     text.comment(
         0,
         "A job describes a workload. Edit this file, preview the change with\n\"nomadctl job plan\" and apply it \
@@ -117,46 +117,49 @@ pub fn job(work: Workload, short: bool) -> String {
         2,
         "\"service\" runs until it is stopped, \"batch\" until its tasks exit, \"system\"\nonce on every node.",
     );
-    text.long(2, "type = \"service\"");
+    text.long_form_line(2, "type = \"service\"");
     text.comment(2, "The datacenters in which the job may run; \"*\" matches all.");
-    text.long(2, "datacenters = [\"*\"]");
+    text.long_form_line(2, "datacenters = [\"*\"]");
     text.comment(
         2,
         "Rolling updates: replace max_parallel allocations at a time, and continue\nwhen they have been healthy for \
          min_healthy_time.",
     );
-    text.long(2, "update {\n  max_parallel     = 1\n  min_healthy_time = \"5s\"\n}");
+    text.long_form_line(2, "update {\n  max_parallel     = 1\n  min_healthy_time = \"5s\"\n}");
     text.comment(2, "A group is a set of tasks that run together on one node.");
     text.line(2, &format!("group \"{group}\" {{"));
     text.comment(4, "The number of instances. Set it to 3 and run \"nomadctl job plan\" again.");
     text.line(4, "count = 1");
     if !port.is_empty() {
-        text.gap();
+        text.blank_line();
         text.comment(
             4,
             "A dynamic port, chosen when the group is placed. Tasks read it from\nNOMAD_PORT_<name>. Add \"static = \
              8080\" for a fixed port.",
         );
-        match work {
+        match workload {
             Workload::Image => text.line(4, &format!("network {{\n  port \"{port}\" {{\n    to = 6379\n  }}\n}}")),
             Workload::Program(..) => text.line(4, &format!("network {{\n  port \"{port}\" {{}}\n}}")),
         }
     }
-    text.gap();
+    text.blank_line();
     text.comment(
         4,
         "Restart a failed task up to \"attempts\" times per \"interval\". After that\nthe group is rescheduled on \
          another node.",
     );
-    text.long(4, "restart {\n  attempts = 2\n  interval = \"30m\"\n  delay    = \"15s\"\n  mode     = \"fail\"\n}");
+    text.long_form_line(
+        4,
+        "restart {\n  attempts = 2\n  interval = \"30m\"\n  delay    = \"15s\"\n  mode     = \"fail\"\n}",
+    );
     text.comment(4, "A task is one process or container. Its driver determines how it is run.");
     text.line(4, &format!("task \"{task}\" {{"));
-    text.line(6, &format!("driver = \"{}\"", work.driver()));
-    text.gap();
+    text.line(6, &format!("driver = \"{}\"", workload.driver()));
+    text.blank_line();
     text.line(6, "config {");
-    text.line(8, work.config());
+    text.line(8, workload.config());
     text.line(6, "}");
-    text.gap();
+    text.blank_line();
     text.comment(6, "The resources to reserve: CPU in MHz, memory in MB.");
     text.line(6, "resources {\n  cpu    = 100\n  memory = 128\n}");
     text.line(4, "}");
@@ -171,21 +174,21 @@ mod tests {
 
     #[test]
     fn every_example_is_a_job_that_can_be_read() {
-        let works = [
+        let workloads = [
             Workload::Image,
             Workload::Program("exec", Program::Redis),
             Workload::Program("raw_exec", Program::Python),
             Workload::Program("raw_exec", Program::Shell),
         ];
-        for work in works {
+        for workload in workloads {
             for short in [true, false] {
-                let text = job(work, short);
+                let text = job(workload, short);
                 let source = nomadd_jobspec::Source { name: "example.nomad.hcl", text: &text };
                 let parsed = nomadd_jobspec::parse(source, &nomadd_jobspec::Options::default()).unwrap();
                 assert_eq!(parsed.job.id.as_deref(), Some("example"), "{text}");
                 assert!(text.contains("count = 1"));
-                let is_served = "\"--directory\", \"${NOMAD_TASK_DIR}\"]";
-                assert_eq!(text.contains("http.server"), text.contains(is_served), "{text}");
+                let directory_flag = "\"--directory\", \"${NOMAD_TASK_DIR}\"]";
+                assert_eq!(text.contains("http.server"), text.contains(directory_flag), "{text}");
                 assert_eq!(text.contains('#'), !short);
                 assert!(!text.contains("\n\n\n") && !text.contains(" \n"), "{text}");
             }

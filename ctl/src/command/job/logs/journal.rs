@@ -43,17 +43,17 @@ struct OpenError {
 }
 
 /// Prints the existing journal lines, and with `-f` follows new ones.
-pub async fn run(args: &Args, last: Option<usize>, found: &ResolvedJob, context: &Context) -> CommandResult {
-    let known = nodes(&read::allocations(found, context, true).await?);
-    let others = other_nodes(&known, found, context).await?;
+pub async fn run(args: &Args, last: Option<usize>, resolved: &ResolvedJob, context: &Context) -> CommandResult {
+    let known = nodes(&read::allocations(resolved, context, true).await?);
+    let others = other_nodes(&known, resolved, context).await?;
     let (mut sources, mut open_errors) = (Vec::new(), Vec::new());
-    for opened in open(&known, args, found, context).await {
+    for opened in open(&known, args, resolved, context).await {
         match opened {
             Ok(source) => sources.push(source),
             Err(open_error) => open_errors.push(open_error.text),
         }
     }
-    for opened in open(&others, args, found, context).await {
+    for opened in open(&others, args, resolved, context).await {
         match opened {
             Ok(source) if source.next.is_some() => sources.push(source),
             // The job most likely never ran on these nodes, so their errors do not fail the command.
@@ -63,10 +63,10 @@ pub async fn run(args: &Args, last: Option<usize>, found: &ResolvedJob, context:
     }
     if sources.is_empty() && open_errors.is_empty() {
         let text = "is known, and no journal has matching lines";
-        return Err(Failure::new(format!("No allocation of job {:?} {text}", found.id)));
+        return Err(Failure::new(format!("No allocation of job {:?} {text}", resolved.id)));
     }
     if sources.is_empty() {
-        let files = failure::command("job logs", &found.client.namespace, &text::shell_word(&found.id));
+        let files = failure::command("job logs", &resolved.client.namespace, &text::shell_word(&resolved.id));
         let text =
             "No journal could be read. Log files have no timestamps, so --since, --until and --journal need a journal";
         return Err(Failure::new(format!("{text}:\n{}\n'{files}' shows the log files.", open_errors.join("\n"))));
@@ -75,7 +75,7 @@ pub async fn run(args: &Args, last: Option<usize>, found: &ResolvedJob, context:
         eprintln!("{open_error}");
     }
     let count = sources.len() + open_errors.len();
-    let Backlog { seen, missing, broken } = print_backlog(args, last, &mut sources, context).await;
+    let Backlog { last_times, missing, interrupted } = print_backlog(args, last, &mut sources, context).await;
     if missing > 0 {
         eprintln!(
             "{missing} more lines exceeded the journal's rate limit: they are only in the log files, without \
@@ -83,19 +83,19 @@ pub async fn run(args: &Args, last: Option<usize>, found: &ResolvedJob, context:
         );
     }
     // There is nothing to follow if the job is dead and has no allocations left.
-    if !args.follow || known.is_empty() && is_dead(found).await {
-        return match open_errors.len() + broken {
+    if !args.follow || known.is_empty() && is_dead(resolved).await {
+        return match open_errors.len() + interrupted {
             0 => Ok(0),
-            broken => Err(Failure::new(format!("{broken} of {count} journals could not be read completely"))),
+            interrupted => Err(Failure::new(format!("{interrupted} of {count} journals could not be read completely"))),
         };
     }
     let mut open = BTreeSet::new();
-    let whole = follow(found, context, JOURNAL_DRAIN_TIMEOUT, |allocations, log_streams| {
+    let completion = follow(resolved, context, JOURNAL_DRAIN_TIMEOUT, |allocations, log_streams| {
         for (node, name) in nodes(allocations) {
             if open.insert(node) {
                 // Resume after the node's last line by its own clock, which may differ from the local one.
-                let since = seen.get(&node).map(|time| Time(time.0 + 1)).or(args.since);
-                let request = request(args, found, node, None, true);
+                let since = last_times.get(&node).map(|time| Time(time.0 + 1)).or(args.since);
+                let request = request(args, resolved, node, None, true);
                 let line_format = LineFormat { context: context.clone(), length: IdLength::of(args.verbose) };
                 let follower = JournalFollower { request, name, since, lines: None, line_format };
                 log_streams.streams.spawn(copy(follower, log_streams.printer.clone()));
@@ -103,7 +103,7 @@ pub async fn run(args: &Args, last: Option<usize>, found: &ResolvedJob, context:
         }
     });
     // A journal stream never ends, so reaching the idle timeout is not an error.
-    whole.await.map(|_| 0)
+    completion.await.map(|_| 0)
 }
 
 /// Returns the IDs and names of the allocations' nodes.
@@ -115,10 +115,10 @@ fn nodes(allocations: &[AllocationListStub]) -> BTreeMap<NodeId, String> {
 /// lines, and its node is no longer known.
 async fn other_nodes(
     known: &BTreeMap<NodeId, String>,
-    found: &ResolvedJob,
+    resolved: &ResolvedJob,
     context: &Context,
 ) -> Result<BTreeMap<NodeId, String>, Failure> {
-    let job: Job = read::get(context, Request::get(found.path("")), "querying job").await?;
+    let job: Job = read::get(context, Request::get(resolved.path("")), "querying job").await?;
     let nodes: Option<Vec<NodeListStub>> = read::get(context, Request::get("/v1/nodes"), "querying nodes").await?;
     let mut nodes = nodes.unwrap_or_default();
     nodes.retain(|node| node.status == NodeStatus::Ready && may_run_on(&job, node) && !known.contains_key(&node.id));
@@ -135,24 +135,24 @@ fn may_run_on(job: &Job, node: &NodeListStub) -> bool {
 async fn open(
     nodes: &BTreeMap<NodeId, String>,
     args: &Args,
-    found: &ResolvedJob,
+    resolved: &ResolvedJob,
     context: &Context,
 ) -> Vec<Result<Source, OpenError>> {
     let result = nodes.iter().map(|(node, name)| {
-        let request = request(args, found, *node, args.since, false);
+        let request = request(args, resolved, *node, args.since, false);
         Source::open(*node, name, request, context)
     });
     stream::iter(result).buffered(MAX_CONCURRENT_NODES).collect::<Vec<_>>().await
 }
 
-fn request(args: &Args, found: &ResolvedJob, node: NodeId, since: Option<Time>, follow: bool) -> Request {
-    let mut request = Request::get("/v1/client/journal").query("node_id", node).query("job", &found.id);
+fn request(args: &Args, resolved: &ResolvedJob, node: NodeId, since: Option<Time>, follow: bool) -> Request {
+    let mut request = Request::get("/v1/client/journal").query("node_id", node).query("job", &resolved.id);
     let kind = match (args.stdout, args.stderr) {
         (true, false) => Some("stdout".to_owned()),
         (false, true) => Some("stderr".to_owned()),
         _ => None,
     };
-    let more = [
+    let parameters = [
         ("group", args.group.clone()),
         ("task", args.task.clone()),
         ("type", kind),
@@ -161,7 +161,7 @@ fn request(args: &Args, found: &ResolvedJob, node: NodeId, since: Option<Time>, 
         ("until", args.until.map(|time| time.0.to_string())),
         ("follow", follow.then(|| "true".to_owned())),
     ];
-    for (name, value) in more {
+    for (name, value) in parameters {
         if let Some(value) = value {
             request = request.query(name, value);
         }
@@ -173,11 +173,11 @@ fn request(args: &Args, found: &ResolvedJob, node: NodeId, since: Option<Time>, 
 #[derive(Default)]
 struct Backlog {
     /// The time of each node's last line.
-    seen: BTreeMap<NodeId, Time>,
+    last_times: BTreeMap<NodeId, Time>,
     /// The number of lines that the journal dropped, which are only in the log files.
     missing: u64,
     /// The number of journal streams that were interrupted.
-    broken: usize,
+    interrupted: usize,
 }
 
 /// Prints the existing lines in time order.
@@ -186,14 +186,14 @@ async fn print_backlog(args: &Args, last: Option<usize>, sources: &mut [Source],
     let mut backlog = Backlog::default();
     let mut buffered_lines = tail::Tail::new(last);
     while let Some((source, line)) = earliest(sources) {
-        backlog.seen.insert(source.node, line.time);
+        backlog.last_times.insert(source.node, line.time);
         backlog.missing += line.missing;
         if let Some(line) = buffered_lines.push(line_format.line(&line)) {
             println!("{line}");
         }
         if let Err(reason) = source.advance().await {
             eprintln!("{}: {reason}", source.name);
-            backlog.broken += 1;
+            backlog.interrupted += 1;
         }
     }
     for line in buffered_lines.rest() {
@@ -213,11 +213,11 @@ fn earliest(sources: &mut [Source]) -> Option<(&mut Source, JournalLine)> {
 impl Source {
     /// Opens a node's journal and reads the first line.
     async fn open(node: NodeId, name: &str, request: Request, context: &Context) -> Result<Self, OpenError> {
-        let refused = |has_journal, reason: String| OpenError { has_journal, text: format!("{name}: {reason}") };
+        let open_error = |has_journal, reason: String| OpenError { has_journal, text: format!("{name}: {reason}") };
         let opened = context.client.lines(request).await;
-        let lines = opened.map_err(|error| refused(error.status() != Some(NO_JOURNAL), failure::chain(&error)))?;
+        let lines = opened.map_err(|error| open_error(error.status() != Some(NO_JOURNAL), failure::chain(&error)))?;
         let mut source = Self { node, name: name.to_owned(), lines, next: None };
-        source.advance().await.map_err(|reason| refused(true, reason))?;
+        source.advance().await.map_err(|reason| open_error(true, reason))?;
         Ok(source)
     }
 
@@ -251,8 +251,8 @@ struct LineFormat {
 impl LineFormat {
     fn line(&self, line: &JournalLine) -> String {
         let JournalLine { time, alloc_id, task, kind, text, missing: _ } = line;
-        let whose = format!("{} {} {task}", text::precise(*time), self.length.id(alloc_id));
-        format!("{} {text}", prefix(&self.context, &whose, kind))
+        let source = format!("{} {} {task}", text::precise(*time), self.length.id(alloc_id));
+        format!("{} {text}", prefix(&self.context, &source, kind))
     }
 }
 

@@ -58,7 +58,7 @@ impl Reader {
 
     async fn read(&mut self) -> Result<(), ApiError> {
         if let Some(count) = self.last {
-            self.lines = self.end(count).await?;
+            self.lines = self.read_tail(count).await?;
             self.last = None;
             self.is_eof = !self.follow;
             return Ok(());
@@ -70,7 +70,7 @@ impl Reader {
         };
         match frames.next().await? {
             Some(frame) => {
-                let lines = self.take(frame);
+                let lines = self.consume_frame(frame);
                 self.lines.extend(lines);
                 self.frames = Some(frames);
             }
@@ -84,17 +84,17 @@ impl Reader {
     }
 
     /// Reads the last `count` existing lines.
-    async fn end(&mut self, count: usize) -> Result<VecDeque<String>, ApiError> {
+    async fn read_tail(&mut self, count: usize) -> Result<VecDeque<String>, ApiError> {
         let mut buffered_lines = Tail::new(Some(count));
         self.partial_line.clear();
         if self.log.pattern.is_none() {
-            let (end, _) = stream::end(&self.client, &self.request(), count).await?;
-            buffered_lines.extend(self.take(end));
+            let (end, _) = stream::read_tail(&self.client, &self.request(), count).await?;
+            buffered_lines.extend(self.consume_frame(end));
         } else {
             // The pattern is applied locally, so the last matching lines may be anywhere in the log.
-            let mut frames = self.client.frames(stream::from(self.request(), false, "start", 0)).await?;
+            let mut frames = self.client.frames(stream::with_origin(self.request(), false, "start", 0)).await?;
             while let Some(frame) = frames.next().await? {
-                buffered_lines.extend(self.take(frame));
+                buffered_lines.extend(self.consume_frame(frame));
             }
         }
         if !self.follow {
@@ -107,12 +107,13 @@ impl Reader {
         let offset = match self.file.rsplit_once('/') {
             None => 0,
             Some((directory, file)) => {
-                let listed = Request::get(format!("/v1/client/fs/ls/{}", self.log.allocation)).query("path", directory);
-                let files = self.client.call::<Option<Vec<AllocFileInfo>>>(listed).await?.value.unwrap_or_default();
+                let request =
+                    Request::get(format!("/v1/client/fs/ls/{}", self.log.allocation)).query("path", directory);
+                let files = self.client.call::<Option<Vec<AllocFileInfo>>>(request).await?.value.unwrap_or_default();
                 resume_offset(&files, file, self.offset)
             }
         };
-        self.client.frames(stream::from(self.request(), self.follow, "start", offset)).await
+        self.client.frames(stream::with_origin(self.request(), self.follow, "start", offset)).await
     }
 
     fn request(&self) -> Request {
@@ -122,18 +123,19 @@ impl Reader {
     }
 
     /// Consumes a frame and returns the matching lines that it completes.
-    fn take(&mut self, frame: StreamFrame) -> Vec<String> {
+    fn consume_frame(&mut self, frame: StreamFrame) -> Vec<String> {
         (self.file, self.offset) = (frame.file, frame.offset);
-        let before = self.partial_line.len();
+        let previous_len = self.partial_line.len();
         self.partial_line.extend_from_slice(&frame.data.0);
         match frame.data.0.iter().rposition(|byte| *byte == b'\n') {
             None if self.partial_line.len() < MAX_LINE_BYTES => Vec::new(),
             None => self.rest().into_iter().collect(),
             Some(end) => {
-                let rest = self.partial_line.split_off(before + end + 1);
-                let mut whole = std::mem::replace(&mut self.partial_line, rest);
-                whole.pop();
-                let lines = whole.split(|byte| *byte == b'\n').map(|line| String::from_utf8_lossy(line).into_owned());
+                let rest = self.partial_line.split_off(previous_len + end + 1);
+                let mut complete_lines = std::mem::replace(&mut self.partial_line, rest);
+                complete_lines.pop();
+                let lines =
+                    complete_lines.split(|byte| *byte == b'\n').map(|line| String::from_utf8_lossy(line).into_owned());
                 lines.filter(|line| self.log.wants(line)).collect()
             }
         }
@@ -149,14 +151,15 @@ impl Reader {
 
 /// Converts a position in one rotated file into an offset in the whole log, given the files that exist now.
 fn resume_offset(files: &[AllocFileInfo], file: &str, offset: i64) -> i64 {
-    let Some((log, newest)) = split_rotation_index(file) else { return 0 };
-    let of_log = files.iter().filter_map(|found| Some((split_rotation_index(&found.name)?, found.size)));
-    let read = of_log.filter(|((of, _), _)| *of == log).map(|((_, number), size)| match number.cmp(&newest) {
-        Ordering::Less => size,
-        Ordering::Equal => offset,
-        Ordering::Greater => 0,
-    });
-    read.sum()
+    let Some((log, current_index)) = split_rotation_index(file) else { return 0 };
+    let rotated = files.iter().filter_map(|info| Some((split_rotation_index(&info.name)?, info.size)));
+    let bytes_read =
+        rotated.filter(|((name, _), _)| *name == log).map(|((_, number), size)| match number.cmp(&current_index) {
+            Ordering::Less => size,
+            Ordering::Equal => offset,
+            Ordering::Greater => 0,
+        });
+    bytes_read.sum()
 }
 
 /// Splits a file name into the log's name and its rotation index.

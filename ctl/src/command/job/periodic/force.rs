@@ -26,11 +26,11 @@ pub struct Args {
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job id>", "job periodic force")?;
-    let found = resolve::parent(&context.client, prefix, "periodic", |job| job.periodic).await?;
-    let context = Context { client: found.client.clone(), ..context };
-    let request = Request::put(found.path("/periodic/force"));
+    let resolved = resolve::parent(&context.client, prefix, "periodic", |job| job.periodic).await?;
+    let context = Context { client: resolved.client.clone(), ..context };
+    let request = Request::put(resolved.path("/periodic/force"));
     let response: PeriodicForceResponse =
-        read::get(&context, request, &format!("forcing periodic job {:?}", found.id)).await?;
+        read::get(&context, request, &format!("forcing periodic job {:?}", resolved.id)).await?;
     if args.detach {
         println!("Force periodic successful\nEvaluation ID: {}", response.eval_id);
         return Ok(0);

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Returns the directory of recordings, if it exists. With CI=true it is required.
-fn transcripts() -> Option<std::path::PathBuf> {
+fn recordings_dir() -> Option<std::path::PathBuf> {
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/peer");
     assert!(
         directory.is_dir() || std::env::var("CI").as_deref() != Ok("true"),
@@ -13,13 +13,13 @@ fn transcripts() -> Option<std::path::PathBuf> {
     directory.is_dir().then_some(directory)
 }
 
-fn plain() -> Context {
+fn plain_context() -> Context {
     Context::new(&crate::context::Global { no_color: true, ..Default::default() }, crate::context::Needs::Agent)
         .unwrap()
 }
 
 /// Parses the JSON body, which follows the second empty line of a recording.
-fn answer(exchange: &str) -> Option<JobPlanResponse> {
+fn recorded_response(exchange: &str) -> Option<JobPlanResponse> {
     let (_, rest) = exchange.split_once("\n\n")?;
     let (_, body) = rest.split_once("\n\n")?;
     serde_json::from_str(body).ok()
@@ -27,12 +27,12 @@ fn answer(exchange: &str) -> Option<JobPlanResponse> {
 
 #[test]
 fn recorded_plans_are_printed_as_recorded() {
-    let Some(directory) = transcripts() else { return };
+    let Some(directory) = recordings_dir() else { return };
     let mut compared = 0;
     for entry in std::fs::read_dir(directory.join("http/plan")).unwrap() {
         let path = entry.unwrap().path();
         let Some(name) = path.file_stem().and_then(|name| name.to_str()?.strip_prefix("plan-")) else { continue };
-        let Some(response) = answer(&std::fs::read_to_string(&path).unwrap()) else { continue };
+        let Some(response) = recorded_response(&std::fs::read_to_string(&path).unwrap()) else { continue };
         let printed = std::fs::read_dir(directory.join("cli/08-plan-diffs")).unwrap().find_map(|entry| {
             let path = entry.ok()?.path();
             path.to_str()?.ends_with(&format!("-plan-{name}.txt")).then(|| std::fs::read_to_string(path).ok())?
@@ -41,7 +41,7 @@ fn recorded_plans_are_printed_as_recorded() {
         let (_, printed) = printed.split_once('\n').unwrap();
         let (expected, rest) = printed.split_once("\n\nScheduler dry-run:").unwrap();
         let difference = response.diff.as_ref().unwrap();
-        assert_eq!(diff::job(difference, false, &plain()), expected, "{name}");
+        assert_eq!(diff::job(difference, false, &plain_context()), expected, "{name}");
         assert!(rest.ends_with(&format!("[exit {}]\n", code(&response))), "{name}: exit code {}", code(&response));
         compared += 1;
     }
@@ -58,20 +58,20 @@ fn the_suggested_run_command_keeps_region_and_namespace() {
         variable_files: Vec::new(),
         vault_namespace: None,
     };
-    let mut given = plain();
+    let mut context = plain_context();
     for (namespace, region, expected) in [
         ("", "", "-var=\"n=4\" web.hcl"),
         ("default", "", "-var=\"n=4\" web.hcl"),
         ("team-b", "eu", "-var=\"n=4\" -namespace=\"team-b\" -region=\"eu\" web.hcl"),
     ] {
-        (given.client.namespace, given.client.region) = (namespace.to_owned(), region.to_owned());
-        assert_eq!(same_arguments(&file, &given, "web.hcl"), expected);
+        (context.client.namespace, context.client.region) = (namespace.to_owned(), region.to_owned());
+        assert_eq!(same_arguments(&file, &context, "web.hcl"), expected);
     }
 }
 
 #[test]
 fn unplaceable_allocations_count_as_a_change() {
-    for (difference, would, expected) in [
+    for (difference, update_kind, expected) in [
         ("Added", "Place", 1),
         ("Edited", "Place", 1),
         ("Edited", "InPlaceUpdate", 0),
@@ -79,11 +79,11 @@ fn unplaceable_allocations_count_as_a_change() {
         ("None", "Place", 0),
     ] {
         let response: JobPlanResponse = serde_json::from_value(serde_json::json!({
-            "Annotations": { "DesiredTGUpdates": { "g": { would: 1 } } },
+            "Annotations": { "DesiredTGUpdates": { "g": { update_kind: 1 } } },
             "Diff": { "Type": difference },
             "FailedTGAllocs": { "g": {} },
         }))
         .unwrap();
-        assert_eq!(code(&response), expected, "{difference} {would}");
+        assert_eq!(code(&response), expected, "{difference} {update_kind}");
     }
 }

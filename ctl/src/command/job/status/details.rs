@@ -105,12 +105,12 @@ fn rescheduling(view: &JobView, length: IdLength, now: Time) -> Option<String> {
     }
     let mut table = Table::new(&["Task Group", "Eval ID", "Eval Time"]);
     for (group, allocation) in newest {
-        let followed = view.evaluations.iter().find(|evaluation| {
+        let followup = view.evaluations.iter().find(|evaluation| {
             evaluation.id == allocation.followup_eval_id
                 && evaluation.status == EvaluationStatus::Pending
                 && evaluation.wait_until.0 != 0
         });
-        if let Some(evaluation) = followed.filter(|_| allocation.followup_eval_id.is_some()) {
+        if let Some(evaluation) = followup.filter(|_| allocation.followup_eval_id.is_some()) {
             table.row([group.to_owned(), length.id(evaluation.id), text::ago(evaluation.wait_until, now)]);
         }
     }

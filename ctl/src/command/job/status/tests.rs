@@ -5,7 +5,7 @@ use serde_json::json;
 use super::*;
 use nomadd_model::Time;
 
-fn plain() -> Context {
+fn plain_context() -> Context {
     Context::new(&crate::context::Global { no_color: true, ..Default::default() }, crate::context::Needs::Agent)
         .unwrap()
 }
@@ -13,7 +13,7 @@ fn plain() -> Context {
 /// 2026-11-21T03:25:22Z.
 const NOW: i64 = 1_795_231_522_000_000_000;
 
-fn resched() -> JobView {
+fn rescheduled_job() -> JobView {
     let evaluation = |id: &str, index: u64, trigger: &str, status: &str| {
         json!({"ID": format!("{id}-0000-0000-0000-000000000000"), "Priority": 50, "TriggeredBy": trigger, "Status": status,
             "CreateIndex": index, "WaitUntil": if status == "pending" { json!("2026-11-21T03:25:49Z") } else { json!(null) }})
@@ -80,17 +80,17 @@ Allocations
 ID        Node ID   Task Group  Version  Desired  Status  Created  Modified
 05893724  afbb6956  g           0        run      failed  3s ago   1s ago";
     let options = details::Options { verbose: false, evaluations: true };
-    assert_eq!(details::text(&resched(), options, &plain(), Time(NOW)), expected);
+    assert_eq!(details::text(&rescheduled_job(), options, &plain_context(), Time(NOW)), expected);
 }
 
 #[test]
 fn failed_placements_are_shown_while_an_evaluation_is_blocked() {
-    let mut view = resched();
+    let mut view = rescheduled_job();
     let failed = json!({"CoalescedFailures": 0, "NodesEvaluated": 1, "NodesExhausted": 1,
         "DimensionExhausted": {"memory": 1}, "ConstraintFiltered": {"${attr.kernel.name} = windows": 1}});
     view.evaluations[1].failed_tg_allocs.insert("g".into(), serde_json::from_value(failed).unwrap());
     let options = details::Options { verbose: false, evaluations: false };
-    let text = |view: &JobView| details::text(view, options, &plain(), Time(NOW));
+    let text = |view: &JobView| details::text(view, options, &plain_context(), Time(NOW));
     assert!(!text(&view).contains("Placement Failure"));
     view.evaluations[0].status = nomadd_model::EvaluationStatus::Blocked;
     let expected = "\n\nPlacement Failure\nTask Group \"g\":\n  * Constraint \"${attr.kernel.name} = windows\": 1 nodes excluded by filter\n  * Resources exhausted on 1 nodes\n  * Dimension \"memory\" exhausted on 1 nodes\n\n";
@@ -111,5 +111,5 @@ Node Pool     = default
 Status        = running
 Periodic      = false
 Parameterized = false";
-    assert_eq!(block::job(&resched().job, Default::default()).replace("+00:00", "Z"), expected);
+    assert_eq!(block::job(&rescheduled_job().job, Default::default()).replace("+00:00", "Z"), expected);
 }

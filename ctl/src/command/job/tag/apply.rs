@@ -31,13 +31,13 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let Some(name) = args.name.as_deref().filter(|name| !name.is_empty()) else {
         return Err(Failure::usage("A version tag name must be specified using the -name flag", "job tag apply"));
     };
-    let (found, context) = read::job(prefix, &context).await?;
+    let (resolved, context) = read::job(prefix, &context).await?;
     let version = match args.version {
         Some(version) => version,
-        None => read::get::<Job>(&context, Request::get(found.path("")), "querying job").await?.version,
+        None => read::get::<Job>(&context, Request::get(resolved.path("")), "querying job").await?.version,
     };
     let body = TagVersionRequest { description: args.description, version, ..TagVersionRequest::default() };
-    let request = Request::put(found.path(&format!("/versions/{}/tag", nomadd_api::segment(name))));
+    let request = Request::put(resolved.path(&format!("/versions/{}/tag", nomadd_api::segment(name))));
     let _: Value = read::send(&context, request, &body, "tagging job version").await?;
     println!("Job version {version} tagged with name {name:?}");
     Ok(0)

@@ -24,9 +24,9 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let Some(name) = args.name.as_deref().filter(|name| !name.is_empty()) else {
         return Err(Failure::usage("A version tag name must be specified using the -name flag", "job tag unset"));
     };
-    let (found, context) = read::job(prefix, &context).await?;
-    let request = Request::delete(found.path(&format!("/versions/{}/tag", nomadd_api::segment(name))));
+    let (resolved, context) = read::job(prefix, &context).await?;
+    let request = Request::delete(resolved.path(&format!("/versions/{}/tag", nomadd_api::segment(name))));
     let _: Value = read::get(&context, request, "untagging job version").await?;
-    println!("Tag {name:?} removed from job {:?}", found.id);
+    println!("Tag {name:?} removed from job {:?}", resolved.id);
     Ok(0)
 }

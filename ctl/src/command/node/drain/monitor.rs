@@ -46,7 +46,7 @@ pub enum SystemJobs {
 #[derive(Clone, Debug, Default)]
 pub struct AllocationList {
     index: u64,
-    found: Vec<AllocationState>,
+    allocations: Vec<AllocationState>,
 }
 
 /// Prints a line with the time.
@@ -56,17 +56,17 @@ pub fn line(text: &str) {
 
 /// Lists the current allocations of a node.
 pub async fn list_allocations(id: &str, context: &Context) -> Result<AllocationList, Failure> {
-    next(id, 0, context).await
+    next_allocations(id, 0, context).await
 }
 
-async fn next(id: &str, index: u64, context: &Context) -> Result<AllocationList, Failure> {
+async fn next_allocations(id: &str, index: u64, context: &Context) -> Result<AllocationList, Failure> {
     let mut request = Request::get(format!("/v1/node/{id}/allocations")).query("namespace", "*");
     if index > 0 {
         request = request.query("index", index).query("wait", WAIT);
     }
     let failed = |error: ApiError| Failure::request("monitoring allocations", &error);
     let response = context.client.call::<Option<Vec<AllocationState>>>(request).await.map_err(failed)?;
-    Ok(AllocationList { index: response.meta.index, found: response.value.unwrap_or_default() })
+    Ok(AllocationList { index: response.meta.index, allocations: response.value.unwrap_or_default() })
 }
 
 /// Monitors the drain from now on. Ctrl-C stops monitoring but not the drain.
@@ -78,7 +78,7 @@ pub async fn watch(id: &str, system: SystemJobs, context: &Context) -> CommandRe
 pub async fn watch_from(first: AllocationList, id: &str, system: SystemJobs, context: &Context) -> CommandResult {
     let both = async { tokio::try_join!(follow_node(id, context), follow_allocations(first, id, system, context)) };
     tokio::select! {
-        done = both => done.map(|_| 0),
+        result = both => result.map(|_| 0),
         _ = tokio::signal::ctrl_c() => Ok(0),
     }
 }
@@ -97,8 +97,8 @@ async fn next_node(id: &str, index: u64, context: &Context) -> Result<(u64, Node
 async fn follow_node(id: &str, context: &Context) -> Result<(), Failure> {
     let (mut index, mut last, mut status) = (0, None::<DrainStrategy>, NodeStatus::Ready);
     loop {
-        let (newer, node) = next_node(id, index, context).await?;
-        index = newer;
+        let (next_index, node) = next_node(id, index, context).await?;
+        index = next_index;
         let Some(strategy) = node.drain_strategy else {
             line(&format!("Drain complete for node {id}"));
             return Ok(());
@@ -129,16 +129,16 @@ async fn follow_allocations(
     context: &Context,
 ) -> Result<(), Failure> {
     let mut known: BTreeMap<String, AllocationState> =
-        first.found.into_iter().map(|allocation| (allocation.id.clone(), allocation)).collect();
+        first.allocations.into_iter().map(|allocation| (allocation.id.clone(), allocation)).collect();
     let mut index = 0;
     loop {
-        let listed = next(id, index, context).await?;
+        let listed = next_allocations(id, index, context).await?;
         index = listed.index;
         // Read the node after its allocations: by the time servers mark them lost, the node is already down or
         // disconnected.
         let (_, node) = next_node(id, 0, context).await?;
-        let progress = drain_progress(&listed.found, system, node.status);
-        for allocation in listed.found {
+        let progress = drain_progress(&listed.allocations, system, node.status);
+        for allocation in listed.allocations {
             describe_changes(known.get(&allocation.id), &allocation).iter().for_each(|text| line(text));
             known.insert(allocation.id.clone(), allocation);
         }
@@ -164,11 +164,11 @@ enum DrainProgress {
     Unreachable,
 }
 
-fn drain_progress(found: &[AllocationState], system: SystemJobs, node: NodeStatus) -> DrainProgress {
+fn drain_progress(allocations: &[AllocationState], system: SystemJobs, node: NodeStatus) -> DrainProgress {
     let is_over = |allocation: &AllocationState| has_ended(allocation) || is_ignored(allocation, system);
-    if is_out_of_contact(node) && !found.iter().all(is_over) {
+    if is_out_of_contact(node) && !allocations.iter().all(is_over) {
         DrainProgress::Unreachable
-    } else if found.iter().any(|allocation| blocks_drain(allocation, system)) {
+    } else if allocations.iter().any(|allocation| blocks_drain(allocation, system)) {
         DrainProgress::Busy
     } else {
         DrainProgress::Empty
@@ -207,7 +207,7 @@ fn blocks_drain(allocation: &AllocationState, system: SystemJobs) -> bool {
 /// Describes an allocation's changes since the previous query. There may be several.
 fn describe_changes(before: Option<&AllocationState>, now: &AllocationState) -> Vec<String> {
     let Some(before) = before else { return Vec::new() };
-    let migrates = |seen: &AllocationState| seen.desired_transition.migrate == Some(true);
+    let migrates = |state: &AllocationState| state.desired_transition.migrate == Some(true);
     let id = &now.id;
     let mut lines = Vec::new();
     if migrates(now) && !migrates(before) {
@@ -226,17 +226,18 @@ fn describe_changes(before: Option<&AllocationState>, now: &AllocationState) -> 
 mod tests {
     use super::*;
 
-    fn seen(text: &str) -> AllocationState {
+    fn parse_state(text: &str) -> AllocationState {
         serde_json::from_str(text).unwrap()
     }
 
     #[test]
     fn each_allocation_change_is_reported_once_and_in_order() {
-        let runs = seen(r#"{"ID":"a","ClientStatus":"running","DesiredStatus":"run","Job":{"Type":"service"}}"#);
-        let marked = seen(r#"{"ID":"a","ClientStatus":"running","DesiredTransition":{"Migrate":true}}"#);
-        let over =
-            seen(r#"{"ID":"a","ClientStatus":"complete","DesiredStatus":"stop","DesiredTransition":{"Migrate":true}}"#);
-        assert!(describe_changes(None, &over).is_empty(), "it came and went before the first look");
+        let runs = parse_state(r#"{"ID":"a","ClientStatus":"running","DesiredStatus":"run","Job":{"Type":"service"}}"#);
+        let marked = parse_state(r#"{"ID":"a","ClientStatus":"running","DesiredTransition":{"Migrate":true}}"#);
+        let over = parse_state(
+            r#"{"ID":"a","ClientStatus":"complete","DesiredStatus":"stop","DesiredTransition":{"Migrate":true}}"#,
+        );
+        assert!(describe_changes(None, &over).is_empty(), "an allocation that was not seen before has no changes");
         assert_eq!(describe_changes(Some(&runs), &marked), ["Alloc \"a\" marked for migration"]);
         assert_eq!(
             describe_changes(Some(&marked), &over),
@@ -248,10 +249,10 @@ mod tests {
 
     #[test]
     fn ignored_system_jobs_do_not_hold_up_the_monitor() {
-        let system = seen(r#"{"ID":"a","ClientStatus":"running","Job":{"Type":"system"}}"#);
+        let system = parse_state(r#"{"ID":"a","ClientStatus":"running","Job":{"Type":"system"}}"#);
         assert!(blocks_drain(&system, SystemJobs::Count) && !blocks_drain(&system, SystemJobs::Ignore));
-        assert!(!blocks_drain(&seen(r#"{"ID":"a","ClientStatus":"lost"}"#), SystemJobs::Count));
-        let lost = [seen(r#"{"ID":"a","ClientStatus":"lost","Job":{"Type":"system"}}"#)];
+        assert!(!blocks_drain(&parse_state(r#"{"ID":"a","ClientStatus":"lost"}"#), SystemJobs::Count));
+        let lost = [parse_state(r#"{"ID":"a","ClientStatus":"lost","Job":{"Type":"system"}}"#)];
         assert_eq!(drain_progress(&lost, SystemJobs::Ignore, NodeStatus::Down), DrainProgress::Empty);
         assert_eq!(drain_progress(&lost, SystemJobs::Count, NodeStatus::Down), DrainProgress::Unreachable);
     }
@@ -269,9 +270,9 @@ mod tests {
             ("unknown", NodeStatus::Disconnected, DrainProgress::Unreachable),
             ("unknown", NodeStatus::Ready, DrainProgress::Busy),
         ] {
-            let found = seen(&format!(r#"{{"ID":"a","ClientStatus":"{allocation}"}}"#));
+            let state = parse_state(&format!(r#"{{"ID":"a","ClientStatus":"{allocation}"}}"#));
             assert_eq!(
-                drain_progress(&[found], SystemJobs::Count, node),
+                drain_progress(&[state], SystemJobs::Count, node),
                 expected,
                 "{allocation} on a node that is {node}"
             );

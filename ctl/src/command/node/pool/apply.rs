@@ -26,7 +26,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let pool = if args.json || specfile::is_api_json(&text) {
         specfile::parse_api_json(&name, &text, NodePool::FIELDS)?
     } else {
-        file(Fields::parse(&name, &text)?)?
+        from_fields(Fields::parse(&name, &text)?)?
     };
     let pool: NodePool = pool;
     let failed = |error: nomadd_api::ApiError| Failure::request("applying node pool", &error);
@@ -36,7 +36,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     Ok(0)
 }
 
-fn file(mut fields: Fields) -> Result<NodePool, Failure> {
+fn from_fields(mut fields: Fields) -> Result<NodePool, Failure> {
     let Some((name, mut block)) = fields.labelled("node_pool")? else {
         return Err(Failure::new("Failed to parse input: it has no node_pool \"NAME\" { … } block"));
     };
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn a_file_becomes_a_pool_and_the_example_is_one() {
-        let read = |text: &str| file(Fields::parse("pool.hcl", text)?);
+        let read = |text: &str| from_fields(Fields::parse("pool.hcl", text)?);
         for text in [super::super::init::HCL, super::super::init::HCL_SHORT] {
             let pool = read(text).unwrap_or_else(|failure| panic!("{}", failure.message));
             assert_eq!(pool.name, "example");

@@ -48,7 +48,8 @@ fn names<'a>(names: impl Iterator<Item = &'a String>) -> String {
 
 /// Lists the detected drivers and marks unhealthy ones.
 fn drivers(node: &Node) -> String {
-    let found = node.drivers.iter().filter(|(_, driver)| driver.detected);
-    let named = found.map(|(name, driver)| if driver.healthy { name.clone() } else { format!("{name} (unhealthy)") });
-    named.collect::<Vec<_>>().join(",")
+    let detected = node.drivers.iter().filter(|(_, driver)| driver.detected);
+    let labels =
+        detected.map(|(name, driver)| if driver.healthy { name.clone() } else { format!("{name} (unhealthy)") });
+    labels.collect::<Vec<_>>().join(",")
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use nomadd_model::{AllocationListStub, ClientStatus, HostDiskStats, HostStats, Text, Time};
 
 use super::{NodeView, block};
-use crate::command::alloc::status::details::resident;
+use crate::command::alloc::status::details::resident_memory;
 use crate::context::Context;
 use crate::show::allocations;
 use crate::table::{Block, Table};
@@ -125,22 +125,23 @@ fn events(view: &NodeView, verbose: bool) -> String {
 
 /// Returns the resources available to allocations: CPU in MHz, and memory and disk in bytes.
 fn capacity(view: &NodeView) -> (i64, u64, u64) {
-    let (has, keeps) = (&view.node.node_resources, &view.node.reserved_resources);
-    let megabytes = |has: i64, keeps: u64| u64::try_from(has).unwrap_or_default().saturating_sub(keeps) * MEGABYTE;
+    let (total, reserved) = (&view.node.node_resources, &view.node.reserved_resources);
+    let megabytes =
+        |total: i64, reserved: u64| u64::try_from(total).unwrap_or_default().saturating_sub(reserved) * MEGABYTE;
     (
-        has.cpu.cpu_shares.saturating_sub(i64::try_from(keeps.cpu.cpu_shares).unwrap_or_default()),
-        megabytes(has.memory.memory_mb, keeps.memory.memory_mb),
-        megabytes(has.disk.disk_mb, keeps.disk.disk_mb),
+        total.cpu.cpu_shares.saturating_sub(i64::try_from(reserved.cpu.cpu_shares).unwrap_or_default()),
+        megabytes(total.memory.memory_mb, reserved.memory.memory_mb),
+        megabytes(total.disk.disk_mb, reserved.disk.disk_mb),
     )
 }
 
 fn allocated(view: &NodeView) -> String {
     let (mut cpu, mut memory, mut disk, mut count) = (0, 0, 0, 0);
-    for allocation in view.allocations.iter().filter(|found| found.client_status == ClientStatus::Running) {
+    for allocation in view.allocations.iter().filter(|stub| stub.client_status == ClientStatus::Running) {
         count += 1;
-        let Some(held) = &allocation.allocated_resources else { continue };
-        disk += held.shared.disk_mb;
-        for task in held.tasks.values() {
+        let Some(resources) = &allocation.allocated_resources else { continue };
+        disk += resources.shared.disk_mb;
+        for task in resources.tasks.values() {
             cpu += task.cpu.cpu_shares;
             memory += task.memory.memory_mb;
         }
@@ -161,7 +162,7 @@ fn used(view: &NodeView) -> String {
     let (mut cpu, mut memory) = (0.0, 0);
     for usage in view.usage.iter().filter_map(|usage| usage.resource_usage.as_ref()) {
         cpu += usage.cpu_stats.as_ref().map(|stats| stats.total_ticks).unwrap_or_default();
-        memory += usage.memory_stats.as_ref().map(resident).unwrap_or_default();
+        memory += usage.memory_stats.as_ref().map(resident_memory).unwrap_or_default();
     }
     let (cpu_total, memory_total, _) = capacity(view);
     let mut table = Table::new(&["CPU", "Memory"]);
@@ -224,13 +225,13 @@ fn disks(stats: &HostStats) -> String {
 }
 
 /// Formats the node's allocations. The verbose table has the evaluation ID but omits the node name.
-fn placed(found: &[AllocationListStub], verbose: bool, now: Time) -> String {
-    if !verbose || found.is_empty() {
-        return allocations::table(found, false, now);
+fn placed(stubs: &[AllocationListStub], verbose: bool, now: Time) -> String {
+    if !verbose || stubs.is_empty() {
+        return allocations::table(stubs, false, now);
     }
     let mut table =
         Table::new(&["ID", "Eval ID", "Node ID", "Task Group", "Version", "Desired", "Status", "Created", "Modified"]);
-    for allocation in found {
+    for allocation in stubs {
         table.row([
             IdLength::Full.id(allocation.id),
             IdLength::Full.id(allocation.eval_id),

@@ -38,15 +38,15 @@ struct Member {
 const MAX_NODES: usize = 10_000;
 
 /// Lists the servers and nodes, and selects among them.
-pub(super) async fn choose(client: &Client, args: &Args, about: &Value) -> Result<Targets, Failure> {
+pub(super) async fn choose(client: &Client, args: &Args, agent_info: &Value) -> Result<Targets, Failure> {
     let mut targets = Targets::default();
     let stale = if args.stale { "true" } else { "" };
-    let known = client.call::<Value>(Request::get("/v1/agent/members")).await;
-    match known {
+    let members_result = client.call::<Value>(Request::get("/v1/agent/members")).await;
+    match members_result {
         Ok(response) => {
             let members = members(&response.value);
             let region = if client.region.is_empty() {
-                about["config"]["Region"].as_str().unwrap_or_default()
+                agent_info["config"]["Region"].as_str().unwrap_or_default()
             } else {
                 &client.region
             };
@@ -87,17 +87,19 @@ fn nodes(response: &Value) -> Vec<Node> {
     response.as_array().into_iter().flatten().map(node).collect()
 }
 
-fn choose_servers(targets: &mut Targets, members: &[Member], wanted: &str, region: &str) -> Result<(), Failure> {
+fn choose_servers(targets: &mut Targets, members: &[Member], selector: &str, region: &str) -> Result<(), Failure> {
     targets.known_servers = members.len();
-    match wanted {
+    match selector {
         "" | "none" => return Ok(()),
         "leader" => targets.servers.push("leader".to_owned()),
         "all" => {
-            for Member { name, status, region: of, .. } in members {
+            for Member { name, status, region: member_region, .. } in members {
                 if status != "alive" {
                     targets.skipped.push(format!("server {name}: it is {status}"));
-                } else if of != region {
-                    targets.skipped.push(format!("server {name}: it is in region {of}; use -region to capture it"));
+                } else if member_region != region {
+                    targets
+                        .skipped
+                        .push(format!("server {name}: it is in region {member_region}; use -region to capture it"));
                 } else {
                     targets.servers.push(name.clone());
                 }
@@ -105,9 +107,9 @@ fn choose_servers(targets: &mut Targets, members: &[Member], wanted: &str, regio
         }
         list => {
             for word in list.split(',').map(str::trim).filter(|word| !word.is_empty()) {
-                let full = format!("{word}.{region}");
+                let full_name = format!("{word}.{region}");
                 let found =
-                    members.iter().find(|member| member.name == word || member.name == full || member.id == word);
+                    members.iter().find(|member| member.name == word || member.name == full_name || member.id == word);
                 let found = found
                     .ok_or_else(|| Failure::new(format!("Error: unknown server {word:?}; see 'server members'")))?;
                 targets.servers.push(found.name.clone());
@@ -122,18 +124,18 @@ fn choose_nodes(targets: &mut Targets, nodes: Vec<Node>, args: &Args) -> Result<
     match args.node_id.as_str() {
         "" | "none" => {}
         "all" => {
-            let mut more = 0;
+            let mut over_limit = 0;
             for node in nodes.into_iter().filter(|node| args.node_class.is_empty() || node.class == args.node_class) {
                 if node.status == "down" || node.status == "disconnected" {
                     targets.skipped.push(format!("node {}: it is {}", node.id, node.status));
                 } else if args.max_nodes > 0 && targets.nodes.len() >= args.max_nodes {
-                    more += 1;
+                    over_limit += 1;
                 } else {
                     targets.nodes.push(node);
                 }
             }
-            if more > 0 {
-                targets.skipped.push(format!("{more} more nodes: -max-nodes is {}", args.max_nodes));
+            if over_limit > 0 {
+                targets.skipped.push(format!("{over_limit} more nodes: -max-nodes is {}", args.max_nodes));
             }
         }
         list => {

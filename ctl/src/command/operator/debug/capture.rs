@@ -10,7 +10,7 @@ use nomadd_api::{Client, Request};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::super::autopilot::unhealthy;
+use super::super::autopilot::unhealthy_report;
 use super::CaptureOptions;
 use super::agents::Targets;
 use super::directory::{CaptureDir, WriteError, path_component};
@@ -97,8 +97,8 @@ impl Capture {
     }
 
     /// Captures everything until the duration has elapsed.
-    pub(super) async fn everything(&self, targets: &Targets, wanted: &CaptureOptions, start: Instant) {
-        let until = start + wanted.duration;
+    pub(super) async fn capture_all(&self, targets: &Targets, options: &CaptureOptions, start: Instant) {
+        let deadline = start + options.duration;
         let servers = targets.servers.iter().map(|name| Agent {
             parameter: "server_id",
             name,
@@ -112,16 +112,17 @@ impl Capture {
         let agents: Vec<Agent<'_>> = servers.chain(nodes).collect();
         let once = async {
             self.cluster().await;
-            each(&agents, |agent| self.agent_info(agent)).await;
+            for_each_concurrent(&agents, |agent| self.agent_info(agent)).await;
             self.jobs().await;
         };
         // Every agent's log is followed at the same time, however many there are.
-        let logs = futures_util::future::join_all(agents.iter().map(|agent| self.log(agent, &wanted.log_level, until)));
+        let logs =
+            futures_util::future::join_all(agents.iter().map(|agent| self.log(agent, &options.log_level, deadline)));
         let work =
-            async { tokio::join!(once, logs, self.events(wanted, until), self.intervals(&agents, wanted, start)) };
+            async { tokio::join!(once, logs, self.events(options, deadline), self.intervals(&agents, options, start)) };
         let report_progress = async {
             loop {
-                self.progress.status(start.elapsed(), wanted.duration, self.files.get());
+                self.progress.status(start.elapsed(), options.duration, self.files.get());
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         };
@@ -137,12 +138,12 @@ impl Capture {
             return Err(write_error);
         }
         let missing = self.missing.into_inner();
-        let (unanswered, files) = (missing.len(), self.files.get());
+        let (failed_requests, files) = (missing.len(), self.files.get());
         index["Files"] = files.into();
         index["Masked"] = self.masked.get().into();
         index["Missing"] = missing.into();
         self.directory.write("index.json", pretty(&index).as_bytes())?;
-        Ok((self.directory, unanswered, files))
+        Ok((self.directory, failed_requests, files))
     }
 
     async fn cluster(&self) {
@@ -155,13 +156,13 @@ impl Capture {
     /// Captures the agent data that rarely changes.
     async fn agent_info(&self, agent: &Agent<'_>) {
         let Agent { parameter, name, directory } = agent;
-        let of = [(*parameter, *name)];
+        let agent_query = [(*parameter, *name)];
         for what in ["self", "host", "health"] {
-            self.fetch(&format!("{directory}/agent-{what}.json"), &format!("/v1/agent/{what}"), &of).await;
+            self.fetch(&format!("{directory}/agent-{what}.json"), &format!("/v1/agent/{what}"), &agent_query).await;
         }
         if *parameter == "server_id" {
             for what in ["members", "schedulers"] {
-                self.fetch(&format!("{directory}/agent-{what}.json"), &format!("/v1/agent/{what}"), &of).await;
+                self.fetch(&format!("{directory}/agent-{what}.json"), &format!("/v1/agent/{what}"), &agent_query).await;
             }
         } else {
             self.fetch(&format!("{directory}/node.json"), &format!("/v1/node/{}", nomadd_api::segment(name)), &[])
@@ -200,7 +201,7 @@ impl Capture {
                 &format!("only the first {MAX_JOBS} jobs are captured in full"),
             );
         }
-        each(&stubs[..stubs.len().min(MAX_JOBS)], async |(namespace, id): &(String, String)| {
+        for_each_concurrent(&stubs[..stubs.len().min(MAX_JOBS)], async |(namespace, id): &(String, String)| {
             let file = format!("cluster/jobs/{}/{}.json", path_component(namespace), path_component(id));
             self.fetch(&file, &format!("/v1/job/{}", nomadd_api::segment(id)), &[("namespace", namespace)]).await;
         })
@@ -208,10 +209,10 @@ impl Capture {
     }
 
     /// Captures lists, metrics and tasks at each interval.
-    async fn intervals(&self, agents: &[Agent<'_>], wanted: &CaptureOptions, start: Instant) {
-        let count = (wanted.duration.as_nanos() / wanted.interval.as_nanos().max(1)).max(1);
+    async fn intervals(&self, agents: &[Agent<'_>], options: &CaptureOptions, start: Instant) {
+        let count = (options.duration.as_nanos() / options.interval.as_nanos().max(1)).max(1);
         for round in 0..u32::try_from(count).unwrap_or(u32::MAX) {
-            tokio::time::sleep_until(start + wanted.interval * round).await;
+            tokio::time::sleep_until(start + options.interval * round).await;
             let directory = format!("interval/{round:04}");
             self.progress.line(&format!("Capture interval {round:04}"));
             for (file, path) in LISTS {
@@ -219,45 +220,45 @@ impl Capture {
             }
             self.fetch(&format!("{directory}/autopilot-health.json"), "/v1/operator/autopilot/health", &[]).await;
             self.fetch(&format!("{directory}/raft-configuration.json"), "/v1/operator/raft/configuration", &[]).await;
-            each(agents, async |agent: &Agent<'_>| {
-                let of = [(agent.parameter, agent.name)];
-                let at = format!("{directory}/{}", agent.directory);
-                self.fetch(&format!("{at}/metrics.json"), "/v1/metrics", &of).await;
-                self.fetch(&format!("{at}/tasks.json"), "/v1/agent/tasks", &of).await;
+            for_each_concurrent(agents, async |agent: &Agent<'_>| {
+                let agent_query = [(agent.parameter, agent.name)];
+                let agent_directory = format!("{directory}/{}", agent.directory);
+                self.fetch(&format!("{agent_directory}/metrics.json"), "/v1/metrics", &agent_query).await;
+                self.fetch(&format!("{agent_directory}/tasks.json"), "/v1/agent/tasks", &agent_query).await;
                 // This response has the Raft, gossip and client counters.
-                self.fetch(&format!("{at}/agent-self.json"), "/v1/agent/self", &of).await;
+                self.fetch(&format!("{agent_directory}/agent-self.json"), "/v1/agent/self", &agent_query).await;
                 if agent.parameter == "node_id" {
-                    self.fetch(&format!("{at}/stats.json"), "/v1/client/stats", &of).await;
+                    self.fetch(&format!("{agent_directory}/stats.json"), "/v1/client/stats", &agent_query).await;
                 }
             })
             .await;
         }
-        tokio::time::sleep_until(start + wanted.duration).await;
+        tokio::time::sleep_until(start + options.duration).await;
     }
 
-    async fn log(&self, agent: &Agent<'_>, level: &str, until: Instant) {
+    async fn log(&self, agent: &Agent<'_>, level: &str, deadline: Instant) {
         let request = Request::get("/v1/agent/monitor")
             .query("plain", "true")
             .query("log_level", level)
             .query(agent.parameter, agent.name);
-        let asked = format!("GET /v1/agent/monitor?{}={}", agent.parameter, agent.name);
-        self.follow(&format!("{}/monitor.log", agent.directory), &asked, request, until, |line| {
+        let request_line = format!("GET /v1/agent/monitor?{}={}", agent.parameter, agent.name);
+        self.follow(&format!("{}/monitor.log", agent.directory), &request_line, request, deadline, |line| {
             let (clean, count) = mask::text(&line).unwrap_or((line, 0));
             Some((clean, count))
         })
         .await;
     }
 
-    async fn events(&self, wanted: &CaptureOptions, until: Instant) {
-        if wanted.topics.is_empty() {
+    async fn events(&self, options: &CaptureOptions, deadline: Instant) {
+        if options.topics.is_empty() {
             return;
         }
-        let index = if wanted.event_index > 0 { wanted.event_index.to_string() } else { String::new() };
+        let index = if options.event_index > 0 { options.event_index.to_string() } else { String::new() };
         let mut request = Request::get("/v1/event/stream").query("namespace", &self.namespace).query("index", index);
-        for topic in &wanted.topics {
+        for topic in &options.topics {
             request = request.query("topic", topic);
         }
-        self.follow("cluster/eventstream.json", "GET /v1/event/stream", request, until, |line| {
+        self.follow("cluster/eventstream.json", "GET /v1/event/stream", request, deadline, |line| {
             let mut event: Value = serde_json::from_str(&line).ok()?;
             let is_heartbeat = event.as_object().is_some_and(serde_json::Map::is_empty);
             let count = mask::value(&mut event);
@@ -270,9 +271,9 @@ impl Capture {
     async fn follow(
         &self,
         file: &str,
-        asked: &str,
+        request_line: &str,
         request: Request,
-        until: Instant,
+        deadline: Instant,
         clean: impl Fn(String) -> Option<(String, usize)>,
     ) {
         let mut out = match self.directory.file(file) {
@@ -280,22 +281,22 @@ impl Capture {
             Err(error) => return self.record_write_error(error),
         };
         self.files.set(self.files.get() + 1);
-        let (mut kept, mut masked) = (0, 0);
+        let (mut bytes_written, mut masked) = (0, 0);
         let following = async {
             let mut lines = self.client.lines(request).await.map_err(|error| chain(&error))?;
             while let Some(line) = lines.next().await.map_err(|error| chain(&error))? {
                 let Some((line, count)) = clean(line) else { continue };
                 let line = format!("{}\n", self.without_token(line));
-                (kept, masked) = (kept + line.len(), masked + count);
+                (bytes_written, masked) = (bytes_written + line.len(), masked + count);
                 out.write_all(line.as_bytes()).map_err(|error| chain(&error))?;
-                if kept > MAX_LOG_BYTES {
+                if bytes_written > MAX_LOG_BYTES {
                     return Err(format!("only the first {} MiB are captured", MAX_LOG_BYTES >> 20));
                 }
             }
             Err::<(), _>("the stream ended before the capture did".to_owned())
         };
-        if let Ok(Err(why)) = tokio::time::timeout_at(until, following).await {
-            self.record_missing(file, asked, &why);
+        if let Ok(Err(reason)) = tokio::time::timeout_at(deadline, following).await {
+            self.record_missing(file, request_line, &reason);
         }
         self.masked.set(self.masked.get() + masked);
     }
@@ -312,11 +313,17 @@ impl Capture {
         }
         match tokio::time::timeout(REQUEST_TIMEOUT, self.client.call::<Value>(request)).await {
             Ok(Ok(response)) => self.save_json(file, response.value),
-            Ok(Err(error)) if let Some(health) = unhealthy(&error) => self.save_json(file, health),
+            Ok(Err(error)) if let Some(health) = unhealthy_report(&error) => self.save_json(file, health),
             failed => {
-                let asked: Vec<String> = parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
-                let asked = format!("GET {path}{}{}", if asked.is_empty() { "" } else { "?" }, asked.join("&"));
-                self.record_missing(file, &asked, &describe_error(failed.map(|response| response.map(drop)), path));
+                let request_line: Vec<String> =
+                    parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
+                let request_line =
+                    format!("GET {path}{}{}", if request_line.is_empty() { "" } else { "?" }, request_line.join("&"));
+                self.record_missing(
+                    file,
+                    &request_line,
+                    &describe_error(failed.map(|response| response.map(drop)), path),
+                );
             }
         }
     }
@@ -374,11 +381,11 @@ impl Capture {
         }
     }
 
-    fn record_missing(&self, file: &str, asked: &str, why: &str) {
-        self.progress.detail(&format!("{file}: {why}"));
+    fn record_missing(&self, file: &str, request_line: &str, reason: &str) {
+        self.progress.detail(&format!("{file}: {reason}"));
         self.missing
             .borrow_mut()
-            .push(json!({ "File": file, "Request": asked, "Error": self.without_token(why.to_owned()) }));
+            .push(json!({ "File": file, "Request": request_line, "Error": self.without_token(reason.to_owned()) }));
     }
 
     fn record_write_error(&self, error: WriteError) {
@@ -387,7 +394,7 @@ impl Capture {
 }
 
 /// Runs `task` for each item, with bounded concurrency.
-async fn each<'a, T, F: Future<Output = ()>>(items: &'a [T], task: impl Fn(&'a T) -> F) {
+async fn for_each_concurrent<'a, T, F: Future<Output = ()>>(items: &'a [T], task: impl Fn(&'a T) -> F) {
     stream::iter(items).map(task).buffer_unordered(MAX_CONCURRENT_REQUESTS).for_each(|()| async {}).await;
 }
 

@@ -34,23 +34,23 @@ impl CaptureDir {
         let (root, temporary) = match parent {
             Some(parent) => (parent.join(name), None),
             None => {
-                let made = TempDir::with_prefix("nomad-debug-");
-                let made = made.map_err(|error| WriteError { path: std::env::temp_dir(), error })?;
-                (made.path().join(name), Some(made))
+                let created = TempDir::with_prefix("nomad-debug-");
+                let created = created.map_err(|error| WriteError { path: std::env::temp_dir(), error })?;
+                (created.path().join(name), Some(created))
             }
         };
         // Never add to an existing capture.
         if root.exists() {
             return Err(WriteError { path: root, error: io::ErrorKind::AlreadyExists.into() });
         }
-        let made = Self { root, _temporary: temporary };
-        made.create_dirs(&made.root)?;
-        Ok(made)
+        let capture_dir = Self { root, _temporary: temporary };
+        capture_dir.create_dirs(&capture_dir.root)?;
+        Ok(capture_dir)
     }
 
     fn create_dirs(&self, directory: &Path) -> Result<(), WriteError> {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-        made.map_err(|error| WriteError { path: directory.to_owned(), error })
+        let result = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+        result.map_err(|error| WriteError { path: directory.to_owned(), error })
     }
 
     /// Returns the directory's path.
@@ -74,26 +74,27 @@ impl CaptureDir {
     /// Packs the directory into `NAME.tar.gz` in the current directory. The name appears only once the archive is
     /// complete.
     pub(super) fn pack(&self, name: &str) -> Result<PathBuf, WriteError> {
-        let (whole, part) = (PathBuf::from(format!("{name}.tar.gz")), PathBuf::from(format!("{name}.tar.gz.part")));
-        let packed = self.packed_into(name, &part).and_then(|()| {
-            let named = std::fs::rename(&part, &whole);
-            named.map_err(|error| WriteError { path: whole.clone(), error })
+        let (final_path, partial_path) =
+            (PathBuf::from(format!("{name}.tar.gz")), PathBuf::from(format!("{name}.tar.gz.part")));
+        let packed = self.write_archive(name, &partial_path).and_then(|()| {
+            let renamed = std::fs::rename(&partial_path, &final_path);
+            renamed.map_err(|error| WriteError { path: final_path.clone(), error })
         });
         if packed.is_err() {
             // The original error is the one to report.
-            let _best_effort = std::fs::remove_file(&part);
+            let _best_effort = std::fs::remove_file(&partial_path);
         }
-        packed.map(|()| whole)
+        packed.map(|()| final_path)
     }
 
-    fn packed_into(&self, name: &str, part: &Path) -> Result<(), WriteError> {
-        let file = create_private(part)?;
+    fn write_archive(&self, name: &str, partial_path: &Path) -> Result<(), WriteError> {
+        let file = create_private(partial_path)?;
         let pack = || {
             let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
             archive.append_dir_all(name, &self.root)?;
             archive.into_inner()?.finish()?.sync_all()
         };
-        pack().map_err(|error| WriteError { path: part.to_owned(), error })
+        pack().map_err(|error| WriteError { path: partial_path.to_owned(), error })
     }
 }
 

@@ -61,16 +61,16 @@ fn is_secret(name: &str) -> bool {
 /// Masks the secrets in a JSON value, and returns their number.
 pub(super) fn value(value: &mut Value) -> usize {
     match value {
-        Value::String(text) => masked(text),
+        Value::String(text) => mask_in_place(text),
         Value::Array(items) => {
             let mut count = 0;
-            let mut hidden = false;
+            let mut follows_secret_flag = false;
             for item in items {
                 // `-password` and its value may be two words.
-                let names =
+                let is_secret_flag =
                     item.as_str().is_some_and(|word| word.starts_with('-') && !word.contains('=') && is_secret(word));
-                count += if hidden && !names { hide(item) } else { self::value(item) };
-                hidden = names;
+                count += if follows_secret_flag && !is_secret_flag { hide(item) } else { self::value(item) };
+                follows_secret_flag = is_secret_flag;
             }
             count
         }
@@ -80,7 +80,7 @@ pub(super) fn value(value: &mut Value) -> usize {
                 let lower = name.to_lowercase();
                 let payload = lower == "payload" && field.is_string();
                 count += match field {
-                    Value::String(text) if lower == "gettersource" => masked(text) + without_query(text),
+                    Value::String(text) if lower == "gettersource" => mask_in_place(text) + mask_query(text),
                     field if payload || MASKED_FIELDS.contains(&lower.as_str()) || is_secret(name) => hide(field),
                     field => self::value(field),
                 };
@@ -105,14 +105,14 @@ fn hide(value: &mut Value) -> usize {
 }
 
 /// Masks the query of an artifact source, which may contain credentials.
-fn without_query(source: &mut String) -> usize {
-    let Some(at) = source.find('?') else { return 0 };
-    source.truncate(at + 1);
+fn mask_query(source: &mut String) -> usize {
+    let Some(index) = source.find('?') else { return 0 };
+    source.truncate(index + 1);
     source.push_str(MASKED);
     1
 }
 
-fn masked(text: &mut String) -> usize {
+fn mask_in_place(text: &mut String) -> usize {
     match self::text(text) {
         Some((clean, count)) => {
             *text = clean;
@@ -131,36 +131,37 @@ pub(super) fn text(text: &str) -> Option<(String, usize)> {
     {
         return None;
     }
-    let ends = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ';' | '&' | ',' | '?' | '<' | '>');
-    let (mut clean, mut count, mut bearer) = (String::with_capacity(text.len()), 0, false);
-    for word in text.split_inclusive(ends) {
-        let end = word.len() - word.chars().next_back().filter(|c| ends(*c)).map_or(0, char::len_utf8);
+    let is_separator = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ';' | '&' | ',' | '?' | '<' | '>');
+    let (mut clean, mut count, mut follows_bearer) = (String::with_capacity(text.len()), 0, false);
+    for word in text.split_inclusive(is_separator) {
+        let end = word.len() - word.chars().next_back().filter(|c| is_separator(*c)).map_or(0, char::len_utf8);
         let (word, separator) = word.split_at(end);
-        let head = match word.split_once('=') {
+        let replacement = match word.split_once('=') {
             Some((name, value)) if !value.is_empty() && is_secret(name) => Some(format!("{name}={MASKED}")),
-            _ if bearer && !word.is_empty() => Some(MASKED.to_owned()),
-            _ => without_user(word).or_else(|| without_token(word)),
+            _ if follows_bearer && !word.is_empty() => Some(MASKED.to_owned()),
+            _ => mask_credentials(word).or_else(|| mask_token(word)),
         };
-        bearer = if word.is_empty() { bearer } else { word.eq_ignore_ascii_case("bearer") };
-        count += usize::from(head.is_some());
-        clean.push_str(head.as_deref().unwrap_or(word));
+        follows_bearer = if word.is_empty() { follows_bearer } else { word.eq_ignore_ascii_case("bearer") };
+        count += usize::from(replacement.is_some());
+        clean.push_str(replacement.as_deref().unwrap_or(word));
         clean.push_str(separator);
     }
     (count > 0).then_some((clean, count))
 }
 
 /// Masks the JWT or Vault token at the end of a word.
-fn without_token(word: &str) -> Option<String> {
-    let at = TOKEN_PREFIXES.iter().filter_map(|prefix| word.find(prefix)).min()?;
-    (word.len() - at >= MIN_TOKEN_BYTES && word[at..].contains('.')).then(|| format!("{}{MASKED}", &word[..at]))
+fn mask_token(word: &str) -> Option<String> {
+    let index = TOKEN_PREFIXES.iter().filter_map(|prefix| word.find(prefix)).min()?;
+    (word.len() - index >= MIN_TOKEN_BYTES && word[index..].contains('.'))
+        .then(|| format!("{}{MASKED}", &word[..index]))
 }
 
 /// Masks the credentials in `scheme://user:password@host`.
-fn without_user(word: &str) -> Option<String> {
+fn mask_credentials(word: &str) -> Option<String> {
     let (scheme, rest) = word.split_once("://")?;
     let host = rest.split('/').next().unwrap_or_default();
-    let at = host.rfind('@').filter(|at| host[..*at].contains(':'))?;
-    Some(format!("{scheme}://{MASKED}{}", &rest[at..]))
+    let index = host.rfind('@').filter(|index| host[..*index].contains(':'))?;
+    Some(format!("{scheme}://{MASKED}{}", &rest[index..]))
 }
 
 #[cfg(test)]

@@ -26,9 +26,9 @@ impl Progress {
         }
     }
     /// Redraws the status line.
-    pub(super) fn status(&self, passed: Duration, of: Duration, files: usize) {
+    pub(super) fn status(&self, elapsed: Duration, total: Duration, files: usize) {
         if self.terminal {
-            print!("\r\u{1b}[K    {}s of {}s, {files} files", passed.as_secs(), of.as_secs());
+            print!("\r\u{1b}[K    {}s of {}s, {files} files", elapsed.as_secs(), total.as_secs());
             // The status line is cosmetic, so errors are ignored.
             let _shown = std::io::stdout().flush();
         }

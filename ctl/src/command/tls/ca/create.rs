@@ -79,10 +79,10 @@ pub fn run(args: Args) -> CommandResult {
         ("OU", args.organizational_unit),
     ];
     let others = others.into_iter().filter_map(|(kind, value)| Some((kind, value?))).collect();
-    let made = certificate::ca(&Subject { common_name: args.common_name, others }, args.days, &permitted)?;
-    certificate::write(Path::new(&certificate_file), &made.certificate, Access::All)?;
+    let generated = certificate::ca(&Subject { common_name: args.common_name, others }, args.days, &permitted)?;
+    certificate::write(Path::new(&certificate_file), &generated.certificate, Access::All)?;
     println!("==> CA certificate saved to: {certificate_file}");
-    certificate::write(Path::new(&key_file), &made.key, Access::Owner)?;
+    certificate::write(Path::new(&key_file), &generated.key, Access::Owner)?;
     println!("==> CA certificate key saved to: {key_file}");
     Ok(0)
 }

@@ -60,8 +60,8 @@ pub fn run(args: Args, context: &Context) -> CommandResult {
         (false, false, true) => ("cli", "Cli", "CLI"),
         _ => return Err(Failure::new("Please provide either -server, -client, or -cli")),
     };
-    let result = args.cluster_region.unwrap_or_else(|| context.client.region.clone());
-    let region = if result.is_empty() { "global".to_owned() } else { result };
+    let requested_region = args.cluster_region.unwrap_or_else(|| context.client.region.clone());
+    let region = if requested_region.is_empty() { "global".to_owned() } else { requested_region };
     let domain = &args.domain;
     let prefix = format!("{region}-{role}-{domain}");
     let (certificate_file, key_file) = (format!("{prefix}.pem"), format!("{prefix}-key.pem"));
@@ -101,10 +101,10 @@ pub fn run(args: Args, context: &Context) -> CommandResult {
         eprintln!("{WARNING}");
     }
     println!("==> Using CA file {ca_file} and CA key {ca_key_file}");
-    let made = certificate::sign(&ca, &key, &CertificateRequest { name, names, addresses, days: args.days })?;
-    certificate::write(Path::new(&certificate_file), &made.certificate, Access::All)?;
+    let generated = certificate::sign(&ca, &key, &CertificateRequest { name, names, addresses, days: args.days })?;
+    certificate::write(Path::new(&certificate_file), &generated.certificate, Access::All)?;
     println!("==> {certificate_title} Certificate saved to {certificate_file}");
-    certificate::write(Path::new(&key_file), &made.key, Access::Owner)?;
+    certificate::write(Path::new(&key_file), &generated.key, Access::Owner)?;
     println!("==> {key_title} Certificate key saved to {key_file}");
     Ok(0)
 }

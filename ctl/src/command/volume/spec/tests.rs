@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn csi_of(text: &str) -> CSIVolume {
+fn parse_csi(text: &str) -> CSIVolume {
     let Spec::Csi(volume) = parse("v.hcl", text).unwrap() else { panic!("not a CSI volume") };
     *volume
 }
@@ -10,14 +10,14 @@ fn csi_of(text: &str) -> CSIVolume {
 #[test]
 fn top_level_modes_are_one_capability() {
     let modes = "access_mode = \"single-node-writer\"\nattachment_mode = \"file-system\"\n";
-    let old = csi_of(&format!("type = \"csi\"\n{modes}"));
+    let old = parse_csi(&format!("type = \"csi\"\n{modes}"));
     assert_eq!(old.requested_capabilities.len(), 1);
-    assert_eq!(old, csi_of(&format!("type = \"csi\"\ncapability {{\n{modes}}}\n")));
+    assert_eq!(old, parse_csi(&format!("type = \"csi\"\ncapability {{\n{modes}}}\n")));
 }
 
 #[test]
 fn hcl_and_json_give_the_same_volume() {
-    let hcl = csi_of(
+    let hcl = parse_csi(
         r#"type = "csi"
 capacity_min = "1GiB"
 capacity_max = 2000000000
@@ -31,7 +31,7 @@ topology_request {
   }
 }"#,
     );
-    let json = csi_of(
+    let json = parse_csi(
         r#"{"type": "csi", "capacity_min": "1GiB", "capacity_max": "2G", "force_detach_after": "300s",
             "secrets": [{"key": "s"}], "mount_options": {"mount_flags": ["noatime"]},
             "topology_request": {"required": [{"topology": [

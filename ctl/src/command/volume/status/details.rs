@@ -38,7 +38,8 @@ pub fn host(volume: &HostVolume, options: Options, context: &Context) -> String 
         .with("Capacity", text::bytes(volume.capacity_bytes.unsigned_abs()))
         .with("State", &volume.state)
         .with("Host Path", &volume.host_path);
-    let modes = volume.requested_capabilities.iter().map(|one| [&one.access_mode, &one.attachment_mode]);
+    let modes =
+        volume.requested_capabilities.iter().map(|capability| [&capability.access_mode, &capability.attachment_mode]);
     let parts = vec![
         ("Capabilities", capabilities(modes)),
         ("Allocations", allocations::table_or_none(&volume.allocations, options.verbose, text::now())),
@@ -71,7 +72,8 @@ pub fn csi(volume: &CSIVolume, options: Options, context: &Context) -> String {
     if !volume.topologies.is_empty() {
         parts.push(("Topologies", topologies(volume)));
     }
-    let modes = volume.requested_capabilities.iter().map(|one| [&one.access_mode, &one.attachment_mode]);
+    let modes =
+        volume.requested_capabilities.iter().map(|capability| [&capability.access_mode, &capability.attachment_mode]);
     parts.push(("Capabilities", capabilities(modes)));
     if !volume.claims.is_empty() {
         parts.push(("Claims", claims(volume, IdLength::of(options.verbose))));
@@ -89,9 +91,9 @@ fn mount_options(volume: &CSIVolume) -> String {
 
 fn topologies(volume: &CSIVolume) -> String {
     let mut table = Table::new(&["Topology", "Segments"]);
-    for (at, topology) in volume.topologies.iter().enumerate() {
+    for (index, topology) in volume.topologies.iter().enumerate() {
         let segments: Vec<String> = topology.segments.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        table.row([format!("{at:02}"), segments.join(", ")]);
+        table.row([format!("{index:02}"), segments.join(", ")]);
     }
     table.text()
 }

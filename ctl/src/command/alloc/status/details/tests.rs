@@ -8,7 +8,7 @@ use super::*;
 const NOW: i64 = 1_795_229_692_000_000_000;
 const SECOND: i64 = 1_000_000_000;
 
-fn plain() -> Context {
+fn plain_context() -> Context {
     Context::new(&crate::context::Global { no_color: true, ..Default::default() }, crate::context::Needs::Agent)
         .unwrap()
 }
@@ -21,7 +21,7 @@ fn in_utc(text: String, times: &[&str]) -> String {
     })
 }
 
-fn web() -> AllocationView {
+fn web_allocation() -> AllocationView {
     let event = |kind: &str, time: i64, details| json!({"Type": kind, "Time": NOW - time * SECOND, "Details": details});
     let mut view = AllocationView {
         allocation: serde_json::from_value(json!({
@@ -94,8 +94,8 @@ Total Restarts = 0
 Last Restart   = N/A
 
 Recent Events:";
-    let shown = text(&web(), Options { verbose: false, stats: true }, &plain(), Time(NOW));
-    let (before, events) = shown.split_once("Recent Events:").unwrap();
+    let output = text(&web_allocation(), Options { verbose: false, stats: true }, &plain_context(), Time(NOW));
+    let (before, events) = output.split_once("Recent Events:").unwrap();
     assert_eq!(format!("{before}Recent Events:"), expected);
     let lines: Vec<&str> = events.trim().lines().skip(1).collect();
     let words = [
@@ -108,26 +108,26 @@ Recent Events:";
 
 #[test]
 fn scores_are_shown_when_they_are_asked_for() {
-    let shown = text(&web(), Options { verbose: true, stats: false }, &plain(), Time(NOW));
+    let output = text(&web_allocation(), Options { verbose: true, stats: false }, &plain_context(), Time(NOW));
     let expected = "\
 Placement Metrics
 Node                                  binpack  job-anti-affinity  node-affinity  node-reschedule-penalty  final score
 cffa1cd8-5716-5634-cb04-73349f2bbd0b  0.0793   -1                 0              0                        -0.46";
-    assert!(shown.ends_with(expected), "{shown}");
-    assert!(shown.contains("\nAllocation Time     = 87.25µs\n"), "{shown}");
+    assert!(output.ends_with(expected), "{output}");
+    assert!(output.contains("\nAllocation Time     = 87.25µs\n"), "{output}");
 }
 
 #[test]
 fn tasks_are_sorted_by_hook_with_main_tasks_last() {
-    let mut view = web();
+    let mut view = web_allocation();
     let states = ["after-start", "cleanup", "init", "main", "side"].map(|name| (name.into(), TaskState::default()));
     view.allocation.task_states = states.into_iter().collect();
     let task = |name: &str, hook: &str, sidecar| json!({"Name": name, "Lifecycle": {"Hook": hook, "Sidecar": sidecar}});
     view.job = json!({"TaskGroups": [{"Name": "app", "Tasks": [
         task("init", "prestart", false), task("side", "prestart", true), task("after-start", "poststart", false),
         task("cleanup", "poststop", false), {"Name": "main", "Lifecycle": null}]}]});
-    let shown = text(&view, Options { verbose: false, stats: false }, &plain(), Time(NOW));
-    let titles: Vec<&str> = shown.lines().filter(|line| line.starts_with("Task \"")).collect();
+    let output = text(&view, Options { verbose: false, stats: false }, &plain_context(), Time(NOW));
+    let titles: Vec<&str> = output.lines().filter(|line| line.starts_with("Task \"")).collect();
     let expected = [
         "Task \"after-start\" (poststart) is \"pending\"",
         "Task \"cleanup\" (poststop) is \"pending\"",
@@ -149,19 +149,19 @@ Modified = 2s ago
 Tasks
 Name    State    Last Event  Time                  Lifecycle
 server  running  Started     2026-11-21T02:54:18Z  main";
-    let shown = in_utc(block::short(&web(), false, &plain(), Time(NOW)), &["2026-11-21T02:54:18Z"]);
+    let output = in_utc(block::short(&web_allocation(), false, &plain_context(), Time(NOW)), &["2026-11-21T02:54:18Z"]);
     let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-    assert_eq!(words(&shown), words(expected));
+    assert_eq!(words(&output), words(expected));
 }
 
 #[test]
 fn fixed_ports_are_not_called_dynamic() {
-    let mut view = web();
+    let mut view = web_allocation();
     let mut resources = (*view.allocation.allocated_resources).clone();
     resources.shared.networks =
         serde_json::from_value(json!([{"ReservedPorts": [{"Label": "http", "Value": 27418}]}])).unwrap();
     view.allocation.allocated_resources = resources.into();
-    assert!(addresses(&view, &plain()).unwrap().ends_with("*http  no       127.0.0.1:27418"));
+    assert!(addresses(&view, &plain_context()).unwrap().ends_with("*http  no       127.0.0.1:27418"));
 }
 
 #[test]

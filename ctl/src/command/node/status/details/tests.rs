@@ -4,12 +4,12 @@ use serde_json::json;
 
 use super::*;
 
-fn plain() -> Context {
+fn plain_context() -> Context {
     Context::new(&crate::context::Global { no_color: true, ..Default::default() }, crate::context::Needs::Agent)
         .unwrap()
 }
 
-fn dev() -> NodeView {
+fn dev_node() -> NodeView {
     let driver = |detected| json!({"Detected": detected, "Healthy": detected});
     NodeView {
         node: serde_json::from_value(json!({
@@ -70,15 +70,18 @@ CPU            Memory          Disk
 
 Allocations
 No allocations placed";
-    assert_eq!(text(&dev(), Options { short: false, stats: false, verbose: false }, &plain(), Time(0)), expected);
+    assert_eq!(
+        text(&dev_node(), Options { short: false, stats: false, verbose: false }, &plain_context(), Time(0)),
+        expected
+    );
 }
 
 #[test]
 fn a_short_status_has_no_figures_and_a_verbose_one_has_attributes() {
-    let short = text(&dev(), Options { short: true, stats: false, verbose: false }, &plain(), Time(0));
+    let short = text(&dev_node(), Options { short: true, stats: false, verbose: false }, &plain_context(), Time(0));
     assert!(short.ends_with("Drivers         = exec,raw_exec\n\nAllocations\nNo allocations placed"), "{short}");
     assert!(!short.contains("Uptime"), "{short}");
-    let verbose = text(&dev(), Options { short: false, stats: true, verbose: true }, &plain(), Time(0));
+    let verbose = text(&dev_node(), Options { short: false, stats: true, verbose: true }, &plain_context(), Time(0));
     assert!(!verbose.contains("Driver Status"), "{verbose}");
     assert!(
         verbose.contains(
@@ -98,7 +101,7 @@ fn a_short_status_has_no_figures_and_a_verbose_one_has_attributes() {
 
 #[test]
 fn only_running_allocations_are_counted() {
-    let mut view = dev();
+    let mut view = dev_node();
     let allocation = |status: &str| {
         serde_json::from_value(json!({"ClientStatus": status, "AllocatedResources": {"Shared": {"DiskMB": 300},
             "Tasks": {"t": {"Cpu": {"CpuShares": 30}, "Memory": {"MemoryMB": 20}}}}}))
