@@ -75,8 +75,8 @@ fn resolved_or_saved(name: &str, resolved: Result<Option<SocketAddr>, String>, s
             let advertised = last.map_or_else(|| name.to_owned(), |address| address.to_string());
             tracing::warn!(
                 %reason,
-                "cannot resolve the name {name:?} in advertise.rpc, so {advertised} is advertised; if peers cannot reach \
-                 this server there, restart the agent once the name resolves"
+                "cannot resolve the name {name:?} in advertise.rpc, so {advertised} is advertised; if peers cannot \
+                 reach this server there, restart the agent once the name resolves"
             );
             advertised
         }

@@ -126,8 +126,8 @@ fn nothing_ran(namespace: &str, id: &str, kind: JobType, outcome: JobOutcome) ->
     };
     let stop = command("job stop", namespace, &crate::text::shell_word(id));
     let mut message = format!(
-        "Nothing ran: job {id:?} was registered without a change, and {previous_result} before\nTo run it again, make its file \
-         differ on each run, for example with 'meta {{ run = uuidv4() }}', or stop it first: '{stop}'"
+        "Nothing ran: job {id:?} was registered without a change, and {previous_result} before\nTo run it again, make \
+         its file differ on each run, for example with 'meta {{ run = uuidv4() }}', or stop it first: '{stop}'"
     );
     // A sysbatch job is not rescheduled on a node.
     if matches!(outcome, JobOutcome::Failed(_)) && kind == JobType::Batch {
