@@ -76,33 +76,34 @@ fn is_protected(key: &DataKey) -> bool {
 
 /// Decides what a task sees of a value.
 pub(crate) fn authorize(acl: Option<&Acl>, key: &DataKey, value: Option<Arc<DataValue>>) -> Read {
-    let arrived = |value: Option<Arc<DataValue>>| value.map_or(Read::Pending, Read::Value);
+    let value_or_pending = |value: Option<Arc<DataValue>>| value.map_or(Read::Pending, Read::Value);
     let denied = |what: String| Read::Denied(format!("{PERMISSION} {what} (attach an ACL policy to the job)"));
     if !is_protected(key) {
-        return arrived(value);
+        return value_or_pending(value);
     }
     let Some(acl) = acl else { return Read::Pending };
-    let reads = |key: &str| acl.allows_kv(key, Level::Read);
+    let may_read = |key: &str| acl.allows_kv(key, Level::Read);
     match key {
         DataKey::Variable { namespace, path } if !acl.allows_variable(namespace, path, VariableCapability::Read) => {
             denied(format!("the variable {path}@{namespace}"))
         }
-        DataKey::Kv { key } if !reads(without_datacenter(key)) => denied(format!("the key {key}")),
-        DataKey::Variable { .. } | DataKey::Kv { .. } => arrived(value),
+        DataKey::Kv { key } if !may_read(without_datacenter(key)) => denied(format!("the key {key}")),
+        DataKey::Variable { .. } | DataKey::Kv { .. } => value_or_pending(value),
         DataKey::Variables { namespace, .. } if !acl.allows_some_variable(namespace) => Read::Value(Arc::default()),
-        DataKey::Variables { .. } => arrived(value.map(|mut value| {
+        DataKey::Variables { .. } => value_or_pending(value.map(|mut value| {
             let variables = &mut Arc::make_mut(&mut value).variables;
-            variables.retain(|own| acl.allows_variable(&own.namespace, &own.path, VariableCapability::List));
+            variables
+                .retain(|variable| acl.allows_variable(&variable.namespace, &variable.path, VariableCapability::List));
             value
         })),
         DataKey::KvTree { prefix } => {
             // An empty listing in place of a denial would empty the file of a running task when ACLs are turned on.
             let prefix = without_datacenter(prefix);
-            if !reads(prefix) && !reads(&format!("{prefix}/")) {
+            if !may_read(prefix) && !may_read(&format!("{prefix}/")) {
                 return denied(format!("the keys below {prefix}"));
             }
-            arrived(value.map(|mut value| {
-                Arc::make_mut(&mut value).entries.retain(|entry| reads(&entry.key));
+            value_or_pending(value.map(|mut value| {
+                Arc::make_mut(&mut value).entries.retain(|entry| may_read(&entry.key));
                 value
             }))
         }

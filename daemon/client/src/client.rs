@@ -53,7 +53,7 @@ pub struct Inner {
     pub(crate) volume_reloads: watch::Sender<u64>,
     allocations: Mutex<BTreeMap<AllocationId, Arc<SharedAlloc>>>,
     /// Allocations that the servers have deleted and whose tasks are still stopping. Successors wait for them.
-    forgotten: Mutex<Vec<Arc<SharedAlloc>>>,
+    deleted: Mutex<Vec<Arc<SharedAlloc>>>,
     /// Maps each allocation that was lost before it started to the predecessor that still has the files.
     never_started: Mutex<BTreeMap<AllocationId, AllocationId>>,
     _lock: StateLock,
@@ -169,9 +169,9 @@ impl Client {
         let shared = self.0.shared(id)?;
         let view = shared.lock();
         let group = view.group().map(|(_, group)| group.tasks.as_slice()).unwrap_or_default();
-        let meant = group.iter().filter(|one| task.is_none_or(|task| task == &*one.name));
+        let addressed = group.iter().filter(|one| task.is_none_or(|task| task == &*one.name));
         let message = RequestError::NotRunning.to_string();
-        let errors: Vec<_> = meant.map(|one| (one.name.to_string(), message.clone())).collect();
+        let errors: Vec<_> = addressed.map(|one| (one.name.to_string(), message.clone())).collect();
         Ok(match (errors.is_empty(), task) {
             (false, _) => RequestError::Tasks(errors),
             (true, Some(task)) => RequestError::UnknownTask(task.to_owned()),
@@ -218,14 +218,14 @@ impl Client {
         &self,
         id: AllocationId,
         message: impl FnOnce(oneshot::Sender<Result<(), RequestError>>) -> Message,
-        when_over: RequestError,
+        terminal_error: RequestError,
     ) -> Result<(), RequestError> {
         let runner = self.0.shared(id)?.runner.clone();
         let (reply, answer) = oneshot::channel();
         if runner.send(message(reply)).await.is_err() {
-            return Err(when_over);
+            return Err(terminal_error);
         }
-        answer.await.unwrap_or(Err(when_over))
+        answer.await.unwrap_or(Err(terminal_error))
     }
 }
 
@@ -243,7 +243,7 @@ impl Inner {
             host_shutdown: AtomicBool::new(false),
             volume_reloads: watch::Sender::new(0),
             allocations: Mutex::default(),
-            forgotten: Mutex::default(),
+            deleted: Mutex::default(),
             never_started: Mutex::default(),
             _lock: lock,
         }
@@ -253,8 +253,8 @@ impl Inner {
         self.allocations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn forgotten(&self) -> MutexGuard<'_, Vec<Arc<SharedAlloc>>> {
-        self.forgotten.lock().unwrap_or_else(PoisonError::into_inner)
+    fn deleted(&self) -> MutexGuard<'_, Vec<Arc<SharedAlloc>>> {
+        self.deleted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn never_started(&self) -> MutexGuard<'_, BTreeMap<AllocationId, AllocationId>> {
@@ -276,27 +276,27 @@ impl Inner {
     /// The allocations that have `stop_on_client_after`, with that duration.
     pub fn with_disconnect_limit(&self) -> Vec<(Arc<SharedAlloc>, Duration)> {
         let all: Vec<Arc<SharedAlloc>> = self.lock().values().cloned().collect();
-        let mut needing = Vec::new();
+        let mut limited = Vec::new();
         for shared in all.into_iter().filter(|shared| !shared.runner.is_closed()) {
             let limit = shared.lock().group().and_then(|(_, group)| group.disconnect_rules().stop_after);
             if let Some(limit) = limit {
-                needing.push((shared, limit.to_std()));
+                limited.push((shared, limit.to_std()));
             }
         }
-        needing
+        limited
     }
 
     /// Stops allocations whose `stop_on_client_after` has expired.
     pub fn check_contact(&self) {
-        let mut short = false;
+        let mut is_near_limit = false;
         for (shared, limit) in self.with_disconnect_limit() {
             if self.contact.is_lost_for(limit) {
                 // If the inbox is full, the next check repeats the message.
                 drop(shared.runner.try_send(Message::OutOfContact));
             }
-            short |= self.contact.silence() * 3 >= limit;
+            is_near_limit |= self.contact.time_since_contact() * 3 >= limit;
         }
-        if short {
+        if is_near_limit {
             // In a large cluster the next regular heartbeat may come after the limit.
             self.heartbeat_now.notify_one();
         }

@@ -47,7 +47,9 @@ fn the_state_of_every_release_is_read_correctly() {
         let (identity, _lock) = identity::open(directory).unwrap();
         let store = Store::open(directory).unwrap();
         let mut restored = store.restore().unwrap();
-        let Some(Restored::Intact(assigned, progress)) = restored.pop() else { panic!("it is torn: {restored:?}") };
+        let Some(Restored::Intact(assigned, progress)) = restored.pop() else {
+            panic!("the state is corrupt: {restored:?}")
+        };
         (format!("{} {:?}", identity.id, identity.secret.0), store.metadata().unwrap(), *assigned, progress)
     };
     let secret = [9_u8; 16];
@@ -73,7 +75,7 @@ fn the_state_of_every_release_is_read_correctly() {
             store.put_assigned(&found.2).unwrap();
             store.put_progress(id, &found.3).unwrap();
             let again = packed(&names.map(|name| (name, std::fs::read(dir.path().join(name)).unwrap())));
-            assert!(again == bytes, "nothing is passed over");
+            assert!(again == bytes, "no field is dropped");
             found
         },
     );
@@ -83,7 +85,7 @@ fn the_state_of_every_release_is_read_correctly() {
         (HookKey { allocation: id, task: None, hook: "checks" }, format!("{subdirectory}/hooks/alloc/checks"));
     kept.check(
         "checks",
-        &[SavedChecks { states, unproven: vec!["b".to_owned()] }],
+        &[SavedChecks { states, never_passed: vec!["b".to_owned()] }],
         |checks| {
             let dir = TempDir::new("kept");
             std::fs::create_dir_all(dir.path().join(&subdirectory)).unwrap();

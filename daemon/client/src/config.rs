@@ -234,9 +234,9 @@ const DENIED_USERS: &str = "root,Administrator";
 impl ClientConfig {
     /// Whether `client.options` (`user.denylist`, `user.checked_drivers`) forbid tasks of a driver to run as a user. Blocking.
     pub fn denies_user(&self, driver: &str, user: &str) -> bool {
-        let listed = |names: &[&str], usual: &str| {
-            let own = names.iter().find_map(|name| self.options.get(*name));
-            let list = own.map_or(usual, String::as_str).split(',').map(|name| name.trim().to_owned());
+        let listed = |names: &[&str], default_list: &str| {
+            let configured = names.iter().find_map(|name| self.options.get(*name));
+            let list = configured.map_or(default_list, String::as_str).split(',').map(|name| name.trim().to_owned());
             list.filter(|name| !name.is_empty()).collect::<Vec<_>>()
         };
         if !listed(&["user.checked_drivers"], CHECKED_DRIVERS).iter().any(|name| name == driver) {

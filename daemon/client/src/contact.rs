@@ -14,19 +14,19 @@ const STARTUP_GRACE: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Contact {
     /// When this agent started.
-    begun: Duration,
+    agent_started_at: Duration,
     /// When a server first responded to this agent.
     first: OnceLock<Duration>,
     /// The last response, in milliseconds.
-    heard: AtomicU64,
+    last_response: AtomicU64,
 }
 
 impl Contact {
     /// Continues from the time that an earlier agent persisted, or from now.
-    pub fn resume(kept: Option<Duration>) -> Self {
-        let begun = since_boot();
-        let contact = Self { begun, first: OnceLock::new(), heard: AtomicU64::new(0) };
-        contact.set(kept.unwrap_or(begun));
+    pub fn resume(persisted: Option<Duration>) -> Self {
+        let agent_started_at = since_boot();
+        let contact = Self { agent_started_at, first: OnceLock::new(), last_response: AtomicU64::new(0) };
+        contact.set(persisted.unwrap_or(agent_started_at));
         contact
     }
 
@@ -37,34 +37,34 @@ impl Contact {
         self.set(now);
     }
 
-    fn set(&self, heard: Duration) {
-        self.heard.store(u64::try_from(heard.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    fn set(&self, last_response: Duration) {
+        self.last_response.store(u64::try_from(last_response.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// When a server last responded, measured from the boot.
     pub fn last(&self) -> Duration {
-        Duration::from_millis(self.heard.load(Ordering::Relaxed))
+        Duration::from_millis(self.last_response.load(Ordering::Relaxed))
     }
 
     /// The time since the last response.
-    pub fn silence(&self) -> Duration {
+    pub fn time_since_contact(&self) -> Duration {
         since_boot().saturating_sub(self.last())
     }
 
     /// The time between the first and the last response to this agent. The first may come long after its start.
-    pub fn lasted(&self) -> Duration {
+    pub fn connected_duration(&self) -> Duration {
         self.first.get().map_or(Duration::ZERO, |first| self.last().saturating_sub(*first))
     }
 
     /// Whether tasks with this `stop_on_client_after` must be stopped.
     pub fn is_lost_for(&self, limit: Duration) -> bool {
-        is_exceeded(limit, self.silence(), since_boot().saturating_sub(self.begun))
+        is_exceeded(limit, self.time_since_contact(), since_boot().saturating_sub(self.agent_started_at))
     }
 }
 
-/// Whether `silence` exceeds `limit` for an agent that has been running for `up`.
-fn is_exceeded(limit: Duration, silence: Duration, up: Duration) -> bool {
-    silence >= limit && up >= STARTUP_GRACE.min(limit)
+/// Whether `time_since_contact` exceeds `limit` for an agent that has been running for `uptime`.
+fn is_exceeded(limit: Duration, time_since_contact: Duration, uptime: Duration) -> bool {
+    time_since_contact >= limit && uptime >= STARTUP_GRACE.min(limit)
 }
 
 fn since_boot() -> Duration {
@@ -79,26 +79,26 @@ mod tests {
 
     #[test]
     fn the_time_without_contact_continues_across_an_agent_restart() {
-        let up = since_boot();
+        let uptime = since_boot();
         let contact = Contact::resume(Some(Duration::ZERO));
-        assert!(contact.silence() >= up, "since the boot no server has answered");
-        assert_eq!(contact.lasted(), Duration::ZERO);
+        assert!(contact.time_since_contact() >= uptime, "since the boot no server has answered");
+        assert_eq!(contact.connected_duration(), Duration::ZERO);
         contact.renew();
-        assert!(contact.last() >= Duration::from_millis(up.as_millis() as u64));
-        assert!(Contact::resume(None).last() >= contact.last(), "where nothing was kept it begins now");
+        assert!(contact.last() >= Duration::from_millis(uptime.as_millis() as u64));
+        assert!(Contact::resume(None).last() >= contact.last(), "without a persisted time, it counts from now");
     }
 
     #[test]
     fn contact_duration_counts_from_the_first_response() {
-        let contact = Contact { begun: Duration::ZERO, ..Contact::resume(None) };
+        let contact = Contact { agent_started_at: Duration::ZERO, ..Contact::resume(None) };
         contact.renew();
-        assert_eq!(contact.lasted(), Duration::ZERO);
+        assert_eq!(contact.connected_duration(), Duration::ZERO);
     }
 
     #[test]
     fn a_new_agent_gives_servers_a_grace_period_before_it_stops_tasks() {
         let seconds = Duration::from_secs;
-        for (limit, silence, up, over) in [
+        for (limit, time_since_contact, uptime, exceeded) in [
             (300, 299, 60, false),
             (300, 300, 60, true),
             (300, 3600, 1, false),
@@ -106,8 +106,11 @@ mod tests {
             (2, 3600, 1, false),
             (2, 3600, 2, true),
         ] {
-            let found = is_exceeded(seconds(limit), seconds(silence), seconds(up));
-            assert_eq!(found, over, "{silence} s of silence, an agent of {up} s, a limit of {limit} s");
+            let found = is_exceeded(seconds(limit), seconds(time_since_contact), seconds(uptime));
+            assert_eq!(
+                found, exceeded,
+                "{time_since_contact} s of silence, an agent of {uptime} s, a limit of {limit} s"
+            );
         }
     }
 }

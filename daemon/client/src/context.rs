@@ -230,8 +230,8 @@ fn host_environment(
     config: &ClientConfig,
     variables: impl Iterator<Item = (std::ffi::OsString, std::ffi::OsString)>,
 ) -> BTreeMap<String, String> {
-    let own = config.options.get("env.denylist").or_else(|| config.options.get("env.blacklist"));
-    let hidden: Vec<&str> = match own {
+    let configured = config.options.get("env.denylist").or_else(|| config.options.get("env.blacklist"));
+    let hidden: Vec<&str> = match configured {
         Some(list) => list.split(',').map(str::trim).collect(),
         None => CREDENTIAL_VARIABLES.to_vec(),
     };

@@ -115,17 +115,17 @@ impl AllocationDirectory {
     /// Creates the shared directories.
     pub fn build(&self, access: DirAccess) -> Result<(), DirectoryError> {
         // The sticky bit protects a single user's files. Several users may need to replace each other's files.
-        let (way, shared) = match access {
+        let (root_mode, shared) = match access {
             DirAccess::Mounts => (0o700, 0o777),
             DirAccess::Host => (0o711, 0o1777),
             DirAccess::SeveralUsers => (0o711, 0o777),
         };
-        make(&self.root, way, Parents::Make)?;
+        create_directory(&self.root, root_mode, Parents::Make)?;
         // A disk migration may have created it already.
-        set_mode(&self.root, way)?;
-        make(&self.shared(), shared, Parents::Expect)?;
+        set_mode(&self.root, root_mode)?;
+        create_directory(&self.shared(), shared, Parents::Expect)?;
         for name in ["logs", "tmp", "data"] {
-            make(&self.shared().join(name), shared, Parents::Expect)?;
+            create_directory(&self.shared().join(name), shared, Parents::Expect)?;
         }
         Ok(())
     }
@@ -135,7 +135,7 @@ impl AllocationDirectory {
         if !is_usable(name) {
             return Err(DirectoryError::TaskName(name.to_owned()));
         }
-        make(&self.task(name).root, 0o700, Parents::Expect)
+        create_directory(&self.task(name).root, 0o700, Parents::Expect)
     }
 
     /// Creates a task's directories, owned by root until `chown_task_dirs`. `secrets_mb` is the size of the secrets
@@ -145,13 +145,13 @@ impl AllocationDirectory {
             return Err(DirectoryError::TaskName(name.to_owned()));
         }
         let task = self.task(name);
-        make(&task.root, 0o700, Parents::Expect)?;
-        make(&task.local, 0o700, Parents::Expect)?;
-        make(&task.root.join("tmp"), 0o1777, Parents::Expect)?;
+        create_directory(&task.root, 0o700, Parents::Expect)?;
+        create_directory(&task.local, 0o700, Parents::Expect)?;
+        create_directory(&task.root.join("tmp"), 0o1777, Parents::Expect)?;
         let megabytes = if secrets_mb > 0 { secrets_mb } else { 1 };
         create_tmpfs_directory(&task.secrets, megabytes)?;
         // This is no tmpfs by default: most tasks do not use it, and each unmount takes tens of milliseconds.
-        make(&task.private, 0o700, Parents::Expect)?;
+        create_directory(&task.private, 0o700, Parents::Expect)?;
         Ok(task)
     }
 
@@ -164,26 +164,26 @@ impl AllocationDirectory {
     pub fn chown_task_dirs(&self, name: &str, owner: Owner) -> Result<(), DirectoryError> {
         let TaskDirectory { root, local, secrets, private } = self.task(name);
         // The task may have replaced a directory, so symlinks are not followed.
-        let chown = |above: &OwnedFd, path: &Path, mode: u32| -> Result<OwnedFd, DirectoryError> {
+        let chown = |parent: &OwnedFd, path: &Path, mode: u32| -> Result<OwnedFd, DirectoryError> {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            let refused = |error: rustix::io::Errno| system("change the owner of", path)(error.into());
+            let chown_error = |error: rustix::io::Errno| io_error("change the owner of", path)(error.into());
             let directory =
-                openat(above, path.file_name().unwrap_or_default(), flags, Mode::empty()).map_err(refused)?;
+                openat(parent, path.file_name().unwrap_or_default(), flags, Mode::empty()).map_err(chown_error)?;
             if let (Owner::User { uid, gid }, true) = (owner, rustix::process::geteuid().is_root()) {
-                fchown(&directory, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid))).map_err(refused)?;
+                fchown(&directory, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid))).map_err(chown_error)?;
             }
-            fchmod(&directory, Mode::from_raw_mode(mode)).map_err(refused)?;
+            fchmod(&directory, Mode::from_raw_mode(mode)).map_err(chown_error)?;
             Ok(directory)
         };
-        let (of_task, within, hidden) = match owner {
+        let (root_mode, local_mode, secrets_mode) = match owner {
             Owner::User { .. } => (0o755, 0o755, 0o700),
             Owner::Container => (0o700, 0o777, 0o777),
         };
-        let above = fs::File::open(&self.root).map_err(system("open", &self.root))?.into();
-        let root = chown(&above, &root, of_task)?;
-        chown(&root, &local, within)?;
-        chown(&root, &secrets, hidden)?;
-        chown(&root, &private, hidden)?;
+        let parent = fs::File::open(&self.root).map_err(io_error("open", &self.root))?.into();
+        let root = chown(&parent, &root, root_mode)?;
+        chown(&root, &local, local_mode)?;
+        chown(&root, &secrets, secrets_mode)?;
+        chown(&root, &private, secrets_mode)?;
         Ok(())
     }
 
@@ -193,22 +193,22 @@ impl AllocationDirectory {
         let root = match fs::canonicalize(&self.root) {
             Ok(root) => root,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(source) => return Err(system("read", &self.root)(source)),
+            Err(source) => return Err(io_error("read", &self.root)(source)),
         };
         // Detaching the outermost mount also detaches those below it.
         while let Some(path) = mount_points()?.into_iter().filter(|path| path.starts_with(&root)).min() {
             // A process that holds a directory open could plant a symlink that leads to another mount of the host.
             let flags = OFlags::PATH | OFlags::CLOEXEC;
-            let gone = openat2(CWD, &path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS).and_then(|found| {
+            let unmounted = openat2(CWD, &path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS).and_then(|found| {
                 // Make it private first, so that the unmount does not propagate to the host's other mounts.
-                let alone = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
-                rustix::mount::mount_change(proc_fd_path(&found), alone)?;
+                let private_flags = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
+                rustix::mount::mount_change(proc_fd_path(&found), private_flags)?;
                 rustix::mount::unmount(proc_fd_path(&found), UnmountFlags::DETACH)
             });
-            gone.map_err(|error| system("unmount", &path)(error.into()))?;
+            unmounted.map_err(|error| io_error("unmount", &path)(error.into()))?;
         }
         // Tasks may have nested directories to any depth.
-        nomadd_driver::remove_tree(&self.root).map_err(system("remove", &self.root))
+        nomadd_driver::remove_tree(&self.root).map_err(io_error("remove", &self.root))
     }
 
     /// Moves the directory to [`TRASH_DIR`].
@@ -229,45 +229,46 @@ enum Parents {
     Expect,
 }
 
-fn system(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirectoryError + use<> {
+fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirectoryError + use<> {
     let path = path.to_owned();
     move |source| DirectoryError::System { what, path, source }
 }
 
 /// Creates a directory with exactly this mode, regardless of the umask.
-fn make(path: &Path, mode: u32, parents: Parents) -> Result<(), DirectoryError> {
+fn create_directory(path: &Path, mode: u32, parents: Parents) -> Result<(), DirectoryError> {
     let mut builder = DirBuilder::new();
     builder.mode(mode);
-    let made = match builder.create(path) {
+    let created = match builder.create(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && matches!(parents, Parents::Make) => {
             DirBuilder::new().recursive(true).mode(mode).create(path)
         }
         other => other,
     };
-    match made {
+    match created {
         Ok(()) => set_mode(path, mode),
         // Accept only a real directory: an earlier run of the task may have left a symlink.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match fs::symlink_metadata(path) {
             Ok(metadata) if metadata.is_dir() => Ok(()),
-            _ => Err(system("create", path)(error)),
+            _ => Err(io_error("create", path)(error)),
         },
-        Err(source) => Err(system("create", path)(source)),
+        Err(source) => Err(io_error("create", path)(source)),
     }
 }
 
 fn set_mode(path: &Path, mode: u32) -> Result<(), DirectoryError> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let set = openat(CWD, path, flags, Mode::empty()).and_then(|made| fchmod(made, Mode::from_raw_mode(mode)));
-    set.map_err(|error| system("set the mode of", path)(error.into()))
+    let set =
+        openat(CWD, path, flags, Mode::empty()).and_then(|directory| fchmod(directory, Mode::from_raw_mode(mode)));
+    set.map_err(|error| io_error("set the mode of", path)(error.into()))
 }
 
 /// Creates a directory on a tmpfs, or a plain one if the agent cannot mount.
 fn create_tmpfs_directory(path: &Path, megabytes: i64) -> Result<(), DirectoryError> {
     if !rustix::process::geteuid().is_root() {
         // All tasks run as the agent's user, so no other user needs access.
-        return make(path, 0o700, Parents::Expect);
+        return create_directory(path, 0o700, Parents::Expect);
     }
-    make(path, 0o700, Parents::Expect)?;
+    create_directory(path, 0o700, Parents::Expect)?;
     if is_mount_point(path) { Ok(()) } else { mount_tmpfs(path, megabytes) }
 }
 
@@ -275,7 +276,7 @@ fn create_tmpfs_directory(path: &Path, megabytes: i64) -> Result<(), DirectoryEr
 /// any moment.
 fn mount_tmpfs(path: &Path, megabytes: i64) -> Result<(), DirectoryError> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let directory = openat(CWD, path, flags, Mode::empty()).map_err(|error| system("open", path)(error.into()))?;
+    let directory = openat(CWD, path, flags, Mode::empty()).map_err(|error| io_error("open", path)(error.into()))?;
     let flags = MountFlags::NODEV | MountFlags::NOSUID | MountFlags::NOEXEC;
     let options = format!("size={megabytes}m,mode=0700");
     let options = std::ffi::CString::new(options).unwrap_or_default();
@@ -283,7 +284,7 @@ fn mount_tmpfs(path: &Path, megabytes: i64) -> Result<(), DirectoryError> {
         // In a container without mount privileges, or under an AppArmor profile that forbids it, the plain directory is
         // used.
         Ok(()) | Err(rustix::io::Errno::PERM | rustix::io::Errno::ACCESS) => Ok(()),
-        Err(error) => Err(system("mount a tmpfs at", path)(error.into())),
+        Err(error) => Err(io_error("mount a tmpfs at", path)(error.into())),
     }
 }
 
@@ -304,7 +305,7 @@ fn is_mount_point(path: &Path) -> bool {
 /// All mount points. The kernel writes spaces and similar characters as octal escapes.
 fn mount_points() -> Result<Vec<PathBuf>, DirectoryError> {
     let list = Path::new("/proc/self/mountinfo");
-    let bytes = fs::read(list).map_err(system("read", list))?;
+    let bytes = fs::read(list).map_err(io_error("read", list))?;
     let path = |line: &[u8]| {
         let mut parts = line.split(|byte| *byte == b' ').nth(4)?.split(|byte| *byte == b'\\');
         let mut path = parts.next()?.to_vec();

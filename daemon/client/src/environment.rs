@@ -90,13 +90,13 @@ impl Environment {
         // These come after the meta, which a dispatching user chooses and which must not refer to them.
         environment.variables.extend(source.credentials.variables.0.clone());
         environment.secrets.clone_from(&source.credentials.secrets);
-        let wanted: Vec<(String, String)> = source
+        let task_variables: Vec<(String, String)> = source
             .task
             .env
             .iter()
             .map(|(name, value)| (clean(&environment.interpolate(name)), environment.interpolate(value)))
             .collect();
-        environment.variables.extend(wanted);
+        environment.variables.extend(task_variables);
         environment
     }
 
@@ -238,17 +238,17 @@ fn builtin(source: &Source<'_>) -> BTreeMap<String, String> {
     set("NOMAD_REGION", region);
     set("NOMAD_NAMESPACE", &allocation.namespace);
     set("NOMAD_PARENT_CGROUP", parent_cgroup);
-    if let Some(own) = resources.tasks.get(&task.name) {
+    if let Some(task_resources) = resources.tasks.get(&task.name) {
         let positive = |number: i64| if number > 0 { number.to_string() } else { String::new() };
-        set("NOMAD_MEMORY_LIMIT", &positive(own.memory.memory_mb));
-        set("NOMAD_MEMORY_MAX_LIMIT", &positive(own.memory.memory_max_mb));
-        set("NOMAD_CPU_LIMIT", &positive(own.cpu.cpu_shares));
+        set("NOMAD_MEMORY_LIMIT", &positive(task_resources.memory.memory_mb));
+        set("NOMAD_MEMORY_MAX_LIMIT", &positive(task_resources.memory.memory_max_mb));
+        set("NOMAD_CPU_LIMIT", &positive(task_resources.cpu.cpu_shares));
         // Present without cores too, as scripts under `set -u` expect.
-        variables.insert("NOMAD_CPU_CORES".to_owned(), core_list(&own.cpu.reserved_cores));
+        variables.insert("NOMAD_CPU_CORES".to_owned(), core_list(&task_resources.cpu.reserved_cores));
     }
     let mapped = port_map(&Value::Object(task.config.clone()));
-    for (name, held) in &resources.tasks {
-        for network in &held.networks {
+    for (name, allocated) in &resources.tasks {
+        for network in &allocated.networks {
             legacy_network(&mut variables, task.name == *name, name, network, &mapped);
         }
     }
@@ -260,7 +260,7 @@ fn builtin(source: &Source<'_>) -> BTreeMap<String, String> {
         let port = &port;
         port_variables(&mut variables, port);
         if let Some(network) = source.network {
-            inside_variables(&mut variables, port, network);
+            alloc_network_variables(&mut variables, port, network);
         }
     }
     variables
@@ -269,7 +269,7 @@ fn builtin(source: &Source<'_>) -> BTreeMap<String, String> {
 fn port_variables(variables: &mut BTreeMap<String, String>, port: &PortMapping) {
     let PortMapping { host_ip, label, to, value } = port;
     let inside = if *to > 0 { *to } else { *value };
-    let address = |port: i64| joined(host_ip, port);
+    let address = |port: i64| host_port(host_ip, port);
     for (prefix, text) in [
         ("NOMAD_IP_", host_ip.to_string()),
         ("NOMAD_PORT_", inside.to_string()),
@@ -284,7 +284,7 @@ fn port_variables(variables: &mut BTreeMap<String, String>, port: &PortMapping) 
 }
 
 /// Where a port is inside of the allocation's own network.
-fn inside_variables(variables: &mut BTreeMap<String, String>, port: &PortMapping, network: &AllocNetworkStatus) {
+fn alloc_network_variables(variables: &mut BTreeMap<String, String>, port: &PortMapping, network: &AllocNetworkStatus) {
     let AllocNetworkStatus { address, address_i_pv6: address6, interface_name, dns: _ } = network;
     let address = if address.is_empty() { address6 } else { address };
     if address.is_empty() {
@@ -294,14 +294,14 @@ fn inside_variables(variables: &mut BTreeMap<String, String>, port: &PortMapping
     for (prefix, text) in [
         ("NOMAD_ALLOC_INTERFACE_", interface_name.clone()),
         ("NOMAD_ALLOC_IP_", address.clone()),
-        ("NOMAD_ALLOC_ADDR_", joined(address, inside)),
+        ("NOMAD_ALLOC_ADDR_", host_port(address, inside)),
     ] {
         variables.insert(clean(&format!("{prefix}{}", port.label)), text);
     }
 }
 
 /// Formats `ip:port`.
-fn joined(ip: &str, port: i64) -> String {
+fn host_port(ip: &str, port: i64) -> String {
     if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
 }
 
@@ -309,13 +309,13 @@ fn joined(ip: &str, port: i64) -> String {
 /// the task's name and the host port, because they connect through the host.
 fn legacy_network(
     variables: &mut BTreeMap<String, String>,
-    own: bool,
+    is_own_task: bool,
     task: &str,
     network: &NetworkResource,
     inside: &BTreeMap<String, i64>,
 ) {
     for port in network.reserved_ports.iter().chain(&network.dynamic_ports) {
-        let (label, to) = if own {
+        let (label, to) = if is_own_task {
             (port.label.clone(), inside.get(&port.label).copied().unwrap_or(port.to))
         } else {
             (format!("{task}_{}", port.label), 0)
@@ -381,10 +381,13 @@ mod tests {
     use super::*;
 
     fn environment(change: impl FnOnce(&mut Task, &mut Allocation)) -> Environment {
-        within(None, change)
+        environment_in_network(None, change)
     }
 
-    fn within(network: Option<&AllocNetworkStatus>, change: impl FnOnce(&mut Task, &mut Allocation)) -> Environment {
+    fn environment_in_network(
+        network: Option<&AllocNetworkStatus>,
+        change: impl FnOnce(&mut Task, &mut Allocation),
+    ) -> Environment {
         let mut node = Node { datacenter: "dc1".into(), name: "n1".into(), ..Node::default() };
         node.id = NodeId::from_random([7; 16]);
         node.attributes.insert("kernel.name".into(), "linux".into());
@@ -480,7 +483,7 @@ mod tests {
             interface_name: "eth0".to_owned(),
             ..AllocNetworkStatus::default()
         };
-        let environment = within(Some(&network), |_, _| {});
+        let environment = environment_in_network(Some(&network), |_, _| {});
         for (name, value) in [
             ("NOMAD_ALLOC_IP_http-x", "172.26.64.2"),
             ("NOMAD_ALLOC_ADDR_http-x", "172.26.64.2:80"),
@@ -490,7 +493,7 @@ mod tests {
             assert_eq!(environment.variables().get(name).map(String::as_str), Some(value), "{name}");
         }
         (network.address, network.address_i_pv6) = (String::new(), "fd00::2".to_owned());
-        let environment = within(Some(&network), |_, _| {});
+        let environment = environment_in_network(Some(&network), |_, _| {});
         assert_eq!(environment.variables()["NOMAD_ALLOC_ADDR_http-x"], "[fd00::2]:80");
     }
 

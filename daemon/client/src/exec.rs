@@ -57,7 +57,7 @@ impl Client {
         terminal: Option<TerminalSize>,
     ) -> Result<ExecSession, ExecError> {
         let shared = self.0.shared(id).map_err(|_| ExecError::UnknownAllocation(id))?;
-        shared.settled().await;
+        shared.wait_for_adoption().await;
         let handle = {
             let view = shared.lock();
             view.task(task).ok_or_else(|| ExecError::UnknownTask(task.to_owned()))?;

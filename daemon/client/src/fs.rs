@@ -169,26 +169,25 @@ impl Client {
     /// task runs, because a failed allocation can have tasks that still write.
     pub async fn snapshot(&self, id: AllocationId) -> Result<mpsc::Receiver<io::Result<bytes::Bytes>>, FsError> {
         let files = self.files(id)?;
-        let line = client::predecessors(&self.0.lock(), id);
+        let chain = client::predecessors(&self.0.lock(), id);
         files.shared.runner.closed().await;
         // If it never started, its predecessor has the files.
-        let before = line.last().map(|(one, _)| one.lock().assigned.allocation.previous_allocation);
-        let elsewhere = before.filter(|before| before.is_some());
-        let keeper = line.into_iter().find(|(one, _)| one.lock().built);
-        let (keeper, hold) =
-            keeper.ok_or_else(|| elsewhere.map_or(FsError::UnknownAllocation(id), FsError::LeftWith))?;
-        Ok(disk_migration::serve(&self.0.context, keeper.directory.root().to_owned(), files.tasks(), hold))
+        let previous_id = chain.last().map(|(alloc, _)| alloc.lock().assigned.allocation.previous_allocation);
+        let remote_id = previous_id.filter(|previous_id| previous_id.is_some());
+        let owner = chain.into_iter().find(|(alloc, _)| alloc.lock().has_directories);
+        let (owner, hold) = owner.ok_or_else(|| remote_id.map_or(FsError::UnknownAllocation(id), FsError::LeftWith))?;
+        Ok(disk_migration::serve(&self.0.context, owner.directory.root().to_owned(), files.tasks(), hold))
     }
 }
 
 impl Client {
     /// Waits until no disk migration from this node is running or expected, because they need this agent.
     pub async fn wait_for_migrations(&self) {
-        let is_left = |shared: &Arc<SharedAlloc>| {
+        let is_released = |shared: &Arc<SharedAlloc>| {
             let now = self.0.context.runtime.clock.now();
-            !shared.is_held() && !shared.lock().leaves(|disk| disk.migrate, MIGRATION_GRACE, now)
+            !shared.is_held() && !shared.lock().left_disk_recently(|disk| disk.migrate, MIGRATION_GRACE, now)
         };
-        while !self.0.lock().values().all(is_left) {
+        while !self.0.lock().values().all(is_released) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -231,7 +230,13 @@ impl AllocationFiles {
             return Err(FsError::Offset { path: name, offset });
         };
         let (file, path) = self.blocking(move |root| Ok((root.open(&name)?, root.display(&name)))).await?;
-        Ok(FileReader { file: Arc::new(file), path, offset, left: limit.unwrap_or(u64::MAX), pool: self.pool.clone() })
+        Ok(FileReader {
+            file: Arc::new(file),
+            path,
+            offset,
+            remaining_bytes: limit.unwrap_or(u64::MAX),
+            pool: self.pool.clone(),
+        })
     }
 
     /// Reads a file in frames from an offset, optionally following it.
@@ -255,10 +260,10 @@ impl AllocationFiles {
             if view.task(task).is_none() {
                 return Err(FsError::UnknownTask(task.to_owned()));
             }
-            let waits = |state: &nomadd_model::TaskState| {
+            let never_started = |state: &nomadd_model::TaskState| {
                 state.state == TaskStatus::Pending && state.started_at.0 == 0 && state.restarts == 0
             };
-            if view.client_state.task_states.get(task).is_none_or(waits) {
+            if view.client_state.task_states.get(task).is_none_or(never_started) {
                 return Err(FsError::NotStarted(task.to_owned()));
             }
         }
@@ -269,7 +274,7 @@ impl AllocationFiles {
     /// Whether a task is dead, so that its logs no longer grow.
     fn is_task_dead(&self, task: &str) -> bool {
         let view = self.shared.lock();
-        view.over.is_some()
+        view.terminated_at.is_some()
             || view.client_state.task_states.get(task).is_none_or(|state| state.state == TaskStatus::Dead)
     }
 }
@@ -280,35 +285,35 @@ pub struct FileReader {
     file: Arc<OwnedFd>,
     path: PathBuf,
     offset: u64,
-    left: u64,
+    remaining_bytes: u64,
     pool: Pool,
 }
 
 impl FileReader {
     /// The next chunk, or `None` at the end. It is cancel-safe.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, FsError> {
-        let most = usize::try_from(self.left).unwrap_or(CHUNK).min(CHUNK);
-        if most == 0 {
+        let max_bytes = usize::try_from(self.remaining_bytes).unwrap_or(CHUNK).min(CHUNK);
+        if max_bytes == 0 {
             return Ok(None);
         }
-        let bytes = read_at(&self.pool, &self.file, &self.path, self.offset, most).await?;
+        let bytes = read_at(&self.pool, &self.file, &self.path, self.offset, max_bytes).await?;
         self.offset += bytes.len() as u64;
-        self.left -= bytes.len() as u64;
+        self.remaining_bytes -= bytes.len() as u64;
         Ok((!bytes.is_empty()).then_some(bytes))
     }
 }
 
-/// Reads up to `most` bytes at an offset; empty at the end of the file.
+/// Reads up to `max_bytes` bytes at an offset; empty at the end of the file.
 async fn read_at(
     pool: &Pool,
     file: &Arc<OwnedFd>,
     path: &std::path::Path,
     offset: u64,
-    most: usize,
+    max_bytes: usize,
 ) -> Result<Vec<u8>, FsError> {
     let (file, path) = (Arc::clone(file), path.to_owned());
     let read = pool.run(move || {
-        let mut bytes = vec![0; most];
+        let mut bytes = vec![0; max_bytes];
         let count = rustix::io::retry_on_intr(|| rustix::io::pread(&*file, &mut bytes, offset))
             .map_err(|error| FsError::System { what: "read", path, source: error.into() })?;
         bytes.truncate(count);

@@ -48,12 +48,12 @@ pub enum Reason {
 }
 
 /// The reason to collect the oldest terminal allocation, if there is one.
-pub fn decide(config: &GcConfig, full: NodeUsage) -> Option<Reason> {
-    if full.disk >= config.disk_usage_threshold {
+pub fn decide(config: &GcConfig, usage: NodeUsage) -> Option<Reason> {
+    if usage.disk >= config.disk_usage_threshold {
         Some(Reason::Disk)
-    } else if full.inodes >= config.inode_usage_threshold {
+    } else if usage.inodes >= config.inode_usage_threshold {
         Some(Reason::Inodes)
-    } else if full.allocations > config.max_allocs {
+    } else if usage.allocations > config.max_allocs {
         Some(Reason::Count)
     } else {
         None
@@ -61,16 +61,20 @@ pub fn decide(config: &GcConfig, full: NodeUsage) -> Option<Reason> {
 }
 
 /// Whether an allocation's files are kept for its replacement. The reschedule delay grows with each failure.
-fn is_awaited(view: &View, now: Time) -> bool {
+fn is_needed_by_replacement(view: &View, now: Time) -> bool {
     let policy = view.group().and_then(|(_, group)| group.reschedule_policy.as_ref());
     let policy = policy.filter(|_| view.client_state.client_status == ClientStatus::Failed);
     let due = policy.map_or(Duration(0), |policy| policy.delay.max(policy.max_delay));
-    view.leaves(EphemeralDisk::is_sticky_or_migrated, Duration(REPLACEMENT_GRACE.0.saturating_add(due.0)), now)
+    view.left_disk_recently(
+        EphemeralDisk::is_sticky_or_migrated,
+        Duration(REPLACEMENT_GRACE.0.saturating_add(due.0)),
+        now,
+    )
 }
 
 /// The same before the servers know that the allocation is terminal. Until then no replacement can be placed, so there
 /// is no time limit.
-fn will_be_awaited(view: &View) -> bool {
+fn will_be_needed_by_replacement(view: &View) -> bool {
     view.group().is_some_and(|(_, group)| group.ephemeral_disk.is_sticky_or_migrated())
 }
 
@@ -80,8 +84,8 @@ pub async fn gc_loop(inner: Arc<Inner>) {
     loop {
         tokio::time::sleep(interval).await;
         collect(&inner).await;
-        if inner.contact.lasted() >= (interval * GRACE_INTERVALS).min(MAX_GRACE) {
-            remove_unwanted(&inner).await;
+        if inner.contact.connected_duration() >= (interval * GRACE_INTERVALS).min(MAX_GRACE) {
+            remove_orphans_and_images(&inner).await;
         }
     }
 }
@@ -92,14 +96,14 @@ async fn collect(inner: &Arc<Inner>) {
         let alloc_dir = inner.context.config.alloc_dir.clone();
         let disk = inner.context.pool.run(move || stats::disk(&alloc_dir, "", "")).await.ok().flatten();
         let disk = disk.unwrap_or_default();
-        let full = NodeUsage { disk: disk.used_percent, inodes: disk.inodes_used_percent, allocations };
-        let Some(reason) = decide(&inner.context.config.gc, full) else { return };
-        let over = inner.collectable();
-        if !over.is_empty() {
+        let usage = NodeUsage { disk: disk.used_percent, inodes: disk.inodes_used_percent, allocations };
+        let Some(reason) = decide(&inner.context.config.gc, usage) else { return };
+        let collectable = inner.collectable();
+        if !collectable.is_empty() {
             tracing::info!(?reason, "garbage collecting terminal allocations");
             let parallel = inner.context.config.gc.parallel.max(1);
-            inner.remove_all(over.into_iter().take(parallel)).await;
-        } else if reason == Reason::Count || !inner.clear_oldest().await {
+            inner.remove_all(collectable.into_iter().take(parallel)).await;
+        } else if reason == Reason::Count || !inner.remove_oldest_files().await {
             tracing::debug!(?reason, "nothing to garbage collect: no allocation is terminal");
             return;
         }
@@ -107,8 +111,8 @@ async fn collect(inner: &Arc<Inner>) {
 }
 
 /// Removes only the files of a terminal allocation, and returns whether that succeeded.
-async fn clear(context: &Context, shared: &SharedAlloc) -> bool {
-    let _alone = shared.lock_files().await;
+async fn remove_files(context: &Context, shared: &SharedAlloc) -> bool {
+    let _exclusive = shared.lock_files().await;
     let directory = shared.directory.clone();
     let destroyed = context.removal_pool.run(move || directory.destroy().map_err(|error| error_chain(&error)));
     match destroyed.await {
@@ -127,11 +131,11 @@ async fn clear(context: &Context, shared: &SharedAlloc) -> bool {
 
 /// Removes orphaned allocation directories and unused images, once the servers have had time to confirm allocations.
 /// After a boot, tasks restart only when the servers are back, and the image registry may be unavailable then.
-async fn remove_unwanted(inner: &Arc<Inner>) {
-    let of_pool = Arc::clone(inner);
+async fn remove_orphans_and_images(inner: &Arc<Inner>) {
+    let pool_inner = Arc::clone(inner);
     let remove = move || {
-        sweep_orphans(&of_pool);
-        of_pool.context.drivers.collect_old_images();
+        sweep_orphans(&pool_inner);
+        pool_inner.context.drivers.collect_old_images();
     };
     // At a shutdown this is cancelled, and the next agent finishes it.
     drop(inner.context.import_pool.run(remove).await);
@@ -173,34 +177,36 @@ impl Inner {
     /// they would run it again. So does one whose files are in use or awaited.
     fn collectable(&self) -> Vec<(Time, Arc<SharedAlloc>)> {
         let now = self.context.runtime.clock.now();
-        self.terminal(|shared| !self.context.updates.waits(shared.id) && !is_awaited(&shared.lock(), now))
+        self.terminal(|shared| {
+            !self.context.updates.has_pending(shared.id) && !is_needed_by_replacement(&shared.lock(), now)
+        })
     }
 
     /// Terminal allocations that are not reported yet and whose files are not awaited.
     fn unreported(&self) -> Vec<(Time, Arc<SharedAlloc>)> {
         self.terminal(|shared| {
-            let is_untold = self.context.updates.waits(shared.id);
-            is_untold && !will_be_awaited(&shared.lock()) && shared.directory.root().exists()
+            let is_unreported = self.context.updates.has_pending(shared.id);
+            is_unreported && !will_be_needed_by_replacement(&shared.lock()) && shared.directory.root().exists()
         })
     }
 
     /// The terminal allocations that match `wanted` and have no hold on their files, oldest first.
     fn terminal(&self, wanted: impl Fn(&SharedAlloc) -> bool) -> Vec<(Time, Arc<SharedAlloc>)> {
         let all: Vec<Arc<SharedAlloc>> = self.lock().values().cloned().collect();
-        let over = all.into_iter().filter_map(|shared| {
-            let over = shared.lock().over?;
-            (!shared.is_held() && wanted(&shared)).then_some((over, shared))
+        let matching = all.into_iter().filter_map(|shared| {
+            let terminated_at = shared.lock().terminated_at?;
+            (!shared.is_held() && wanted(&shared)).then_some((terminated_at, shared))
         });
-        let mut over: Vec<_> = over.collect();
-        over.sort_by_key(|(over, shared)| (*over, shared.id));
-        over
+        let mut matching: Vec<_> = matching.collect();
+        matching.sort_by_key(|(terminated_at, shared)| (*terminated_at, shared.id));
+        matching
     }
 
     /// Removes the files of the oldest unreported allocation, and returns whether there was one. Its state stays, so
     /// that it is still reported and does not run again.
-    async fn clear_oldest(&self) -> bool {
+    async fn remove_oldest_files(&self) -> bool {
         for (_, shared) in self.unreported() {
-            if clear(&self.context, &shared).await {
+            if remove_files(&self.context, &shared).await {
                 return true;
             }
         }
@@ -208,9 +214,9 @@ impl Inner {
     }
 
     /// Removes terminal allocations concurrently.
-    async fn remove_all(&self, over: impl Iterator<Item = (Time, Arc<SharedAlloc>)>) {
+    async fn remove_all(&self, allocs: impl Iterator<Item = (Time, Arc<SharedAlloc>)>) {
         let mut removals = Vec::new();
-        for (_, shared) in over {
+        for (_, shared) in allocs {
             self.lock().remove(&shared.id);
             let context = Arc::clone(&self.context);
             let removal = async move { runner::remove(&context, &shared).await };
@@ -228,14 +234,14 @@ impl Client {
     pub async fn collect_garbage(&self) {
         let parallel = self.0.context.config.gc.parallel.max(1);
         loop {
-            let over = self.0.collectable();
-            if over.is_empty() {
+            let collectable_allocs = self.0.collectable();
+            if collectable_allocs.is_empty() {
                 break;
             }
-            self.0.remove_all(over.into_iter().take(parallel)).await;
+            self.0.remove_all(collectable_allocs.into_iter().take(parallel)).await;
         }
-        while self.0.clear_oldest().await {}
-        let waits = self.0.lock().values().any(|shared| shared.lock().has_waiting());
+        while self.0.remove_oldest_files().await {}
+        let waits = self.0.lock().values().any(|shared| shared.lock().has_unstarted_task());
         if waits {
             // The task may need one of them, and could not pull it again on a full disk.
             tracing::info!("skipping image garbage collection: a task has not started yet");
@@ -249,17 +255,17 @@ impl Client {
     /// Removes one terminal allocation.
     pub async fn collect(&self, id: AllocationId) -> Result<(), RequestError> {
         let shared = self.0.shared(id)?;
-        let Some(over) = shared.lock().over else { return Err(RequestError::StillRunning(id)) };
-        if !self.0.context.updates.waits(id) {
-            self.0.remove_all(std::iter::once((over, shared))).await;
+        let Some(terminated_at) = shared.lock().terminated_at else { return Err(RequestError::StillRunning(id)) };
+        if !self.0.context.updates.has_pending(id) {
+            self.0.remove_all(std::iter::once((terminated_at, shared))).await;
             return Ok(());
         }
-        let stays = shared.is_held() || will_be_awaited(&shared.lock());
-        if stays {
+        let files_needed = shared.is_held() || will_be_needed_by_replacement(&shared.lock());
+        if files_needed {
             return Err(RequestError::NotReported(id));
         }
         // Keep the state, or the servers would run it again.
-        clear(&self.0.context, &shared).await;
+        remove_files(&self.0.context, &shared).await;
         Ok(())
     }
 }
@@ -283,11 +289,12 @@ mod tests {
             assigned: Arc::new(AssignedAllocation { allocation, job: Some(Arc::new(job)) }),
             client_state: AllocationUpdate { client_status: ClientStatus::Failed, ..AllocationUpdate::default() },
             running: SmallMap::new(),
-            over: Some(Time(0)),
-            built: true,
+            terminated_at: Some(Time(0)),
+            has_directories: true,
         };
-        let stays =
-            |view: &View| [599, 601, 4199, 4201].map(|age| is_awaited(view, Time(0).plus(Duration::from_secs(age))));
+        let stays = |view: &View| {
+            [599, 601, 4199, 4201].map(|age| is_needed_by_replacement(view, Time(0).plus(Duration::from_secs(age))))
+        };
         assert_eq!(stays(&view), [true, true, true, false]);
         view.client_state.client_status = ClientStatus::Complete;
         assert_eq!(stays(&view), [true, false, false, false]);

@@ -58,7 +58,7 @@ async fn suspend_all(all: &[Arc<SharedAlloc>]) {
     }
     for shared in all {
         while tokio::time::timeout(HANG_CHECK_INTERVAL, shared.runner.closed()).await.is_err() {
-            if shared.lock().hangs() {
+            if shared.lock().is_stuck() {
                 tracing::warn!(id = %shared.id, "processes of an allocation are blocked in the kernel; continuing the shutdown without them");
                 break;
             }

@@ -66,7 +66,7 @@ fn read_cores(stat: &str) -> BTreeMap<String, Times> {
         let mut words = line.split_ascii_whitespace();
         let name = words.next().filter(|name| name.starts_with("cpu") && *name != "cpu")?;
         let ticks: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
-        let tick = |place: usize| ticks.get(place).copied().unwrap_or(0);
+        let tick = |index: usize| ticks.get(index).copied().unwrap_or(0);
         // user nice system idle iowait irq softirq steal; guest times are contained in user and nice.
         let times = Times {
             user: tick(0) + tick(1),

@@ -74,7 +74,7 @@ pub fn open(state_dir: &Path) -> Result<(Identity, StateLock), IdentityError> {
             parse(&text).ok_or(IdentityError::Content(path))?
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let identity = make()?;
+            let identity = generate()?;
             write(&path, identity).map_err(failed("write", &path))?;
             identity
         }
@@ -83,7 +83,7 @@ pub fn open(state_dir: &Path) -> Result<(Identity, StateLock), IdentityError> {
     Ok((identity, StateLock(lock)))
 }
 
-fn make() -> Result<Identity, IdentityError> {
+fn generate() -> Result<Identity, IdentityError> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).map_err(|_| IdentityError::Random)?;
     let (mut id, mut secret) = ([0; 16], [0; 16]);

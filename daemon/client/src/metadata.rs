@@ -102,11 +102,11 @@ impl DynamicMetadata {
         config: &ClientConfig,
         store: &Store,
         node: &NodeHandle,
-        wanted: Changes,
+        requested: Changes,
     ) -> Result<Metadata, MetadataError> {
-        check(&wanted)?;
+        check(&requested)?;
         let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
-        let next = merged(&changes, wanted, &fixed(config));
+        let next = merged(&changes, requested, &fixed(config));
         let size = next.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, |value| value.len())).sum();
         if size > MAX_BYTES {
             return Err(MetadataError::LimitExceeded(size));
@@ -140,18 +140,18 @@ fn overlay(mut meta: BTreeMap<Text, Text>, changes: &Changes) -> BTreeMap<Text, 
 }
 
 /// Merges new changes into the existing ones. Unsetting a key that is only dynamic removes its entry.
-fn merged(changes: &Changes, wanted: Changes, fixed: &BTreeMap<Text, Text>) -> Changes {
+fn merged(changes: &Changes, requested: Changes, fixed: &BTreeMap<Text, Text>) -> Changes {
     let mut next = changes.clone();
-    next.extend(wanted);
+    next.extend(requested);
     next.retain(|key, value| value.is_some() || fixed.contains_key(key));
     next
 }
 
-fn check(wanted: &Changes) -> Result<(), MetadataError> {
-    if wanted.is_empty() {
+fn check(requested: &Changes) -> Result<(), MetadataError> {
+    if requested.is_empty() {
         return Err(MetadataError::Nothing);
     }
-    for key in wanted.keys() {
+    for key in requested.keys() {
         if key.is_empty() {
             return Err(MetadataError::EmptyKey);
         }
@@ -187,7 +187,7 @@ mod tests {
         let first = merged(&Changes::new(), changes(&[("rack", Some("r9")), ("tier", Some("gold"))]), &fixed);
         assert_eq!(overlay(fixed.clone(), &first), meta(&[("rack", "r9"), ("tier", "gold"), ("zone", "a")]));
         let second = merged(&first, changes(&[("rack", None), ("tier", None)]), &fixed);
-        assert_eq!(second, changes(&[("rack", None)]), "what only the changes had is forgotten");
+        assert_eq!(second, changes(&[("rack", None)]), "unsetting a dynamic-only key removes its entry");
         assert_eq!(overlay(fixed.clone(), &second), meta(&[("zone", "a")]));
         let third = merged(&second, changes(&[("rack", Some("r1"))]), &fixed);
         assert_eq!(overlay(fixed, &third), meta(&[("rack", "r1"), ("zone", "a")]));
@@ -200,7 +200,7 @@ mod tests {
         {
             assert_eq!(check(&changes(&[(key, None)])).is_ok(), fine, "{key}");
         }
-        let text = |wanted: &[(&str, Option<&str>)]| check(&changes(wanted)).unwrap_err().to_string();
+        let text = |requested: &[(&str, Option<&str>)]| check(&changes(requested)).unwrap_err().to_string();
         assert_eq!(text(&[]), "missing required Meta object");
         assert_eq!(text(&[("", Some("x"))]), "metadata keys must not be empty");
         assert_eq!(text(&[("-", Some("x"))]), "\"-\" is invalid; metadata keys must be valid dotted hcl identifiers");

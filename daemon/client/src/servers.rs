@@ -137,7 +137,8 @@ impl Servers {
             if list.is_set {
                 return;
             }
-            let mut new: Vec<String> = servers.iter().filter(|own| !list.known.contains(own)).cloned().collect();
+            let mut new: Vec<String> =
+                servers.iter().filter(|address| !list.known.contains(address)).cloned().collect();
             list.configured = servers;
             if new.is_empty() {
                 return;
@@ -187,7 +188,7 @@ impl Servers {
             list.known.rotate_left(1);
             // Add the configured names again, because those servers may have come back with other addresses.
             let missing: Vec<String> =
-                list.configured.iter().filter(|own| !list.known.contains(own)).cloned().collect();
+                list.configured.iter().filter(|server| !list.known.contains(server)).cloned().collect();
             list.known.extend(missing);
         }
         tracing::debug!(%address, "a server failed; switching to the next one");
@@ -234,10 +235,10 @@ impl Servers {
     async fn follow(self) {
         let mut rebalance = self.rebalance_at();
         loop {
-            let learned = self.refresh_list().await;
+            let refreshed = self.refresh_list().await;
             // A server without a leader also counts as responding.
-            self.0.answering.send_replace(matches!(learned, Ok(()) | Err(RpcError::NoLeader)));
-            let pause = if learned.is_ok() { REFRESH_INTERVAL } else { RETRY_INTERVAL };
+            self.0.answering.send_replace(matches!(refreshed, Ok(()) | Err(RpcError::NoLeader)));
+            let pause = if refreshed.is_ok() { REFRESH_INTERVAL } else { RETRY_INTERVAL };
             if tokio::time::Instant::now() >= rebalance {
                 rebalance = self.rebalance_at();
                 let moved = {
@@ -251,11 +252,11 @@ impl Servers {
                 }
             }
             let pause = pause + self.0.runtime.seeds.jitter(pause / 4);
-            let asked = self.0.refresh.notified();
+            let refresh_requested = self.0.refresh.notified();
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 // Limits the rate of refreshes.
-                () = asked => tokio::time::sleep(RETRY_INTERVAL).await,
+                () = refresh_requested => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     }
@@ -268,8 +269,8 @@ impl Servers {
     async fn hello(&self, address: &str) -> Result<ServerHelloResponse, RpcError> {
         let connection = self.0.dial.dial(address);
         let request = ServerHelloRequest { region: self.0.region.as_str().into(), ..ServerHelloRequest::default() };
-        let asked = call(&*connection, Method::ServerHello, &request);
-        tokio::time::timeout(HELLO_TIMEOUT, asked).await.unwrap_or(Err(RpcError::Unreachable))
+        let response = call(&*connection, Method::ServerHello, &request);
+        tokio::time::timeout(HELLO_TIMEOUT, response).await.unwrap_or(Err(RpcError::Unreachable))
     }
 
     /// Fetches the server list from the server in use.
@@ -318,8 +319,8 @@ impl Connection for Servers {
             self.record_result(&address, &answer);
             tries -= 1;
             // A call that was not executed can be retried on the next server at once.
-            let next = matches!(&answer, Err(error) if error.reach() == Reachability::Refuses || error.reach() == Reachability::Silent);
-            if tries == 0 || !next {
+            let try_next = matches!(&answer, Err(error) if error.reach() == Reachability::Refuses || error.reach() == Reachability::Silent);
+            if tries == 0 || !try_next {
                 return answer;
             }
         }
@@ -379,23 +380,23 @@ mod tests {
 
     /// Fake servers by address. Those in `down` refuse connections.
     #[derive(Debug, Default)]
-    struct Fake {
+    struct FakeCluster {
         down: Mutex<Vec<String>>,
     }
     #[derive(Debug)]
-    struct To(Arc<Fake>, String);
+    struct FakeConnection(Arc<FakeCluster>, String);
 
     #[derive(Debug)]
-    struct FakeDial(Arc<Fake>);
+    struct FakeDial(Arc<FakeCluster>);
 
     #[async_trait]
     impl Dial for FakeDial {
         fn dial(&self, address: &str) -> Arc<dyn Connection> {
-            Arc::new(To(Arc::clone(&self.0), address.to_owned()))
+            Arc::new(FakeConnection(Arc::clone(&self.0), address.to_owned()))
         }
     }
     #[async_trait]
-    impl Connection for To {
+    impl Connection for FakeConnection {
         async fn call(&self, method: Method, _: Vec<u8>) -> Result<Vec<u8>, RpcError> {
             if self.0.down.lock().unwrap().contains(&self.1) {
                 return Err(RpcError::ConnectionRefused { address: self.1.clone() });
@@ -421,7 +422,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn newly_configured_servers_are_used_and_old_ones_are_kept() {
-        let fake = Arc::new(Fake { down: Mutex::new(vec!["old:1".into()]) });
+        let fake = Arc::new(FakeCluster { down: Mutex::new(vec!["old:1".into()]) });
         let servers = Servers::start(vec!["old:1".into()], "global", Arc::new(FakeDial(fake)), Runtime::simulated(7));
         assert!(servers.call(Method::NodeHeartbeat, Vec::new()).await.is_err());
         servers.configure(vec!["a:1".into()]);
@@ -436,7 +437,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_discovers_the_servers_and_fails_over_to_the_next() {
-        let fake = Arc::new(Fake::default());
+        let fake = Arc::new(FakeCluster::default());
         let servers =
             Servers::start(vec!["a:1".into()], "global", Arc::new(FakeDial(Arc::clone(&fake))), Runtime::simulated(7));
         while servers.addresses().len() < 3 {
@@ -453,7 +454,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_keeps_its_servers_when_none_of_the_new_ones_responds() {
-        let fake = Arc::new(Fake { down: Mutex::new(vec!["typo:1".into()]) });
+        let fake = Arc::new(FakeCluster { down: Mutex::new(vec!["typo:1".into()]) });
         let servers = Servers::start(vec!["a:1".into()], "global", Arc::new(FakeDial(fake)), Runtime::simulated(7));
         assert!(servers.replace(vec!["typo:1".into()]).await.is_err());
         assert!(servers.addresses().contains(&"a:1".to_owned()));
@@ -463,7 +464,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_server_of_the_same_process_is_used_alone_or_not_at_all() {
-        let fake = Arc::new(Fake::default());
+        let fake = Arc::new(FakeCluster::default());
         let dial = Arc::new(FakeDial(Arc::clone(&fake)));
         let servers = Servers::start(Vec::new(), "global", dial, Runtime::simulated(7));
         servers.pin_to_local("a:1");
@@ -473,7 +474,7 @@ mod tests {
         assert!(servers.call(Method::NodeHeartbeat, Vec::new()).await.is_err());
         assert_eq!(servers.addresses(), ["a:1"]);
         servers.set(vec!["b:1".into()]);
-        assert!(updates.next::<ServerHelloResponse>().await.is_none(), "it is opened anew with the other");
+        assert!(updates.next::<ServerHelloResponse>().await.is_none(), "the subscription ends when the server changes");
         assert_eq!(servers.call(Method::NodeHeartbeat, Vec::new()).await.unwrap(), b"b:1");
         fake.down.lock().unwrap().clear();
         tokio::time::sleep(2 * REBALANCE_INTERVAL).await;

@@ -176,9 +176,9 @@ impl Inner {
                     let directory = self.context.store.executor(id, &task);
                     let task = TaskHandleId::new(id.to_string(), task);
                     self.context.supervisor.remove_leftovers(&task, &directory).await;
-                    let ending = Arc::clone(&self.context);
+                    let context = Arc::clone(&self.context);
                     // If a shutdown interrupts this, the next agent finishes it.
-                    drop(self.context.cleanup_pool.run(move || ending.drivers.destroy_task(&task)).await);
+                    drop(self.context.cleanup_pool.run(move || context.drivers.destroy_task(&task)).await);
                 }
                 if let Err(error) = self.context.store.remove(id) {
                     tracing::error!(%id, %error, "cannot remove the state of an allocation");
@@ -204,11 +204,11 @@ fn networks(config: &ClientConfig, runtime: &Runtime) -> Networks {
 fn create_alloc_dir(alloc_dir: &std::path::Path) -> std::io::Result<()> {
     use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
     std::fs::DirBuilder::new().recursive(true).mode(0o711).create(alloc_dir)?;
-    for above in std::path::absolute(alloc_dir)?.ancestors() {
-        let mode = std::fs::metadata(above)?.permissions().mode();
+    for ancestor in std::path::absolute(alloc_dir)?.ancestors() {
+        let mode = std::fs::metadata(ancestor)?.permissions().mode();
         if mode & 0o001 == 0 {
             let mode = format!("{:o}", mode & 0o7777);
-            tracing::warn!(path = %above.display(), mode, "tasks that run as other users cannot traverse this directory");
+            tracing::warn!(path = %ancestor.display(), mode, "tasks that run as other users cannot traverse this directory");
         }
     }
     Ok(())
@@ -217,7 +217,7 @@ fn create_alloc_dir(alloc_dir: &std::path::Path) -> std::io::Result<()> {
 /// Whether an allocation belongs to another agent that shares this one's image directory, and so has its `alloc_dir`
 /// next to this one.
 fn belongs_to_other_agent(alloc_dir: &std::path::Path, allocation: &str) -> bool {
-    let beside = alloc_dir.parent().and_then(|parent| std::fs::read_dir(parent).ok());
-    let mut directories = beside.into_iter().flatten().flatten().map(|entry| entry.path());
+    let siblings = alloc_dir.parent().and_then(|parent| std::fs::read_dir(parent).ok());
+    let mut directories = siblings.into_iter().flatten().flatten().map(|entry| entry.path());
     directories.any(|subdirectory| subdirectory != alloc_dir && subdirectory.join(allocation).exists())
 }

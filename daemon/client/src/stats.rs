@@ -95,7 +95,7 @@ impl Client {
         task: Option<&str>,
     ) -> Result<AllocResourceUsage, RequestError> {
         let shared = self.0.shared(id)?;
-        shared.settled().await;
+        shared.wait_for_adoption().await;
         let running: Vec<(Text, Handle, Option<Usage>)> = {
             let view = shared.lock();
             if let Some(task) = task.filter(|task| view.task(task).is_none()) {
@@ -114,11 +114,13 @@ impl Client {
             // Skip a task that has just exited.
             let Ok(now) = handle.stats().await else { continue };
             let age = clock.now().since(handle.started_at()).to_std();
-            let own = task_usage(&now, earlier.as_ref(), age, mhz);
-            add(&mut sum, &own);
+            let task_stats = task_usage(&now, earlier.as_ref(), age, mhz);
+            add(&mut sum, &task_stats);
             let pids = now.pids.iter().map(|pid| (pid.to_string(), process(*pid))).collect();
             let timestamp = clock.now().0;
-            usage.tasks.insert(name.to_string(), TaskResourceUsage { pids, resource_usage: Some(own), timestamp });
+            usage
+                .tasks
+                .insert(name.to_string(), TaskResourceUsage { pids, resource_usage: Some(task_stats), timestamp });
             if let Some(Running { usage, .. }) = shared.lock().running.get_mut(&name) {
                 *usage = Some(now);
             }
@@ -134,7 +136,7 @@ fn task_usage(now: &Usage, earlier: Option<&Usage>, age: std::time::Duration, mh
         Some(earlier) => now.cpu_percent_since(earlier),
         None => {
             let span = age.as_nanos() as f64;
-            let percent = |spent: u64| if span > 0.0 { spent as f64 * 100.0 / span } else { 0.0 };
+            let percent = |cpu_ns: u64| if span > 0.0 { cpu_ns as f64 * 100.0 / span } else { 0.0 };
             (percent(now.cpu_total_ns), percent(now.cpu_user_ns), percent(now.cpu_system_ns))
         }
     };
@@ -177,8 +179,8 @@ fn process(pid: i32) -> ResourceUsage {
     ResourceUsage { cpu_stats: Some(CpuStats::default()), device_stats: Vec::new(), memory_stats: Some(memory) }
 }
 
-fn add(sum: &mut ResourceUsage, own: &ResourceUsage) {
-    let (Some(cpu), Some(memory)) = (&own.cpu_stats, &own.memory_stats) else { return };
+fn add(sum: &mut ResourceUsage, task_stats: &ResourceUsage) {
+    let (Some(cpu), Some(memory)) = (&task_stats.cpu_stats, &task_stats.memory_stats) else { return };
     let total = sum.cpu_stats.get_or_insert_default();
     total.measured.clone_from(&cpu.measured);
     total.percent += cpu.percent;

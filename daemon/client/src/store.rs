@@ -35,7 +35,7 @@ api_struct! {
     pub struct StoredContact {
         pub boot: String = "Boot",
         /// The time since that boot.
-        pub heard: Duration = "Heard",
+        pub last_response: Duration = "Heard",
     }
 }
 
@@ -57,7 +57,7 @@ pub struct HookKey {
 #[derive(Clone, Debug)]
 pub struct Store {
     root: PathBuf,
-    own: PathBuf,
+    state_dir: PathBuf,
 }
 
 /// Why the local state cannot be used.
@@ -122,9 +122,9 @@ impl Store {
     /// Opens the state in a directory.
     pub fn open(state_dir: &Path) -> Result<Self, StoreError> {
         let root = state_dir.join("allocations");
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&root);
-        made.map_err(system("create", &root))?;
-        Ok(Self { root, own: state_dir.to_owned() })
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&root);
+        created.map_err(io_error("create", &root))?;
+        Ok(Self { root, state_dir: state_dir.to_owned() })
     }
 
     fn allocation(&self, id: AllocationId) -> PathBuf {
@@ -139,19 +139,19 @@ impl Store {
     /// Persists a new allocation. The assignment is written last: if only it existed, the next agent would start an
     /// allocation that was reported as failed for lack of disk space.
     pub fn begin(&self, assigned: &AssignedAllocation, progress: &StoredProgress) -> Result<(), StoreError> {
-        self.make(assigned.allocation.id)?;
+        self.create_allocation_directory(assigned.allocation.id)?;
         self.put_progress(assigned.allocation.id, progress)?;
         self.put_assigned(assigned)
     }
 
-    fn make(&self, id: AllocationId) -> Result<PathBuf, StoreError> {
+    fn create_allocation_directory(&self, id: AllocationId) -> Result<PathBuf, StoreError> {
         let directory = self.allocation(id);
         create_directory(&directory).map(|()| directory)
     }
 
     /// Persists an assignment.
     pub fn put_assigned(&self, assigned: &AssignedAllocation) -> Result<(), StoreError> {
-        write(&self.make(assigned.allocation.id)?, ASSIGNED, assigned, Durability::Unsynced)
+        write(&self.create_allocation_directory(assigned.allocation.id)?, ASSIGNED, assigned, Durability::Unsynced)
     }
 
     /// Persists an allocation's progress.
@@ -181,24 +181,24 @@ impl Store {
 
     /// Persists the dynamic metadata with fsync, because no other copy exists.
     pub fn put_metadata(&self, changes: &Changes) -> Result<(), StoreError> {
-        write(&self.own, METADATA, changes, Durability::Synced)
+        write(&self.state_dir, METADATA, changes, Durability::Synced)
     }
 
     /// Reads the dynamic metadata.
     pub fn metadata(&self) -> Result<Changes, StoreError> {
-        Ok(read(&self.own, METADATA)?.unwrap_or_default())
+        Ok(read(&self.state_dir, METADATA)?.unwrap_or_default())
     }
 
     /// Persists when a server last responded, measured from the boot.
-    pub fn put_contact(&self, heard: std::time::Duration) -> Result<(), StoreError> {
-        let heard = Duration(i64::try_from(heard.as_nanos()).unwrap_or(i64::MAX));
-        write(&self.own, CONTACT, &StoredContact { boot: boot(), heard }, Durability::Unsynced)
+    pub fn put_contact(&self, last_response: std::time::Duration) -> Result<(), StoreError> {
+        let last_response = Duration(i64::try_from(last_response.as_nanos()).unwrap_or(i64::MAX));
+        write(&self.state_dir, CONTACT, &StoredContact { boot: boot(), last_response }, Durability::Unsynced)
     }
 
     /// When a server last responded, unless the host has rebooted since.
     pub fn contact(&self) -> Result<Option<std::time::Duration>, StoreError> {
-        let stored = read::<StoredContact>(&self.own, CONTACT)?.filter(|stored| stored.boot == boot());
-        Ok(stored.map(|stored| stored.heard.to_std()))
+        let stored = read::<StoredContact>(&self.state_dir, CONTACT)?.filter(|stored| stored.boot == boot());
+        Ok(stored.map(|stored| stored.last_response.to_std()))
     }
 
     /// Whether an allocation has any state here.
@@ -208,8 +208,8 @@ impl Store {
 
     /// Whether this state is older than a directory. False if that is undecidable, as within one clock tick.
     pub fn is_older_than(&self, directory: &Path) -> bool {
-        let born = |path: &Path| fs::metadata(path).and_then(|found| found.created());
-        matches!((born(&self.root), born(directory)), (Ok(own), Ok(other)) if own < other)
+        let created_at = |path: &Path| fs::metadata(path).and_then(|found| found.created());
+        matches!((created_at(&self.root), created_at(directory)), (Ok(state_created), Ok(other)) if state_created < other)
     }
 
     /// Removes an allocation's state. The assignment goes first, so that the next agent does not start it again after
@@ -217,7 +217,7 @@ impl Store {
     pub fn remove(&self, id: AllocationId) -> Result<(), StoreError> {
         let directory = self.allocation(id);
         let is_gone = |removed: io::Result<()>| match removed {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(system("remove", &directory)(error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("remove", &directory)(error)),
             _ => Ok(()),
         };
         is_gone(fs::remove_file(directory.join(ASSIGNED)))?;
@@ -233,13 +233,13 @@ impl Store {
     /// Reads all allocations. After a reboot, those that were not terminal are suspended, as after a graceful shutdown.
     pub fn restore(&self) -> Result<Vec<StoredAllocation>, StoreError> {
         let (mut stored, mut jobs) = (Vec::new(), BTreeMap::new());
-        for entry in fs::read_dir(&self.root).map_err(system("read", &self.root))?.flatten() {
+        for entry in fs::read_dir(&self.root).map_err(io_error("read", &self.root))?.flatten() {
             let Some(id) = entry.file_name().to_str().and_then(|name| name.parse::<AllocationId>().ok()) else {
                 continue;
             };
             let mut assigned = read::<AssignedAllocation>(&entry.path(), ASSIGNED)?;
             if let Some(job) = assigned.as_mut().and_then(|assigned| assigned.job.as_mut()) {
-                share(&mut jobs, job);
+                deduplicate_job(&mut jobs, job);
             }
             let progress = read::<StoredProgress>(&entry.path(), PROGRESS)?;
             stored.push(match assigned {
@@ -250,7 +250,7 @@ impl Store {
             });
         }
         let boot = boot();
-        match read::<String>(&self.own, BOOT)? {
+        match read::<String>(&self.state_dir, BOOT)? {
             Some(before) if before == boot => return Ok(stored),
             Some(_) => stored.iter_mut().for_each(StoredAllocation::suspend),
             None => {}
@@ -268,12 +268,12 @@ impl Store {
                 self.put_progress(assigned.allocation.id, progress)?;
             }
         }
-        write(&self.own, BOOT, &boot, Durability::Synced)
+        write(&self.state_dir, BOOT, &boot, Durability::Synced)
     }
 }
 
 /// Deduplicates equal jobs. A stored job has only its allocation's group, except in state written by release 0.1.
-fn share(jobs: &mut BTreeMap<(u64, u64, Option<Text>), Arc<Job>>, job: &mut Arc<Job>) {
+fn deduplicate_job(jobs: &mut BTreeMap<(u64, u64, Option<Text>), Arc<Job>>, job: &mut Arc<Job>) {
     let group = job.task_groups.first().map(|group| group.name.clone());
     let known = jobs.entry((job.create_index, job.version, group)).or_insert_with(|| Arc::clone(job));
     if known == job {
@@ -288,12 +288,12 @@ fn boot() -> String {
 
 fn create_directory(path: &Path) -> Result<(), StoreError> {
     match DirBuilder::new().mode(0o700).create(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(system("create", path)(error)),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(io_error("create", path)(error)),
         _ => Ok(()),
     }
 }
 
-fn system(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError + use<> {
+fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError + use<> {
     let path = path.to_owned();
     move |source| StoreError::System { what, path, source }
 }
@@ -302,7 +302,7 @@ fn write<T: Serialize>(directory: &Path, name: &str, value: &T, durability: Dura
     let mut bytes = vec![FORMAT];
     value.serialize(&mut rmp_serde::Serializer::new(&mut bytes).with_struct_map())?;
     let path = directory.join(name);
-    write_atomic(&path, bytes, 0o600, durability).map_err(system("write", &path))
+    write_atomic(&path, bytes, 0o600, durability).map_err(io_error("write", &path))
 }
 
 /// `None` for a file that is missing or corrupt.
@@ -311,7 +311,7 @@ fn read<T: DeserializeOwned>(directory: &Path, name: &str) -> Result<Option<T>, 
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(system("read", &path)(source)),
+        Err(source) => return Err(io_error("read", &path)(source)),
     };
     match bytes.split_first() {
         Some((&FORMAT, rest)) => Ok(rmp_serde::from_slice(rest).ok()),
@@ -335,19 +335,19 @@ mod tests {
         let id = AllocationId::from_random([1; 16]);
         let assigned = AssignedAllocation { allocation: Allocation { id, ..Allocation::default() }, job: None };
         store.put_assigned(&assigned).unwrap();
-        let progress = StoredProgress { begun: Time(7), ..StoredProgress::default() };
+        let progress = StoredProgress { start_time: Time(7), ..StoredProgress::default() };
         store.put_progress(id, &progress).unwrap();
-        let torn = AllocationId::from_random([2; 16]);
-        fs::create_dir(store.allocation(torn)).unwrap();
-        fs::write(store.allocation(torn).join(ASSIGNED), b"").unwrap();
+        let corrupt = AllocationId::from_random([2; 16]);
+        fs::create_dir(store.allocation(corrupt)).unwrap();
+        fs::write(store.allocation(corrupt).join(ASSIGNED), b"").unwrap();
         let mut stored = store.restore().unwrap();
         stored.sort_by_key(|stored| matches!(stored, StoredAllocation::Corrupt(_)));
         assert!(
-            matches!(&stored[0], StoredAllocation::Intact(whole, how_far) if **whole == assigned && *how_far == progress)
+            matches!(&stored[0], StoredAllocation::Intact(stored_assignment, stored_progress) if **stored_assignment == assigned && *stored_progress == progress)
         );
-        assert!(matches!(stored[1], StoredAllocation::Corrupt(id) if id == torn));
+        assert!(matches!(stored[1], StoredAllocation::Corrupt(id) if id == corrupt));
         store.remove(id).unwrap();
-        store.remove(torn).unwrap();
+        store.remove(corrupt).unwrap();
         assert!(store.restore().unwrap().is_empty());
     }
 
@@ -416,7 +416,7 @@ mod tests {
         // A power loss emptied the progress file.
         fs::write(store.allocation(AllocationId::from_random([3; 16])).join(PROGRESS), b"").unwrap();
         assert_eq!(suspended(), [false, true, true]);
-        assert_eq!(suspended(), [false, true, true], "as long as no server has spoken");
+        assert_eq!(suspended(), [false, true, true], "they stay suspended until a server confirms them");
     }
 
     #[test]
@@ -434,10 +434,10 @@ mod tests {
         let dir = TempDir::new("store");
         let store = Store::open(dir.path()).unwrap();
         assert_eq!(store.contact().unwrap(), None);
-        let heard = std::time::Duration::from_millis(1_234);
-        store.put_contact(heard).unwrap();
-        assert_eq!(Store::open(dir.path()).unwrap().contact().unwrap(), Some(heard));
-        let before = StoredContact { boot: "another".to_owned(), heard: Duration::from_secs(1) };
+        let last_response = std::time::Duration::from_millis(1_234);
+        store.put_contact(last_response).unwrap();
+        assert_eq!(Store::open(dir.path()).unwrap().contact().unwrap(), Some(last_response));
+        let before = StoredContact { boot: "another".to_owned(), last_response: Duration::from_secs(1) };
         write(dir.path(), CONTACT, &before, Durability::Unsynced).unwrap();
         assert_eq!(store.contact().unwrap(), None);
     }

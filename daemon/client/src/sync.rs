@@ -66,8 +66,8 @@ pub async fn heartbeat_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) 
         let mut failures = 0_u32;
         loop {
             // Half the TTL, with jitter, so that one lost heartbeat does no harm.
-            let rest = ttl / 2;
-            let pause = if failures > 0 { (rest / 4).min(Duration::from_secs(5)) } else { rest };
+            let interval = ttl / 2;
+            let pause = if failures > 0 { (interval / 4).min(Duration::from_secs(5)) } else { interval };
             let pause = pause + inner.context.runtime.seeds.jitter(pause / 8);
             // A change of the fingerprint leads to a new registration.
             tokio::select! {
@@ -119,7 +119,7 @@ async fn register(inner: &Inner, connection: &dyn Connection) -> Duration {
                     tracing::info!(node_id = %request.node.id, name = %request.node.name, "node registered");
                 }
                 inner.contact();
-                inner.context.updates.numbered(answer.reported);
+                inner.context.updates.observe_batch_number(answer.reported);
                 return inner.update_heartbeat_ttl(answer.heartbeat_ttl);
             }
             Err(error) => {
@@ -199,19 +199,19 @@ pub async fn disconnect_loop(inner: Arc<Inner>) {
 /// Persists the time of the last server contact while a job has `stop_on_client_after`, so that the next agent
 /// continues from it. To save writes it may lag by a tenth of that duration, by which tasks may stop early.
 pub async fn persist_contact_loop(inner: Arc<Inner>) {
-    let mut noted = Duration::ZERO;
+    let mut persisted = Duration::ZERO;
     loop {
         tokio::time::sleep(CONTACT_CHECK_INTERVAL).await;
         let (limits, received) = (inner.with_disconnect_limit(), inner.contact.last());
         let Some(shortest) = limits.into_iter().map(|(_, limit)| limit).min() else { continue };
-        if received.saturating_sub(noted) <= shortest / 10 {
+        if received.saturating_sub(persisted) <= shortest / 10 {
             continue;
         }
         let store = inner.context.store.clone();
         if let Ok(Err(error)) = inner.context.pool.run(move || store.put_contact(received)).await {
             tracing::warn!(error = error_chain(&error), "cannot persist the time of the last server contact");
         }
-        noted = received;
+        persisted = received;
     }
 }
 
@@ -255,7 +255,7 @@ pub async fn alloc_sync_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>)
         match with_timeout(call::<_, NodeAllocationUpdateResponse>(&*connection, method, &request)).await {
             Ok(answer) if answer.reported > request.number => {
                 // The servers have a higher batch number from before an agent restart, when the clock was ahead.
-                inner.context.updates.numbered(answer.reported);
+                inner.context.updates.observe_batch_number(answer.reported);
                 inner.context.updates.retry();
                 inner.contact();
             }

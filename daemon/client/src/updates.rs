@@ -104,8 +104,8 @@ impl Updates {
             if waiting && !urgent && timeout.is_none() {
                 timeout = Some(tokio::time::Instant::now() + BATCH_DELAY);
             }
-            let over = timeout.is_some_and(|end| end <= tokio::time::Instant::now());
-            if (urgent || over)
+            let is_due = timeout.is_some_and(|end| end <= tokio::time::Instant::now());
+            if (urgent || is_due)
                 && let Some(batch) = self.batch()
             {
                 return batch;
@@ -136,7 +136,7 @@ impl Updates {
     }
 
     /// Records a batch number that the servers have, so that later batches get higher ones.
-    pub fn numbered(&self, number: u64) {
+    pub fn observe_batch_number(&self, number: u64) {
         let mut waiting = self.lock();
         waiting.number = waiting.number.max(number);
     }
@@ -164,7 +164,7 @@ impl Updates {
     }
 
     /// Whether an allocation has an unacknowledged update.
-    pub fn waits(&self, id: AllocationId) -> bool {
+    pub fn has_pending(&self, id: AllocationId) -> bool {
         self.lock().updates.contains_key(&id)
     }
 
@@ -227,23 +227,23 @@ mod tests {
         let updates = Updates::default();
         assert_eq!(updates.number(Time(1000)), 1000);
         assert_eq!(updates.number(Time(10)), 1001, "the clock was set back");
-        updates.numbered(5000);
-        updates.numbered(4000);
-        assert_eq!(updates.number(Time(2000)), 5001, "servers have had more before this agent was restarted");
+        updates.observe_batch_number(5000);
+        updates.observe_batch_number(4000);
+        assert_eq!(updates.number(Time(2000)), 5001, "the servers saw a higher number before the agent restarted");
         assert_eq!(updates.number(Time(9000)), 9000);
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_informational_update_waits_for_a_second_or_for_an_urgent_one() {
         let updates = Updates::default();
-        let begun = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         updates.put(update(1, ClientStatus::Pending), Urgency::Soon);
         let batch = updates.next().await;
-        assert_eq!((batch.updates.len(), begun.elapsed()), (1, BATCH_DELAY));
+        assert_eq!((batch.updates.len(), started.elapsed()), (1, BATCH_DELAY));
         updates.acknowledge(&batch);
         updates.put(update(1, ClientStatus::Pending), Urgency::Soon);
         updates.put(update(2, ClientStatus::Running), Urgency::Now);
-        assert_eq!((updates.next().await.updates.len(), begun.elapsed()), (2, BATCH_DELAY));
+        assert_eq!((updates.next().await.updates.len(), started.elapsed()), (2, BATCH_DELAY));
     }
 
     #[tokio::test]

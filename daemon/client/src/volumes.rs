@@ -34,7 +34,7 @@ impl Client {
         self.0.context.storage.fingerprint_host_plugins().await;
         let before = self.0.context.node();
         let Volumes { mut offered, pending } = fingerprint::volumes(&volumes, &before.host_volumes).await;
-        let (mut diff, mut reading) = (VolumeDiff::default(), 0);
+        let (mut diff, mut generation) = (VolumeDiff::default(), 0);
         self.0.context.change_node(|node| {
             // Dynamic host volumes have an ID, and are not part of the configuration.
             for (name, volume) in node.host_volumes.iter().filter(|(_, volume)| !volume.id.is_empty()) {
@@ -42,31 +42,31 @@ impl Client {
             }
             diff = VolumeDiff::between(&node.host_volumes, &offered);
             node.host_volumes = offered;
-            reading = *self.0.volume_reloads.borrow() + 1;
-            self.0.volume_reloads.send_replace(reading);
+            generation = *self.0.volume_reloads.borrow() + 1;
+            self.0.volume_reloads.send_replace(generation);
         });
         if diff != VolumeDiff::default() {
             self.0.context.metadata.request_registration();
         }
-        self.0.offer_pending_volumes(pending, reading);
+        self.0.offer_pending_volumes(pending, generation);
         diff
     }
 }
 
 impl Inner {
-    /// Offers each pending volume once it is available, unless the configuration was reloaded since `reading`.
-    pub(crate) fn offer_pending_volumes(self: &Arc<Self>, pending: Vec<PendingVolume>, reading: u64) {
+    /// Offers each pending volume once it is available, unless the configuration was reloaded since `generation`.
+    pub(crate) fn offer_pending_volumes(self: &Arc<Self>, pending: Vec<PendingVolume>, generation: u64) {
         for pending in pending {
             let inner = Arc::clone(self);
             self.context.runtime.tasks.spawn(TaskKind::Background, async move {
-                let mut read = inner.volume_reloads.subscribe();
+                let mut reloads = inner.volume_reloads.subscribe();
                 let volume = tokio::select! {
                     volume = pending.wait_available() => volume,
-                    () = async { drop(read.wait_for(|count| *count != reading).await) } => None,
+                    () = async { drop(reloads.wait_for(|count| *count != generation).await) } => None,
                 };
                 let Some(volume) = volume else { return };
                 inner.context.change_node(|node| {
-                    if *inner.volume_reloads.borrow() == reading {
+                    if *inner.volume_reloads.borrow() == generation {
                         node.host_volumes.insert(volume.name.clone(), volume);
                     }
                 });

@@ -54,8 +54,8 @@ pub struct Identity {
 
 impl Identity {
     /// The datacenter that a request is limited to. As in Consul, naming the agent's own is the same as naming none.
-    pub(crate) fn foreign_datacenter<'a>(&self, asked: Option<&'a str>) -> Option<&'a str> {
-        asked.filter(|name| !name.is_empty() && !name.eq_ignore_ascii_case(&self.datacenter))
+    pub(crate) fn foreign_datacenter<'a>(&self, requested: Option<&'a str>) -> Option<&'a str> {
+        requested.filter(|name| !name.is_empty() && !name.eq_ignore_ascii_case(&self.datacenter))
     }
 }
 
@@ -86,18 +86,19 @@ impl Catalog for OnceLock<Cache> {
 
 /// An instance with the node that runs it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Placed<'a> {
+pub(crate) struct InstanceWithNode<'a> {
     pub instance: &'a ServiceInstance,
     pub node: &'a CatalogNode,
 }
 
-impl<'a> Placed<'a> {
+impl<'a> InstanceWithNode<'a> {
     /// The instances of a value, in one datacenter or in all.
     pub fn all(value: &'a DataValue, datacenter: Option<&str>) -> Vec<Self> {
         let nodes = value.nodes.iter().filter(|node| is_in(node, datacenter));
         let nodes: HashMap<NodeId, &CatalogNode> = nodes.map(|node| (node.id, node)).collect();
-        let place = |instance: &'a Arc<ServiceInstance>| Some(Self { instance, node: nodes.get(&instance.node_id)? });
-        value.instances.iter().filter_map(place).collect()
+        let with_node =
+            |instance: &'a Arc<ServiceInstance>| Some(Self { instance, node: nodes.get(&instance.node_id)? });
+        value.instances.iter().filter_map(with_node).collect()
     }
 
     /// The worst state of the instance's checks and of its node.
@@ -111,7 +112,7 @@ impl<'a> Placed<'a> {
     }
 
     pub fn has_tag(self, tag: &str) -> bool {
-        self.instance.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
+        self.instance.tags.iter().any(|instance_tag| instance_tag.eq_ignore_ascii_case(tag))
     }
 
     /// The weights while passing and while warning.

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use self::backend::{Backend, BackendError, Permissions};
 use self::query::Query;
-use crate::catalog::{Catalog, CatalogError, Identity, Placed, is_in};
+use crate::catalog::{Catalog, CatalogError, Identity, InstanceWithNode, is_in};
 
 /// The most connections of one listener. Callers hold one for each service that they watch.
 pub(crate) const MAX_CONNECTIONS: usize = 2048;
@@ -117,18 +117,18 @@ impl Api {
             ["v1", "catalog", "service", name] => {
                 let value = self.read(service_key(name)?, &query).await?;
                 let instances = self.select(&value, &query).into_iter();
-                Ok(found(&value, &query.filtered(instances.map(view::CatalogService::of))?))
+                Ok(json_response(&value, &query.filtered(instances.map(view::CatalogService::of))?))
             }
             ["v1", "health", "service", name] => {
                 let value = self.read(service_key(name)?, &query).await?;
                 let instances = self.select(&value, &query).into_iter();
-                let instances = instances.filter(|placed| !query.passing || placed.state() == CheckState::Passing);
-                Ok(found(&value, &query.filtered(instances.map(view::ServiceEntry::of))?))
+                let instances = instances.filter(|entry| !query.passing || entry.state() == CheckState::Passing);
+                Ok(json_response(&value, &query.filtered(instances.map(view::ServiceEntry::of))?))
             }
             ["v1", "health", "checks", name] => {
                 let value = self.read(service_key(name)?, &query).await?;
                 let instances = self.select(&value, &query).into_iter();
-                Ok(found(&value, &query.filtered(instances.flat_map(view::Check::of_instance))?))
+                Ok(json_response(&value, &query.filtered(instances.flat_map(view::Check::of_instance))?))
             }
             ["v1", "health", "node", name] => self.checks(node_key(name)?, None, &query).await,
             ["v1", "health", "state", state] => self.checks(DataKey::ConsulCatalog, parse_state(state)?, &query).await,
@@ -158,12 +158,12 @@ impl Api {
     }
 
     /// The instances that a query's parameters select. There are no network coordinates, so "near" means on that node.
-    fn select<'a>(&self, value: &'a DataValue, query: &Query) -> Vec<Placed<'a>> {
-        let mut instances = Placed::all(value, None);
-        instances.retain(|placed| self.accepts(placed.node, query) && query.tags.iter().all(|tag| placed.has_tag(tag)));
+    fn select<'a>(&self, value: &'a DataValue, query: &Query) -> Vec<InstanceWithNode<'a>> {
+        let mut instances = InstanceWithNode::all(value, None);
+        instances.retain(|entry| self.accepts(entry.node, query) && query.tags.iter().all(|tag| entry.has_tag(tag)));
         if let Some(near) = query.near.as_deref().map(|near| if near == "_agent" { &self.identity.name } else { near })
         {
-            instances.sort_by_key(|placed| *placed.node.name != *near);
+            instances.sort_by_key(|entry| *entry.node.name != *near);
         }
         instances
     }
@@ -175,29 +175,32 @@ impl Api {
             "Member": { "Name": name, "Addr": address },
             "Meta": { "external-source": "nomadd" },
         });
-        found(&DataValue::default(), &body)
+        json_response(&DataValue::default(), &body)
     }
 
     async fn datacenters(&self, query: &Query) -> Result<ApiResponse, ApiError> {
         let value = self.read(DataKey::Nodes, query).await?;
-        let own = self.identity.datacenter.as_str();
+        let local = self.identity.datacenter.as_str();
         let others: BTreeSet<&str> = value.nodes.iter().map(|node| node.datacenter.as_str()).collect();
-        Ok(found(&value, &[own].into_iter().chain(others.into_iter().filter(|name| *name != own)).collect::<Vec<_>>()))
+        Ok(json_response(
+            &value,
+            &[local].into_iter().chain(others.into_iter().filter(|name| *name != local)).collect::<Vec<_>>(),
+        ))
     }
 
     async fn nodes(&self, query: &Query) -> Result<ApiResponse, ApiError> {
         let value = self.read(DataKey::Nodes, query).await?;
         let nodes = value.nodes.iter().filter(|node| self.accepts(node, query));
-        Ok(found(&value, &query.filtered(nodes.map(view::Node::of))?))
+        Ok(json_response(&value, &query.filtered(nodes.map(view::Node::of))?))
     }
 
     async fn node(&self, name: &str, query: &Query) -> Result<ApiResponse, ApiError> {
         let value = self.read(node_key(name)?, query).await?;
         let node = value.nodes.iter().find(|node| self.accepts(node, query));
         let services =
-            self.select(&value, query).into_iter().filter(|placed| node.is_some_and(|node| node.id == placed.node.id));
+            self.select(&value, query).into_iter().filter(|entry| node.is_some_and(|node| node.id == entry.node.id));
         let services = query.filtered(services.map(view::Service::of))?;
-        Ok(found(&value, &node.map(|node| view::NodeServices::of(node, services))))
+        Ok(json_response(&value, &node.map(|node| view::NodeServices::of(node, services))))
     }
 
     async fn services(&self, query: &Query) -> Result<ApiResponse, ApiError> {
@@ -210,23 +213,23 @@ impl Api {
         {
             let value = self.read(DataKey::ConsulServices, query).await?;
             let services = value.services.iter().map(|service| (&service.service_name, &service.tags));
-            return Ok(found(&value, &services.collect::<BTreeMap<_, _>>()));
+            return Ok(json_response(&value, &services.collect::<BTreeMap<_, _>>()));
         }
         let value = self.read(DataKey::ConsulCatalog, query).await?;
         let mut services = BTreeMap::<_, BTreeSet<_>>::new();
-        for placed in self.select(&value, query) {
-            if query.filter.is_none() || query.matches(&view::CatalogService::of(placed))? {
-                services.entry(&placed.instance.name).or_default().extend(&placed.instance.tags);
+        for entry in self.select(&value, query) {
+            if query.filter.is_none() || query.matches(&view::CatalogService::of(entry))? {
+                services.entry(&entry.instance.name).or_default().extend(&entry.instance.tags);
             }
         }
-        Ok(found(&value, &services))
+        Ok(json_response(&value, &services))
     }
 
     async fn checks(&self, key: DataKey, state: Option<CheckState>, query: &Query) -> Result<ApiResponse, ApiError> {
         let value = self.read(key, query).await?;
-        let of_nodes = value.nodes.iter().filter(|node| self.accepts(node, query)).map(view::Check::of_node);
-        let all = of_nodes.chain(self.select(&value, query).into_iter().flat_map(view::Check::of_instance));
-        Ok(found(&value, &query.filtered(all.filter(|check| state.is_none_or(|state| check.status == state)))?))
+        let node_checks = value.nodes.iter().filter(|node| self.accepts(node, query)).map(view::Check::of_node);
+        let all = node_checks.chain(self.select(&value, query).into_iter().flat_map(view::Check::of_instance));
+        Ok(json_response(&value, &query.filtered(all.filter(|check| state.is_none_or(|state| check.status == state)))?))
     }
 }
 
@@ -276,7 +279,7 @@ fn parse_state(state: &str) -> Result<Option<CheckState>, ApiError> {
     }
 }
 
-fn found(value: &DataValue, body: &impl Serialize) -> ApiResponse {
+fn json_response(value: &DataValue, body: &impl Serialize) -> ApiResponse {
     match serde_json::to_vec(body) {
         Ok(bytes) => with_index(value.index, bytes),
         Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, &error),

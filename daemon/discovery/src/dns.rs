@@ -176,8 +176,8 @@ fn encode(request: &Message, answer: Answer, transport: Transport, caller: Calle
     loop {
         let mut bytes = Vec::with_capacity(512);
         response.emit(&mut BinEncoder::new(&mut bytes)).ok()?;
-        let is_cut = bytes[2] & 0x02 != 0 && !response.metadata.truncation;
-        if (bytes.len() <= usize::from(size) && !is_cut) || response.answers.is_empty() {
+        let was_truncated = bytes[2] & 0x02 != 0 && !response.metadata.truncation;
+        if (bytes.len() <= usize::from(size) && !was_truncated) || response.answers.is_empty() {
             return Some(bytes);
         }
         if response.additionals.is_empty() {

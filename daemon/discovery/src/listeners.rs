@@ -70,7 +70,7 @@ enum Peers {
     /// Only these addresses. Linux accepts packets for any of the host's addresses on any interface.
     Only(Ipv4Net, Caller),
     /// Everyone, but only this host and its bridge count as local.
-    Mixed { own: IpAddr, bridge: Option<Ipv4Net> },
+    Mixed { own_address: IpAddr, bridge: Option<Ipv4Net> },
 }
 
 impl Listeners {
@@ -138,8 +138,8 @@ impl Listeners {
         let Some(address) = address else { return };
         let tasks = self.runtime.tasks.child();
         let peers = match address.ip() {
-            own if own.is_loopback() => Peers::All(Caller::Local),
-            own => Peers::Mixed { own, bridge: self.bridge },
+            own_address if own_address.is_loopback() => Peers::All(Caller::Local),
+            own_address => Peers::Mixed { own_address, bridge: self.bridge },
         };
         let address = match serve(address, peers, &tasks) {
             Ok(address) => address,
@@ -205,11 +205,13 @@ impl fmt::Display for Service {
 impl Peers {
     fn classify(self, peer: IpAddr) -> Option<Caller> {
         let peer = peer.to_canonical();
-        let within = |subnet: Ipv4Net| matches!(peer, IpAddr::V4(peer) if subnet.contains(&peer));
+        let in_subnet = |subnet: Ipv4Net| matches!(peer, IpAddr::V4(peer) if subnet.contains(&peer));
         match self {
             Self::All(caller) => Some(caller),
-            Self::Only(subnet, caller) => within(subnet).then_some(caller),
-            Self::Mixed { own, bridge } if peer.is_loopback() || peer == own || bridge.is_some_and(within) => {
+            Self::Only(subnet, caller) => in_subnet(subnet).then_some(caller),
+            Self::Mixed { own_address, bridge }
+                if peer.is_loopback() || peer == own_address || bridge.is_some_and(in_subnet) =>
+            {
                 Some(Caller::Local)
             }
             Self::Mixed { .. } => Some(Caller::Remote),
@@ -268,7 +270,7 @@ mod tests {
     #[test]
     fn only_this_host_and_its_bridge_are_local() {
         let bridge: Ipv4Net = "172.26.64.1/20".parse().unwrap();
-        let public = Peers::Mixed { own: [10, 0, 0, 1].into(), bridge: Some(bridge) };
+        let public = Peers::Mixed { own_address: [10, 0, 0, 1].into(), bridge: Some(bridge) };
         for local in ["127.0.0.1", "::ffff:127.0.0.1", "10.0.0.1", "172.26.79.3"] {
             assert_eq!(public.classify(local.parse().unwrap()), Some(Caller::Local), "{local}");
         }

@@ -58,7 +58,7 @@ pub enum ArchiveError {
     TooLarge(u64),
 }
 
-fn system(what: &'static str, path: &Path) -> impl FnOnce(Errno) -> ArchiveError + use<> {
+fn io_error(what: &'static str, path: &Path) -> impl FnOnce(Errno) -> ArchiveError + use<> {
     let path = path.to_owned();
     move |error| ArchiveError::System { what, path, source: error.into() }
 }
@@ -71,7 +71,7 @@ fn directory(root: &impl AsFd, path: &Path) -> Result<OwnedFd, Errno> {
 }
 
 /// The migrated directories, as paths in the archive.
-fn parts(tasks: &[String]) -> impl Iterator<Item = PathBuf> {
+fn migrated_directories(tasks: &[String]) -> impl Iterator<Item = PathBuf> {
     let locals = tasks.iter().filter(|task| is_usable(task)).map(|task| Path::new(task).join("local"));
     std::iter::once(PathBuf::from("alloc/data")).chain(locals)
 }
@@ -79,15 +79,15 @@ fn parts(tasks: &[String]) -> impl Iterator<Item = PathBuf> {
 /// Writes the archive of an allocation. Devices, pipes, sockets and missing directories are skipped. A file that
 /// disappears meanwhile fails the stream, so that a partial copy is not taken for a complete one.
 pub fn pack(root: &Path, tasks: &[String], out: impl Write) -> Result<(), ArchiveError> {
-    let opened = rustix::fs::openat(CWD, root, READ_DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
-    let opened = opened.map_err(system("open", root))?;
+    let root_fd = rustix::fs::openat(CWD, root, READ_DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
+    let root_fd = root_fd.map_err(io_error("open", root))?;
     let mut found = Vec::new();
-    for part in parts(tasks) {
-        match directory(&opened, &part) {
+    for part in migrated_directories(tasks) {
+        match directory(&root_fd, &part) {
             Ok(directory) => found.push((part, directory)),
             // The allocation never started, or a task replaced the directory with a symlink.
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV) => {}
-            Err(error) => return Err(system("open", &part)(error)),
+            Err(error) => return Err(io_error("open", &part)(error)),
         }
     }
     let mut stream = Builder::new(out);
@@ -110,30 +110,30 @@ fn header(kind: EntryType, stat: &Stat, size: u64) -> Header {
 
 fn pack_directory<W: Write>(
     stream: &mut Builder<W>,
-    at: &OwnedFd,
+    dir_fd: &OwnedFd,
     path: &Path,
     depth: usize,
 ) -> Result<(), ArchiveError> {
     if depth >= MAX_DEPTH {
         return Err(ArchiveError::LimitExceeded("64 nested directories"));
     }
-    let stat = rustix::fs::fstat(at).map_err(system("stat", path))?;
+    let stat = rustix::fs::fstat(dir_fd).map_err(io_error("stat", path))?;
     stream.append_data(&mut header(EntryType::Directory, &stat, 0), path, io::empty()).map_err(ArchiveError::Stream)?;
-    for entry in Dir::read_from(at).map_err(system("read", path))? {
-        let entry = entry.map_err(system("read", path))?;
+    for entry in Dir::read_from(dir_fd).map_err(io_error("read", path))? {
+        let entry = entry.map_err(io_error("read", path))?;
         let name = entry.file_name();
         if matches!(name.to_bytes(), b"." | b"..") {
             continue;
         }
         let path = path.join(OsStr::from_bytes(name.to_bytes()));
-        let stat = rustix::fs::statat(at, name, AtFlags::SYMLINK_NOFOLLOW).map_err(system("stat", &path))?;
+        let stat = rustix::fs::statat(dir_fd, name, AtFlags::SYMLINK_NOFOLLOW).map_err(io_error("stat", &path))?;
         match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => {
-                let inner = directory(at, Path::new(OsStr::from_bytes(name.to_bytes())));
-                pack_directory(stream, &inner.map_err(system("open", &path))?, &path, depth + 1)?;
+                let inner = directory(dir_fd, Path::new(OsStr::from_bytes(name.to_bytes())));
+                pack_directory(stream, &inner.map_err(io_error("open", &path))?, &path, depth + 1)?;
             }
             FileType::Symlink => {
-                let target = rustix::fs::readlinkat(at, name, Vec::new()).map_err(system("read", &path))?;
+                let target = rustix::fs::readlinkat(dir_fd, name, Vec::new()).map_err(io_error("read", &path))?;
                 let target = OsStr::from_bytes(target.to_bytes());
                 stream
                     .append_link(&mut header(EntryType::Symlink, &stat, 0), &path, target)
@@ -141,8 +141,8 @@ fn pack_directory<W: Write>(
             }
             FileType::RegularFile => {
                 let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
-                let file = rustix::fs::openat(at, name, flags, Mode::empty()).map_err(system("open", &path))?;
-                let stat = rustix::fs::fstat(&file).map_err(system("stat", &path))?;
+                let file = rustix::fs::openat(dir_fd, name, flags, Mode::empty()).map_err(io_error("open", &path))?;
+                let stat = rustix::fs::fstat(&file).map_err(io_error("stat", &path))?;
                 let size = u64::try_from(stat.st_size).unwrap_or_default();
                 let mut header = header(EntryType::Regular, &stat, size);
                 // A file that grows is cut at its earlier size; one that shrinks fails the stream.
@@ -153,8 +153,8 @@ fn pack_directory<W: Write>(
         }
     }
     // Listing a deleted directory ends without an error, so check its link count.
-    match rustix::fs::fstat(at).map_err(system("stat", path))?.st_nlink {
-        0 => Err(system("read", path)(Errno::NOENT)),
+    match rustix::fs::fstat(dir_fd).map_err(io_error("stat", path))?.st_nlink {
+        0 => Err(io_error("read", path)(Errno::NOENT)),
         _ => Ok(()),
     }
 }
@@ -162,15 +162,15 @@ fn pack_directory<W: Write>(
 /// A reader that fails once more than the allowed number of bytes has been read.
 struct Bounded<R> {
     inner: R,
-    left: u64,
+    remaining_bytes: u64,
     exceeded: bool,
 }
 
 impl<R: Read> Read for Bounded<R> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let count = self.inner.read(into)?;
-        match self.left.checked_sub(count as u64) {
-            Some(left) => self.left = left,
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.inner.read(buffer)?;
+        match self.remaining_bytes.checked_sub(count as u64) {
+            Some(remaining_bytes) => self.remaining_bytes = remaining_bytes,
             None => {
                 self.exceeded = true;
                 return Err(io::Error::other("the archive exceeds its size limit"));
@@ -185,7 +185,7 @@ pub fn unpack(from: impl Read, root: &Path, tasks: &[String], max_bytes: u64) ->
     // Headers and padding come on top of the content.
     let bounded = Bounded {
         inner: from,
-        left: max_bytes.saturating_add(max_bytes / 4).saturating_add(16 << 20),
+        remaining_bytes: max_bytes.saturating_add(max_bytes / 4).saturating_add(16 << 20),
         exceeded: false,
     };
     let mut archive = Archive::new(bounded);
@@ -205,16 +205,16 @@ fn unpack_entries<R: Read>(
     tasks: &[String],
     max_bytes: u64,
 ) -> Result<(), ArchiveError> {
-    let roots: Vec<PathBuf> = parts(tasks).collect();
-    let opened = rustix::fs::openat(CWD, root, READ_DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
-    let opened = opened.map_err(system("open", root))?;
-    let mut into = Unpacker { root: opened, left: max_bytes, max_bytes, name: None, target: None };
+    let roots: Vec<PathBuf> = migrated_directories(tasks).collect();
+    let root_fd = rustix::fs::openat(CWD, root, READ_DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
+    let root_fd = root_fd.map_err(io_error("open", root))?;
+    let mut unpacker = Unpacker { root: root_fd, remaining_bytes: max_bytes, max_bytes, name: None, target: None };
     // Raw mode, because the library would otherwise read names of any length into memory.
     for (count, entry) in archive.entries().map_err(ArchiveError::Stream)?.raw(true).enumerate() {
         if count >= MAX_ENTRIES {
             return Err(ArchiveError::LimitExceeded("1,000,000 files"));
         }
-        into.entry(entry.map_err(ArchiveError::Stream)?, &roots)?;
+        unpacker.entry(entry.map_err(ArchiveError::Stream)?, &roots)?;
     }
     Ok(())
 }
@@ -222,7 +222,7 @@ fn unpack_entries<R: Read>(
 /// The state of one unpack operation.
 struct Unpacker {
     root: OwnedFd,
-    left: u64,
+    remaining_bytes: u64,
     max_bytes: u64,
     /// GNU long names, which precede their entry.
     name: Option<Vec<u8>>,
@@ -233,8 +233,8 @@ impl Unpacker {
     fn entry<R: Read>(&mut self, mut entry: tar::Entry<'_, R>, roots: &[PathBuf]) -> Result<(), ArchiveError> {
         let kind = entry.header().entry_type();
         if kind.is_gnu_longname() || kind.is_gnu_longlink() {
-            let long = read_long_name(&mut entry)?;
-            *if kind.is_gnu_longname() { &mut self.name } else { &mut self.target } = Some(long);
+            let long_name = read_long_name(&mut entry)?;
+            *if kind.is_gnu_longname() { &mut self.name } else { &mut self.target } = Some(long_name);
             return Ok(());
         }
         let name = self.name.take().unwrap_or_else(|| entry.path_bytes().into_owned());
@@ -250,14 +250,15 @@ impl Unpacker {
         let name = path.file_name().unwrap_or_default();
         match kind {
             EntryType::Directory => {
-                let made = directory(&parent, Path::new(name)).map_err(system("create", &path));
-                self.apply_metadata(&made.or_else(|_| self.make(&parent, &path))?, &entry, &path)
+                let existing = directory(&parent, Path::new(name)).map_err(io_error("create", &path));
+                self.apply_metadata(&existing.or_else(|_| self.create_child_directory(&parent, &path))?, &entry, &path)
             }
             EntryType::Regular => {
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 let file = rustix::fs::openat(&parent, name, flags, Mode::from_raw_mode(0o600));
-                let mut file = File::from(file.map_err(system("create", &path))?);
-                self.left = self.left.checked_sub(entry.size()).ok_or(ArchiveError::TooLarge(self.max_bytes))?;
+                let mut file = File::from(file.map_err(io_error("create", &path))?);
+                self.remaining_bytes =
+                    self.remaining_bytes.checked_sub(entry.size()).ok_or(ArchiveError::TooLarge(self.max_bytes))?;
                 let written = io::copy(&mut entry, &mut file).map_err(ArchiveError::Stream)?;
                 if written != entry.size() {
                     return Err(ArchiveError::Stream(io::ErrorKind::UnexpectedEof.into()));
@@ -269,10 +270,10 @@ impl Unpacker {
                     return Err(ArchiveError::Link(path));
                 }
                 let target = target.unwrap_or_default();
-                rustix::fs::symlinkat(OsStr::from_bytes(&target), &parent, name).map_err(system("create", &path))?;
+                rustix::fs::symlinkat(OsStr::from_bytes(&target), &parent, name).map_err(io_error("create", &path))?;
                 if let (Some((uid, gid)), true) = (owner(&entry), is_root()) {
                     rustix::fs::chownat(&parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)
-                        .map_err(system("set the owner of", &path))?;
+                        .map_err(io_error("set the owner of", &path))?;
                 }
                 Ok(())
             }
@@ -283,28 +284,28 @@ impl Unpacker {
     /// Opens the parent directory of a path, creating it if necessary.
     fn parent(&self, path: &Path) -> Result<OwnedFd, ArchiveError> {
         let parent = path.parent().unwrap_or(Path::new(""));
-        let mut open =
-            rustix::fs::openat(&self.root, ".", READ_DIRECTORY, Mode::empty()).map_err(system("open", path))?;
+        let mut current =
+            rustix::fs::openat(&self.root, ".", READ_DIRECTORY, Mode::empty()).map_err(io_error("open", path))?;
         let mut walked = PathBuf::new();
         for part in parent.components() {
             walked.push(part);
-            let inner = directory(&open, Path::new(part.as_os_str()));
-            open = match inner {
+            let inner = directory(&current, Path::new(part.as_os_str()));
+            current = match inner {
                 Ok(inner) => inner,
-                Err(Errno::NOENT) => self.make(&open, &walked)?,
-                Err(error) => return Err(system("open", &walked)(error)),
+                Err(Errno::NOENT) => self.create_child_directory(&current, &walked)?,
+                Err(error) => return Err(io_error("open", &walked)(error)),
             };
         }
-        Ok(open)
+        Ok(current)
     }
 
-    fn make(&self, parent: &OwnedFd, path: &Path) -> Result<OwnedFd, ArchiveError> {
+    fn create_child_directory(&self, parent: &OwnedFd, path: &Path) -> Result<OwnedFd, ArchiveError> {
         let name = path.file_name().unwrap_or_default();
-        rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o777)).map_err(system("create", path))?;
-        let made = directory(parent, Path::new(name)).map_err(system("open", path))?;
+        rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o777)).map_err(io_error("create", path))?;
+        let created = directory(parent, Path::new(name)).map_err(io_error("open", path))?;
         // Overrides the umask.
-        rustix::fs::fchmod(&made, Mode::from_raw_mode(0o777)).map_err(system("set the mode of", path))?;
-        Ok(made)
+        rustix::fs::fchmod(&created, Mode::from_raw_mode(0o777)).map_err(io_error("set the mode of", path))?;
+        Ok(created)
     }
 
     /// Restores a file's owner and mode, without the setuid and setgid bits.
@@ -315,10 +316,10 @@ impl Unpacker {
         path: &Path,
     ) -> Result<(), ArchiveError> {
         if let (Some((uid, gid)), true) = (owner(entry), is_root()) {
-            rustix::fs::fchown(file, Some(uid), Some(gid)).map_err(system("set the owner of", path))?;
+            rustix::fs::fchown(file, Some(uid), Some(gid)).map_err(io_error("set the owner of", path))?;
         }
         let mode = entry.header().mode().map_err(ArchiveError::Stream)? & 0o1777;
-        rustix::fs::fchmod(file, Mode::from_raw_mode(mode)).map_err(system("set the mode of", path))
+        rustix::fs::fchmod(file, Mode::from_raw_mode(mode)).map_err(io_error("set the mode of", path))
     }
 }
 
@@ -347,8 +348,8 @@ fn read_long_name<R: Read>(entry: &mut tar::Entry<'_, R>) -> Result<Vec<u8>, Arc
 /// Accepts only a relative path of normal components.
 fn safe_path(name: &[u8]) -> Option<PathBuf> {
     let path = PathBuf::from(OsStr::from_bytes(name));
-    let plain = path.components().all(|part| matches!(part, Component::Normal(_)));
-    (plain && !name.is_empty() && !name.contains(&0) && name.len() as u64 <= MAX_NAME_BYTES).then_some(path)
+    let is_normal = path.components().all(|part| matches!(part, Component::Normal(_)));
+    (is_normal && !name.is_empty() && !name.contains(&0) && name.len() as u64 <= MAX_NAME_BYTES).then_some(path)
 }
 
 #[cfg(test)]

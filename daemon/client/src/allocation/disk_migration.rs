@@ -131,19 +131,19 @@ pub struct Fetch {
 
 /// Waits until the previous allocation has stopped, and downloads its files into a staging directory, which the caller
 /// moves or removes. Transient errors are retried, because files that are not migrated are lost.
-pub async fn fetch(context: &Arc<Context>, mut what: Fetch) -> Result<AllocationDirectory, MigrationError> {
+pub async fn fetch(context: &Arc<Context>, mut params: Fetch) -> Result<AllocationDirectory, MigrationError> {
     // Gives up once the delay has passed the maximum.
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF * 2).with_jitter(&context.runtime.seeds, 1.0);
-    let mut line = 1;
+    let mut chain_length = 1;
     loop {
-        match download(context, &what).await {
+        match download(context, &params).await {
             // It was stopped before it got the files, as when its node was also drained.
-            Err(MigrationError::LeftWith(before)) if line < MAX_PREDECESSORS => {
-                (what.previous, line) = (before, line + 1);
+            Err(MigrationError::LeftWith(predecessor)) if chain_length < MAX_PREDECESSORS => {
+                (params.previous, chain_length) = (predecessor, chain_length + 1);
                 continue;
             }
             Err(error) if error.is_transient() && !backoff.is_at_max() => {
-                let (previous, reason) = (what.previous, error_chain(&error));
+                let (previous, reason) = (params.previous, error_chain(&error));
                 tracing::warn!(%previous, reason, "ephemeral disk migration failed; retrying");
             }
             done => return done,
@@ -152,23 +152,23 @@ pub async fn fetch(context: &Arc<Context>, mut what: Fetch) -> Result<Allocation
     }
 }
 
-async fn download(context: &Arc<Context>, what: &Fetch) -> Result<AllocationDirectory, MigrationError> {
-    let staging = staging(&what.directory, what.previous);
-    let before = wait_for_end(context, what.previous).await?;
-    let mut answer = request_snapshot(context, what, what.previous).await;
+async fn download(context: &Arc<Context>, params: &Fetch) -> Result<AllocationDirectory, MigrationError> {
+    let staging = staging(&params.directory, params.previous);
+    let predecessor = wait_until_stopped(context, params.previous).await?;
+    let mut answer = request_snapshot(context, params, params.previous).await;
     let is_unknown = answer.as_ref().is_err_and(MigrationError::is_unknown);
-    if let Some(before) = before.filter(|_| is_unknown) {
+    if let Some(predecessor) = predecessor.filter(|_| is_unknown) {
         // Its node was lost before it received that allocation, and has come back.
-        answer = request_snapshot(context, what, before).await;
+        answer = request_snapshot(context, params, predecessor).await;
     }
     let response = answer?;
-    let (root, tasks, max_bytes) = (staging.root().to_owned(), what.tasks.clone(), what.max_bytes);
+    let (root, tasks, max_bytes) = (staging.root().to_owned(), params.tasks.clone(), params.max_bytes);
     take(response.into_body(), &context.import_pool, move |stream| {
         // An interrupted attempt may have left it.
         let _none = std::fs::remove_dir_all(&root);
         // Other local users must not read or change the files during the download.
-        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&root);
-        made.map_err(|source| ArchiveError::System { what: "create", path: root.clone(), source })?;
+        let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&root);
+        created.map_err(|source| ArchiveError::System { what: "create", path: root.clone(), source })?;
         archive::unpack(stream, &root, &tasks, max_bytes)?;
         // The files are never downloaded again, so a power loss must not leave them empty.
         let synced = std::fs::File::open(&root).and_then(|open| rustix::fs::syncfs(open).map_err(io::Error::from));
@@ -181,13 +181,13 @@ async fn download(context: &Arc<Context>, what: &Fetch) -> Result<AllocationDire
 /// With ACLs on, the other node gets an identity of the successor, because this node's own credential must not reach it.
 async fn request_snapshot(
     context: &Arc<Context>,
-    what: &Fetch,
+    params: &Fetch,
     id: AllocationId,
 ) -> Result<Response<ResponseBody>, MigrationError> {
     let path = format!("/v1/client/allocation/{id}/snapshot");
-    match (send_request(context, &path, None).await, what.tasks.first()) {
+    match (send_request(context, &path, None).await, params.tasks.first()) {
         (Err(MigrationError::Refused { status: StatusCode::FORBIDDEN, .. }), Some(task)) => {
-            let token = context.node.sign_identity(what.successor, &task.as_str().into(), DEFAULT_IDENTITY).await?;
+            let token = context.node.sign_identity(params.successor, &task.as_str().into(), DEFAULT_IDENTITY).await?;
             send_request(context, &path, Some(token)).await
         }
         (answer, _) => answer,
@@ -246,11 +246,11 @@ impl RemoteAllocation {
             let mut events = task.events.iter().flatten();
             task.started.is_some() || events.any(|event| matches!(event.kind.as_str(), "Started" | "Terminated"))
         };
-        let has_begun = self.tasks.iter().flatten().any(|(_, task)| has_run(task));
+        let has_started = self.tasks.iter().flatten().any(|(_, task)| has_run(task));
         match self.status {
             ClientStatus::Complete | ClientStatus::Failed => Some(Ok(())),
             // The files are still with its predecessor.
-            ClientStatus::Lost if !has_begun && self.previous.is_some() => {
+            ClientStatus::Lost if !has_started && self.previous.is_some() => {
                 Some(Err(MigrationError::LeftWith(self.previous)))
             }
             ClientStatus::Lost => Some(Err(MigrationError::NodeDown("lost"))),
@@ -262,21 +262,24 @@ impl RemoteAllocation {
 
 /// Waits until an allocation has stopped on its node, retrying while no server responds. For one that was lost before
 /// it started, returns its predecessor if that was on the same node: one of the two has the files.
-pub async fn wait_for_end(context: &Arc<Context>, id: AllocationId) -> Result<Option<AllocationId>, MigrationError> {
+pub async fn wait_until_stopped(
+    context: &Arc<Context>,
+    id: AllocationId,
+) -> Result<Option<AllocationId>, MigrationError> {
     let mut index = 0;
     loop {
         let path = format!("/v1/allocation/{id}?stale&wait={BLOCKING_QUERY_WAIT}&index={index}");
         match query_allocation(context, &path).await {
-            Ok((seen, at)) => match seen.end() {
-                Some(Err(MigrationError::LeftWith(before))) => {
-                    return match query_allocation(context, &format!("/v1/allocation/{before}?stale")).await {
+            Ok((allocation, new_index)) => match allocation.end() {
+                Some(Err(MigrationError::LeftWith(predecessor))) => {
+                    return match query_allocation(context, &format!("/v1/allocation/{predecessor}?stale")).await {
                         // Their node may have come back, or may soon.
-                        Ok((earlier, _)) if earlier.node == seen.node => Ok(Some(before)),
-                        _ => Err(MigrationError::LeftWith(before)),
+                        Ok((earlier, _)) if earlier.node == allocation.node => Ok(Some(predecessor)),
+                        _ => Err(MigrationError::LeftWith(predecessor)),
                     };
                 }
                 Some(end) => return end.map(|()| None),
-                None => index = at,
+                None => index = new_index,
             },
             Err(MigrationError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Err(MigrationError::Gone),
             Err(error) => {
@@ -293,8 +296,8 @@ async fn query_allocation(context: &Arc<Context>, path: &str) -> Result<(RemoteA
     let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect();
     let body = tokio::time::timeout(STALL_TIMEOUT, body).await.map_err(|_| MigrationError::Timeout(STALL_TIMEOUT))?;
     let body = body.map_err(MigrationError::Http)?.to_bytes();
-    let seen = serde_json::from_slice(&body).map_err(|error| MigrationError::Http(error.into()))?;
-    Ok((seen, index.unwrap_or(0)))
+    let allocation = serde_json::from_slice(&body).map_err(|error| MigrationError::Http(error.into()))?;
+    Ok((allocation, index.unwrap_or(0)))
 }
 
 /// Sends a request to a server over a new tunnel, which closes with the response body.
@@ -304,7 +307,7 @@ async fn send_request(
     token: Option<Redacted<String>>,
 ) -> Result<Response<ResponseBody>, MigrationError> {
     let http = |error: hyper::Error| MigrationError::Http(error.into());
-    let asked = async {
+    let sending = async {
         let tunnel = context.connection.tunnel(TunnelHello::Http).await?;
         let mut request = Request::get(path).header("host", "nomadd");
         if let Some(Redacted(token)) = token {
@@ -314,13 +317,14 @@ async fn send_request(
         let request = request.map_err(|error| MigrationError::Http(error.into()))?;
         nomadd_http1::send(tunnel, request, Options::default()).await.map_err(http)
     };
-    let response =
-        tokio::time::timeout(REQUEST_TIMEOUT, asked).await.map_err(|_| MigrationError::Timeout(REQUEST_TIMEOUT))??;
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, sending)
+        .await
+        .map_err(|_| MigrationError::Timeout(REQUEST_TIMEOUT))??;
     if response.status() == StatusCode::OK {
         return Ok(response);
     }
-    if let Some(before) = left_with(&response) {
-        return Err(MigrationError::LeftWith(before));
+    if let Some(predecessor) = redirect_target(&response) {
+        return Err(MigrationError::LeftWith(predecessor));
     }
     let status = response.status();
     let text = Limited::new(response.into_body(), 4096).collect();
@@ -330,9 +334,9 @@ async fn send_request(
 }
 
 /// The allocation to which a snapshot request is redirected.
-fn left_with(response: &Response<ResponseBody>) -> Option<AllocationId> {
-    let place = response.headers().get(LOCATION)?.to_str().ok()?;
-    place.strip_prefix("/v1/client/allocation/")?.strip_suffix("/snapshot")?.parse().ok()
+fn redirect_target(response: &Response<ResponseBody>) -> Option<AllocationId> {
+    let location = response.headers().get(LOCATION)?.to_str().ok()?;
+    location.strip_prefix("/v1/client/allocation/")?.strip_suffix("/snapshot")?.parse().ok()
 }
 
 /// The next chunk of a body; `None` at its end.
@@ -358,19 +362,19 @@ async fn take(
 ) -> Result<(), MigrationError> {
     let (sender, chunks) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);
     // Wait for the first chunk before taking a pool thread, because the sender may have a queue.
-    let mut coming = next(&mut body, QUEUE_TIMEOUT).await;
+    let mut next_chunk = next(&mut body, QUEUE_TIMEOUT).await;
     // Dropping the sender signals the end to the reader.
-    let feed = async move {
-        while let Some(piece) = coming {
-            let last = piece.is_err();
-            if sender.send(piece).await.is_err() || last {
+    let forward_chunks = async move {
+        while let Some(chunk) = next_chunk {
+            let last = chunk.is_err();
+            if sender.send(chunk).await.is_err() || last {
                 return;
             }
-            coming = next(&mut body, STALL_TIMEOUT).await;
+            next_chunk = next(&mut body, STALL_TIMEOUT).await;
         }
     };
     let written = pool.run(move || work(ChunkReader { chunks, rest: Bytes::new() }));
-    let (written, ()) = tokio::join!(written, feed);
+    let (written, ()) = tokio::join!(written, forward_chunks);
     Ok(written.map_err(|_| MigrationError::Stopping)??)
 }
 
@@ -384,7 +388,7 @@ impl Read for ChunkReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         while self.rest.is_empty() {
             match self.chunks.blocking_recv() {
-                Some(piece) => self.rest = piece?,
+                Some(chunk) => self.rest = chunk?,
                 None => return Ok(0),
             }
         }
@@ -400,17 +404,17 @@ pub fn serve(context: &Context, root: PathBuf, tasks: Vec<String>, hold: Hold) -
     let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
     let (pool, reactor) = (context.export_pool.clone(), Handle::current());
     context.runtime.tasks.spawn(TaskKind::Request, async move {
-        let failing = sender.clone();
-        let out = ChunkWriter { sender, reactor, held: Vec::with_capacity(CHUNK) };
+        let error_sender = sender.clone();
+        let out = ChunkWriter { sender, reactor, buffer: Vec::with_capacity(CHUNK) };
         let packed = pool.run(move || archive::pack(&root, &tasks, out)).await;
         drop(hold);
-        let failed = match packed {
+        let message = match packed {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error_chain(&error),
             Err(error) => error.to_string(),
         };
         // The receiver may be what failed.
-        let _gone = failing.send(Err(io::Error::other(failed))).await;
+        let _gone = error_sender.send(Err(io::Error::other(message))).await;
     });
     chunks
 }
@@ -419,25 +423,25 @@ pub fn serve(context: &Context, root: PathBuf, tasks: Vec<String>, hold: Hold) -
 struct ChunkWriter {
     sender: mpsc::Sender<io::Result<Bytes>>,
     reactor: Handle,
-    held: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = bytes.len().min(CHUNK - self.held.len());
-        self.held.extend_from_slice(&bytes[..count]);
-        if self.held.len() == CHUNK {
+        let count = bytes.len().min(CHUNK - self.buffer.len());
+        self.buffer.extend_from_slice(&bytes[..count]);
+        if self.buffer.len() == CHUNK {
             self.flush()?;
         }
         Ok(count)
     }
     fn flush(&mut self) -> io::Result<()> {
-        if self.held.is_empty() {
+        if self.buffer.is_empty() {
             return Ok(());
         }
-        let piece = std::mem::replace(&mut self.held, Vec::with_capacity(CHUNK));
+        let chunk = std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK));
         let sender = &self.sender;
-        let sent = async move { tokio::time::timeout(QUEUE_TIMEOUT, sender.send(Ok(piece.into()))).await };
+        let sent = async move { tokio::time::timeout(QUEUE_TIMEOUT, sender.send(Ok(chunk.into()))).await };
         match self.reactor.block_on(sent) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(io::ErrorKind::BrokenPipe.into()),
@@ -454,14 +458,15 @@ mod tests {
 
     #[test]
     fn the_files_of_an_allocation_lost_before_its_start_are_with_its_predecessor() {
-        let before = AllocationId([7; 16]);
+        let predecessor = AllocationId([7; 16]);
         let end = |tasks: &str| {
-            let text = format!(r#"{{"ClientStatus":"lost","PreviousAllocation":"{before}","TaskStates":{tasks}}}"#);
+            let text =
+                format!(r#"{{"ClientStatus":"lost","PreviousAllocation":"{predecessor}","TaskStates":{tasks}}}"#);
             serde_json::from_str::<RemoteAllocation>(&text).unwrap().end()
         };
         for tasks in ["null", r#"{"t":{"StartedAt":null}}"#] {
             let end = end(tasks);
-            assert!(matches!(end, Some(Err(MigrationError::LeftWith(found))) if found == before), "{end:?}");
+            assert!(matches!(end, Some(Err(MigrationError::LeftWith(found))) if found == predecessor), "{end:?}");
         }
         for task in [r#""StartedAt":"2026-11-21T03:11:00Z""#, r#""StartedAt":null,"Events":[{"Type":"Terminated"}]"#] {
             let end = end(&format!(r#"{{"t":{{{task}}}}}"#));
@@ -472,14 +477,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_queued_download_does_not_time_out_as_stalled() {
         let (ours, mut theirs) = tokio::io::duplex(1024);
-        let asked = nomadd_http1::send(ours, Request::new(Empty::<Bytes>::new()), Options::default());
+        let sending = nomadd_http1::send(ours, Request::new(Empty::<Bytes>::new()), Options::default());
         let answered = async {
             assert!(theirs.read(&mut [0; 1024]).await.unwrap() > 0);
             theirs.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\n").await.unwrap();
         };
-        let (answer, ()) = tokio::join!(asked, answered);
+        let (answer, ()) = tokio::join!(sending, answered);
         let pool = Pool::threads(1);
-        let taken = take(answer.unwrap().into_body(), &pool, |mut files| {
+        let consumed = take(answer.unwrap().into_body(), &pool, |mut files| {
             let mut text = String::new();
             files.read_to_string(&mut text).map_err(ArchiveError::Stream)?;
             assert_eq!(text, "kept");
@@ -489,7 +494,7 @@ mod tests {
             tokio::time::advance(2 * STALL_TIMEOUT).await;
             theirs.write_all(b"kept").await.unwrap();
         };
-        let (taken, ()) = tokio::join!(taken, sent);
-        taken.unwrap();
+        let (consumed, ()) = tokio::join!(consumed, sent);
+        consumed.unwrap();
     }
 }

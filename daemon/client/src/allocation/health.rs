@@ -22,11 +22,11 @@ pub struct HealthRules {
 }
 
 impl HealthRules {
-    /// The rules of an `update` block for an allocation that started at `begun`; `None` for manual health checks.
-    pub fn of(update: &UpdateStrategy, begun: Time) -> Option<Self> {
+    /// The rules of an `update` block for an allocation that started at `start_time`; `None` for manual health checks.
+    pub fn of(update: &UpdateStrategy, start_time: Time) -> Option<Self> {
         (update.health_check != "manual").then(|| Self {
             min_healthy: update.min_healthy_time,
-            deadline: begun.plus(update.healthy_deadline),
+            deadline: start_time.plus(update.healthy_deadline),
             healthy_deadline: update.healthy_deadline,
             checks_since: Some(Time(0)),
         })
@@ -66,8 +66,8 @@ impl ChecksHealth {
     /// The message for checks that have not passed for long enough by the deadline.
     pub fn unhealthy_reason(&self, rules: &HealthRules, now: Time) -> Option<String> {
         let services = if self.unhealthy.is_empty() { &self.last_unhealthy } else { &self.unhealthy };
-        let is_late = rules.checks_since.is_none_or(|since| since.plus(rules.min_healthy) > rules.deadline);
-        (is_late && now >= rules.deadline && !services.is_empty())
+        let misses_deadline = rules.checks_since.is_none_or(|since| since.plus(rules.min_healthy) > rules.deadline);
+        (misses_deadline && now >= rules.deadline && !services.is_empty())
             .then(|| format!("Services not healthy by deadline: {}", services.join(", ")))
     }
 }
@@ -100,11 +100,11 @@ pub fn evaluate<'a>(rules: &HealthRules, tasks: impl Iterator<Item = &'a TaskMac
             (_, TaskStatus::Pending) => since = None,
         }
     }
-    let ripe = since.map(|since| since.plus(rules.min_healthy));
-    match ripe {
-        Some(ripe) if ripe <= now => Health::Healthy,
+    let healthy_at = since.map(|since| since.plus(rules.min_healthy));
+    match healthy_at {
+        Some(healthy_at) if healthy_at <= now => Health::Healthy,
         _ if now >= rules.deadline => Health::Unhealthy,
-        Some(ripe) => Health::Undecided { recheck_at: ripe.min(rules.deadline) },
+        Some(healthy_at) => Health::Undecided { recheck_at: healthy_at.min(rules.deadline) },
         None => Health::Undecided { recheck_at: rules.deadline },
     }
 }
@@ -119,8 +119,10 @@ pub fn unhealthy_reason(rules: &HealthRules, task: &TaskMachine) -> Option<Strin
         (Role::Prestart | Role::Poststart, TaskStatus::Dead) => None,
         (_, TaskStatus::Dead) => Some("Unhealthy because of dead task".to_owned()),
         (_, TaskStatus::Running) if state.started_at.plus(rules.min_healthy) > rules.deadline => {
-            let least = rules.min_healthy;
-            Some(format!("Task not running for min_healthy_time of {least} by healthy_deadline of {healthy_deadline}"))
+            let min_healthy_time = rules.min_healthy;
+            Some(format!(
+                "Task not running for min_healthy_time of {min_healthy_time} by healthy_deadline of {healthy_deadline}"
+            ))
         }
         (_, TaskStatus::Running) => None,
     }

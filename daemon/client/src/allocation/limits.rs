@@ -54,13 +54,13 @@ pub fn lost_cores(resources: &AllocatedTaskResources, node: &Node) -> Option<Str
 }
 
 /// The cores that a process may run on, or `None` for all. Cores in `client.reserved` are always excluded.
-pub fn allowed_cores(asked: Option<String>, node: &Node) -> Option<String> {
+pub fn allowed_cores(requested: Option<String>, node: &Node) -> Option<String> {
     let usable = &node.node_resources.cpu.reservable_cpu_cores;
     if node.reserved_resources.cpu.reserved_cpu_cores.is_empty() || usable.is_empty() {
-        return asked;
+        return requested;
     }
-    let asked = asked.as_deref().and_then(parse_list).unwrap_or_default();
-    let both: Vec<u16> = usable.iter().copied().filter(|core| asked.contains(core)).collect();
+    let requested = requested.as_deref().and_then(parse_list).unwrap_or_default();
+    let both: Vec<u16> = usable.iter().copied().filter(|core| requested.contains(core)).collect();
     Some(core_list(if both.is_empty() { usable } else { &both }))
 }
 
@@ -83,19 +83,23 @@ mod tests {
 
     #[test]
     fn no_process_runs_on_cores_that_the_agent_reserves() {
-        let keeps = node(&[1, 2, 3], &[0]);
-        for (asked, expected) in [(None, "1-3"), (Some("2"), "2"), (Some("0-1"), "1"), (Some("0"), "1-3")] {
-            assert_eq!(allowed_cores(asked.map(str::to_owned), &keeps).as_deref(), Some(expected), "{asked:?}");
+        let reserving_node = node(&[1, 2, 3], &[0]);
+        for (requested, expected) in [(None, "1-3"), (Some("2"), "2"), (Some("0-1"), "1"), (Some("0"), "1-3")] {
+            assert_eq!(
+                allowed_cores(requested.map(str::to_owned), &reserving_node).as_deref(),
+                Some(expected),
+                "{requested:?}"
+            );
         }
         assert_eq!(allowed_cores(None, &node(&[0, 1], &[])), None, "it reserves none");
     }
 
     #[test]
     fn a_task_does_not_start_where_a_core_is_missing_that_is_reserved_for_it() {
-        let mut own = AllocatedTaskResources::default();
-        own.cpu.reserved_cores = vec![1, 2, 3];
-        assert_eq!(lost_cores(&own, &node(&[0, 1, 2, 3], &[])), None);
-        let lost = lost_cores(&own, &node(&[0, 1], &[])).unwrap();
+        let mut resources = AllocatedTaskResources::default();
+        resources.cpu.reserved_cores = vec![1, 2, 3];
+        assert_eq!(lost_cores(&resources, &node(&[0, 1, 2, 3], &[])), None);
+        let lost = lost_cores(&resources, &node(&[0, 1], &[])).unwrap();
         assert!(lost.starts_with("cores 2-3 are reserved for the task"), "{lost}");
     }
 }

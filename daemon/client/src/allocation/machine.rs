@@ -1,6 +1,8 @@
 //! The state machine of an allocation, on top of those of its tasks: lifecycle order, stop order, health and status.
 //!
 //! Inputs in, actions out; time and seeds are parameters. `runner.rs` performs the actions.
+//!
+//! A host shutdown *suspends* an allocation: its tasks stop, and start again after the boot if the servers confirm it.
 
 mod force_stop;
 mod restart_order;
@@ -19,11 +21,11 @@ use crate::allocation::task::{Action, Input, KillMode, Phase, RestartMode, Store
 
 string_enum! {
     /// Why the tasks of an allocation are being stopped.
-    pub enum Cause {
+    pub enum StopCause {
         /// The allocation is not stopping.
         #[default] None = "none",
         /// The servers or the agent stopped the allocation.
-        Unwanted = "unwanted",
+        StopRequested = "unwanted",
         /// A task failed.
         SiblingFailed = "sibling-failed",
         /// The leader task exited.
@@ -31,13 +33,13 @@ string_enum! {
         /// Only sidecars are left.
         MainDead = "main-dead",
         /// `max_run_duration` is exceeded.
-        Overrun = "overrun",
+        MaxRunExceeded = "overrun",
         /// The host is shutting down; the tasks restart after the boot.
         HostShutdown = "host-stops",
     }
 
     /// The current step of the stop sequence.
-    pub enum Stage {
+    pub enum StopStage {
         /// The allocation is not stopping.
         #[default] None = "none",
         /// The group's shutdown delay.
@@ -57,10 +59,10 @@ api_struct! {
     /// The state of an allocation that is persisted across agent restarts.
     pub struct StoredProgress {
         pub tasks: BTreeMap<Text, StoredTask> = "Tasks",
-        pub begun: Time = "Begun",
-        pub cause: Cause = "Cause",
-        pub stage: Stage = "Stage",
-        pub until: Time = "Until",
+        pub start_time: Time = "Begun",
+        pub cause: StopCause = "Cause",
+        pub stage: StopStage = "Stage",
+        pub delay_until: Time = "Until",
         pub kill: bool = "Hurry",
         pub health: Option<AllocDeploymentStatus> = "Health",
         /// It was stopped by a host shutdown, and restarts once the servers confirm it.
@@ -86,7 +88,7 @@ pub enum AllocationInput {
     Task(Text, Input),
     /// Adopted tasks, whose start may not have been persisted. They come in one input so that no task starts before all
     /// are known.
-    Found(Vec<(Text, Input)>),
+    AdoptedTasks(Vec<(Text, Input)>),
     /// Stops the allocation.
     Stop(KillMode),
     /// Limits the poststop tasks of a stopping allocation to their `kill_timeout`.
@@ -112,7 +114,7 @@ pub enum AllocationInput {
     /// Records that the node has reconnected to the servers.
     Reconnected,
     /// Records a setup message on the tasks before they start.
-    Note(String),
+    SetupMessage(String),
     /// The allocation's setup failed: tasks that have not started fail.
     SetupFailed(String),
     /// Time has passed.
@@ -133,10 +135,10 @@ pub struct TaskAction {
 pub struct AllocationMachine {
     group: GroupRules,
     tasks: BTreeMap<Text, TaskMachine>,
-    begun: Time,
-    cause: Cause,
-    stage: Stage,
-    until: Time,
+    start_time: Time,
+    cause: StopCause,
+    stage: StopStage,
+    delay_until: Time,
     mode: KillMode,
     health: Option<AllocDeploymentStatus>,
     checks: ChecksHealth,
@@ -149,14 +151,14 @@ impl AllocationMachine {
     /// An allocation that was just received.
     pub fn new(group: GroupRules, tasks: BTreeMap<Text, Rules>, now: Time) -> Self {
         let tasks = tasks.into_iter().map(|(name, rules)| (name, TaskMachine::new(rules, now))).collect();
-        let (cause, stage, mode) = (Cause::None, Stage::None, KillMode::None);
+        let (cause, stage, mode) = (StopCause::None, StopStage::None, KillMode::None);
         Self {
             group,
             tasks,
-            begun: now,
+            start_time: now,
             cause,
             stage,
-            until: Time(0),
+            delay_until: Time(0),
             mode,
             health: None,
             checks: ChecksHealth::default(),
@@ -167,26 +169,27 @@ impl AllocationMachine {
 
     /// Restores a persisted allocation. A task without persisted state starts as new.
     pub fn restored(group: GroupRules, rules: BTreeMap<Text, Rules>, stored: StoredProgress, now: Time) -> Self {
-        let StoredProgress { tasks: mut kept, begun, cause, stage, until, kill, health, suspended } = stored;
+        let StoredProgress { tasks: mut stored_tasks, start_time, cause, stage, delay_until, kill, health, suspended } =
+            stored;
         let restored = rules.into_iter().map(|(name, rules)| {
-            let machine = match kept.remove(&name) {
+            let machine = match stored_tasks.remove(&name) {
                 Some(task) => TaskMachine::restored(rules, task),
                 None => TaskMachine::new(rules, now),
             };
             (name, machine)
         });
         let mode = match (stage, kill) {
-            (Stage::None, _) => KillMode::None,
+            (StopStage::None, _) => KillMode::None,
             (_, true) => KillMode::Immediate,
             (_, false) => KillMode::Delayed,
         };
         Self {
             group,
             tasks: restored.collect(),
-            begun,
+            start_time,
             cause,
             stage,
-            until,
+            delay_until,
             mode,
             health,
             checks: ChecksHealth::default(),
@@ -197,13 +200,25 @@ impl AllocationMachine {
 
     /// The state to persist.
     pub fn stored(&self) -> StoredProgress {
-        let Self { group: _, tasks, begun, cause, stage, until, mode, health, checks: _, suspended, force: _ } = self;
+        let Self {
+            group: _,
+            tasks,
+            start_time,
+            cause,
+            stage,
+            delay_until,
+            mode,
+            health,
+            checks: _,
+            suspended,
+            force: _,
+        } = self;
         StoredProgress {
             tasks: tasks.iter().map(|(name, task)| (name.clone(), task.stored().clone())).collect(),
-            begun: *begun,
+            start_time: *start_time,
             cause: *cause,
             stage: *stage,
-            until: *until,
+            delay_until: *delay_until,
             kill: *mode == KillMode::Immediate,
             health: health.clone(),
             suspended: *suspended,
@@ -221,7 +236,7 @@ impl AllocationMachine {
         self.health = None;
         // The healthy deadline restarts. `max_run_duration` does not; batch jobs have no health.
         if self.group.health.is_some() {
-            self.begun = now;
+            self.start_time = now;
         }
     }
 
@@ -257,7 +272,7 @@ impl AllocationMachine {
     }
     /// Whether the stop sequence has begun.
     pub fn is_stopping(&self) -> bool {
-        self.stage != Stage::None
+        self.stage != StopStage::None
     }
     /// Whether it was stopped by a host shutdown and waits for the servers to confirm it.
     pub fn is_suspended(&self) -> bool {
@@ -277,14 +292,14 @@ impl AllocationMachine {
         let any = |wanted: TaskStatus| self.tasks.values().any(|task| task.state().state == wanted);
         if self.suspended {
             (ClientStatus::Pending, "The host was shut down; the tasks restart after it boots")
-        } else if self.cause == Cause::HostShutdown {
+        } else if self.cause == StopCause::HostShutdown {
             // During a host shutdown the allocation is neither failed nor complete, whatever its tasks do.
             let status = if any(TaskStatus::Running) { ClientStatus::Running } else { ClientStatus::Pending };
             (status, "The host is shutting down")
         } else if self.tasks.values().any(TaskMachine::has_failed) {
             // This precedes the `max_run_duration` case, because only a failed allocation is rescheduled.
             (ClientStatus::Failed, "Failed tasks")
-        } else if self.cause == Cause::Overrun && !any(TaskStatus::Running) && !any(TaskStatus::Pending) {
+        } else if self.cause == StopCause::MaxRunExceeded && !any(TaskStatus::Running) && !any(TaskStatus::Pending) {
             (ClientStatus::Complete, MAX_RUN_DURATION_EXCEEDED)
         } else if any(TaskStatus::Running) {
             (ClientStatus::Running, "Tasks are running")
@@ -301,23 +316,23 @@ impl AllocationMachine {
             return None;
         }
         let tasks = self.tasks.values().filter_map(TaskMachine::deadline);
-        let delay = (self.stage == Stage::Delay).then_some(self.until);
+        let delay = (self.stage == StopStage::Delay).then_some(self.delay_until);
         // `max_run_duration` has no effect while the tasks are already stopping.
-        let at_rest = matches!(self.stage, Stage::None | Stage::Done);
-        let waits = self.cause != Cause::Overrun && at_rest && !self.is_done();
-        let overrun = self.overrun().filter(|_| waits);
+        let is_idle = matches!(self.stage, StopStage::None | StopStage::Done);
+        let limit_applies = self.cause != StopCause::MaxRunExceeded && is_idle && !self.is_done();
+        let max_run_deadline = self.max_run_time_limit().filter(|_| limit_applies);
         let health = self.evaluate(now).map(|(_, health)| match health {
             Health::Undecided { recheck_at } => recheck_at,
             // The health changed since the last input and is not recorded yet.
             Health::Healthy | Health::Unhealthy => now,
         });
-        tasks.chain(delay).chain(overrun).chain(self.poststop_deadline()).chain(health).min()
+        tasks.chain(delay).chain(max_run_deadline).chain(self.poststop_deadline()).chain(health).min()
     }
 
     /// Shifts the stored times after a step of the wall clock, so that ages and remaining delays stay the same.
     pub fn adjust_for_clock_step(&mut self, by: Duration) {
-        shift(&mut self.begun, by);
-        shift(&mut self.until, by);
+        shift(&mut self.start_time, by);
+        shift(&mut self.delay_until, by);
         if let Force::Since(since) = &mut self.force {
             shift(since, by);
         }
@@ -329,30 +344,30 @@ impl AllocationMachine {
     pub fn handle(&mut self, input: AllocationInput, now: Time, seed: u64) -> Vec<TaskAction> {
         let mut actions = Vec::new();
         match input {
-            AllocationInput::Begin => self.begun = now,
-            AllocationInput::Abandon(known) => self.abandon(&known, now),
+            AllocationInput::Begin => self.start_time = now,
+            AllocationInput::Abandon(server_states) => self.abandon(&server_states, now),
             AllocationInput::Task(name, input) => self.task(&name, input, now, seed, &mut actions),
-            AllocationInput::Found(found) => {
+            AllocationInput::AdoptedTasks(found) => {
                 found.into_iter().for_each(|(name, input)| self.task(&name, input, now, seed, &mut actions));
                 return actions;
             }
             // Its poststop tasks ran at the host shutdown, and nothing has run since.
             AllocationInput::Stop(_) if self.suspended => self.abandon(&SmallMap::default(), now),
             AllocationInput::Stop(mode) => {
-                if self.cause == Cause::HostShutdown {
+                if self.cause == StopCause::HostShutdown {
                     // It is already stopping, and must not resume after the boot.
-                    self.cause = Cause::Unwanted;
+                    self.cause = StopCause::StopRequested;
                 }
-                self.begin_stop(Cause::Unwanted, mode, now);
+                self.begin_stop(StopCause::StopRequested, mode, now);
             }
             AllocationInput::ForceStop => self.force_stop(),
             AllocationInput::HostShutdown if self.suspended => {}
-            AllocationInput::HostShutdown => self.begin_stop(Cause::HostShutdown, KillMode::Delayed, now),
+            AllocationInput::HostShutdown => self.begin_stop(StopCause::HostShutdown, KillMode::Delayed, now),
             // The healthy deadline and `max_run_duration` count from now.
             AllocationInput::Resume => {
-                (self.suspended, self.begun, self.until) = (false, now, self.until.min(now));
+                (self.suspended, self.start_time, self.delay_until) = (false, now, self.delay_until.min(now));
                 self.tasks.values_mut().for_each(|task| task.resume(now));
-                if self.stage == Stage::None && self.alive(|rules| rules.role == Role::Main) {
+                if self.stage == StopStage::None && self.any_alive(|rules| rules.role == Role::Main) {
                     // Prestart tasks rerun after a power loss too, because their output may not have reached the disk.
                     self.tasks.values_mut().for_each(TaskMachine::suspend);
                 }
@@ -383,7 +398,7 @@ impl AllocationMachine {
                 }
             }
             AllocationInput::Reconnected => self.emit_to_live_tasks(&TaskEvent::new(Kind::ClientReconnected, now)),
-            AllocationInput::Note(text) => {
+            AllocationInput::SetupMessage(text) => {
                 self.emit_to_live_tasks(&TaskEvent::new(Kind::Setup, now).with(detail::MESSAGE, text));
                 return actions;
             }
@@ -403,9 +418,9 @@ impl AllocationMachine {
             }
         }
         if !self.suspended {
-            self.settle(now, seed, &mut actions);
+            self.advance_until_stable(now, seed, &mut actions);
         }
-        if self.cause == Cause::HostShutdown && self.is_done() {
+        if self.cause == StopCause::HostShutdown && self.is_done() {
             self.suspend();
         }
         self.update_health(now);
@@ -430,20 +445,21 @@ impl AllocationMachine {
     }
 
     /// Marks all tasks dead. None of them has a process.
-    fn abandon(&mut self, known: &SmallMap<Text, TaskState>, now: Time) {
-        (self.suspended, self.cause, self.stage) = (false, Cause::Unwanted, Stage::Done);
-        self.tasks.iter_mut().for_each(|(name, task)| task.abandon(known.get(name), now));
+    fn abandon(&mut self, server_states: &SmallMap<Text, TaskState>, now: Time) {
+        (self.suspended, self.cause, self.stage) = (false, StopCause::StopRequested, StopStage::Done);
+        self.tasks.iter_mut().for_each(|(name, task)| task.abandon(server_states.get(name), now));
     }
 
     /// Resets the tasks after a host shutdown, except those that had finished by themselves.
     fn suspend(&mut self) {
         if !self.tasks.values().any(TaskMachine::is_being_killed) {
             // All tasks finished by themselves, so there is nothing to resume.
-            (self.cause, self.stage) = (Cause::None, Stage::Done);
+            (self.cause, self.stage) = (StopCause::None, StopStage::Done);
             return;
         }
         self.tasks.values_mut().for_each(TaskMachine::suspend);
-        (self.cause, self.stage, self.mode, self.until) = (Cause::None, Stage::None, KillMode::None, Time(0));
+        (self.cause, self.stage, self.mode, self.delay_until) =
+            (StopCause::None, StopStage::None, KillMode::None, Time(0));
         self.suspended = true;
     }
 
@@ -454,7 +470,7 @@ impl AllocationMachine {
     fn task(&mut self, name: &Text, input: Input, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
         let Some(task) = self.tasks.get_mut(name) else { return };
         match task.handle(input, now, seed) {
-            // The task waits for the servers, and then for its lifecycle turn.
+            // The task waits until the servers confirm the allocation, and then starts in lifecycle order.
             Some(Action::Start) if self.suspended => task.suspend(),
             Some(action) => actions.push(TaskAction { task: name.clone(), action }),
             None => {}
@@ -462,17 +478,17 @@ impl AllocationMachine {
     }
 
     /// Applies the rules between tasks until nothing changes any more.
-    fn settle(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
+    fn advance_until_stable(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
         loop {
-            if self.stage == Stage::None || self.stage == Stage::Done {
+            if self.stage == StopStage::None || self.stage == StopStage::Done {
                 self.check_stop_conditions(now);
             }
             let before = (self.stage, self.alive_count());
             self.advance_stop(now, seed, actions);
             self.advance_restarts(now, seed, actions);
-            let begun = self.start_ready_tasks(now, seed, actions);
+            let started_any = self.start_ready_tasks(now, seed, actions);
             self.stop_overdue_poststop(now, seed, actions);
-            if !begun && before == (self.stage, self.alive_count()) {
+            if !started_any && before == (self.stage, self.alive_count()) {
                 return;
             }
         }
@@ -481,33 +497,36 @@ impl AllocationMachine {
     fn alive_count(&self) -> usize {
         self.tasks.values().filter(|task| !task.is_dead()).count()
     }
-    fn alive(&self, wanted: impl Fn(&Rules) -> bool) -> bool {
+    fn any_alive(&self, wanted: impl Fn(&Rules) -> bool) -> bool {
         self.tasks.values().any(|task| !task.is_dead() && wanted(task.rules()))
     }
-    fn overrun(&self) -> Option<Time> {
-        self.group.max_run.filter(|most| most.0 > 0).map(|most| self.begun.plus(most))
+    fn max_run_time_limit(&self) -> Option<Time> {
+        self.group.max_run.filter(|max_run| max_run.0 > 0).map(|max_run| self.start_time.plus(max_run))
     }
 
     fn check_stop_conditions(&mut self, now: Time) {
-        if self.cause != Cause::Overrun && self.overrun().is_some_and(|most| most <= now) && !self.is_done() {
-            self.stage = Stage::None;
-            self.begin_stop(Cause::Overrun, KillMode::Delayed, now);
+        if self.cause != StopCause::MaxRunExceeded
+            && self.max_run_time_limit().is_some_and(|deadline| deadline <= now)
+            && !self.is_done()
+        {
+            self.stage = StopStage::None;
+            self.begin_stop(StopCause::MaxRunExceeded, KillMode::Delayed, now);
             return;
         }
-        if self.stage == Stage::Done || !self.alive(|rules| rules.role != Role::Poststop) {
+        if self.stage == StopStage::Done || !self.any_alive(|rules| rules.role != Role::Poststop) {
             return;
         }
         let failed = self.tasks.iter().find(|(_, task)| task.has_failed() && task.rules().role != Role::Poststop);
         if let Some((name, _)) = failed {
             let failed = name.clone();
             self.emit_to_live_tasks(&TaskEvent::new(Kind::SiblingFailed, now).with(detail::FAILED_SIBLING, &failed));
-            self.begin_stop(Cause::SiblingFailed, KillMode::Delayed, now);
+            self.begin_stop(StopCause::SiblingFailed, KillMode::Delayed, now);
         } else if self.tasks.values().any(|task| task.rules().leader && task.is_dead()) {
             self.emit_to_live_tasks(&TaskEvent::new(Kind::LeaderDead, now));
-            self.begin_stop(Cause::LeaderDead, KillMode::Delayed, now);
-        } else if !self.alive(|rules| !rules.role.is_sidecar() && rules.role != Role::Poststop) {
+            self.begin_stop(StopCause::LeaderDead, KillMode::Delayed, now);
+        } else if !self.any_alive(|rules| !rules.role.is_sidecar() && rules.role != Role::Poststop) {
             self.emit_to_live_tasks(&TaskEvent::new(Kind::MainDead, now));
-            self.begin_stop(Cause::MainDead, KillMode::Delayed, now);
+            self.begin_stop(StopCause::MainDead, KillMode::Delayed, now);
         }
     }
 
@@ -517,19 +536,19 @@ impl AllocationMachine {
     }
 
     /// Begins the stop sequence.
-    fn begin_stop(&mut self, cause: Cause, mode: KillMode, now: Time) {
+    fn begin_stop(&mut self, cause: StopCause, mode: KillMode, now: Time) {
         if mode == KillMode::Immediate {
             self.mode = KillMode::Immediate;
         }
-        if self.stage != Stage::None {
+        if self.stage != StopStage::None {
             return;
         }
-        (self.cause, self.stage) = (cause, Stage::Delay);
+        (self.cause, self.stage) = (cause, StopStage::Delay);
         if self.mode == KillMode::None {
             self.mode = mode;
         }
         let delay = self.group.shutdown_delay;
-        self.until = now.plus(delay);
+        self.delay_until = now.plus(delay);
         if delay.0 > 0 {
             let kind = if self.mode == KillMode::Immediate { Kind::SkippedShutdownDelay } else { Kind::ShutdownDelay };
             self.emit_to_live_tasks(&TaskEvent::new(kind, now).with(detail::DELAY, delay.as_nanos()));
@@ -541,41 +560,41 @@ impl AllocationMachine {
     fn advance_stop(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
         loop {
             let reason = match self.cause {
-                Cause::Overrun => MAX_RUN_DURATION_EXCEEDED,
-                Cause::HostShutdown => "the host is shutting down",
+                StopCause::MaxRunExceeded => MAX_RUN_DURATION_EXCEEDED,
+                StopCause::HostShutdown => "the host is shutting down",
                 _ => "",
             };
             match self.stage {
-                Stage::None | Stage::Done => return,
-                Stage::Delay => {
-                    if self.mode != KillMode::Immediate && now < self.until && self.alive_count() > 0 {
+                StopStage::None | StopStage::Done => return,
+                StopStage::Delay => {
+                    if self.mode != KillMode::Immediate && now < self.delay_until && self.alive_count() > 0 {
                         return;
                     }
-                    self.stage = Stage::Leader;
+                    self.stage = StopStage::Leader;
                 }
-                Stage::Leader => {
+                StopStage::Leader => {
                     self.kill(reason, |rules| rules.leader, now, seed, actions);
-                    if self.alive(|rules| rules.leader) {
+                    if self.any_alive(|rules| rules.leader) {
                         return;
                     }
-                    self.stage = Stage::Others;
+                    self.stage = StopStage::Others;
                 }
-                Stage::Others => {
+                StopStage::Others => {
                     let others = |rules: &Rules| !rules.role.is_sidecar() && rules.role != Role::Poststop;
                     self.kill(reason, others, now, seed, actions);
-                    if self.alive(others) {
+                    if self.any_alive(others) {
                         return;
                     }
-                    self.stage = Stage::Sidecars;
+                    self.stage = StopStage::Sidecars;
                 }
-                Stage::Sidecars => {
-                    let overrun = self.cause == Cause::Overrun;
-                    let left = move |rules: &Rules| rules.role.is_sidecar() || overrun;
-                    self.kill(reason, left, now, seed, actions);
-                    if self.alive(left) {
+                StopStage::Sidecars => {
+                    let max_run_exceeded = self.cause == StopCause::MaxRunExceeded;
+                    let remaining = move |rules: &Rules| rules.role.is_sidecar() || max_run_exceeded;
+                    self.kill(reason, remaining, now, seed, actions);
+                    if self.any_alive(remaining) {
                         return;
                     }
-                    self.stage = Stage::Done;
+                    self.stage = StopStage::Done;
                 }
             }
         }
@@ -597,22 +616,22 @@ impl AllocationMachine {
 
     /// Starts every waiting task that the lifecycle allows, and returns whether there was one.
     fn start_ready_tasks(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) -> bool {
-        let of = |role: Role| self.tasks.values().filter(move |task| task.rules().role == role);
-        let prestarted = of(Role::Prestart).all(TaskMachine::has_succeeded)
-            && of(Role::PrestartSidecar).all(|task| task.state().state == TaskStatus::Running);
-        let started = of(Role::Main).all(|task| task.state().started_at.0 != 0);
-        let ended = !self.alive(|rules| rules.role != Role::Poststop);
+        let with_role = |role: Role| self.tasks.values().filter(move |task| task.rules().role == role);
+        let prestarted = with_role(Role::Prestart).all(TaskMachine::has_succeeded)
+            && with_role(Role::PrestartSidecar).all(|task| task.state().state == TaskStatus::Running);
+        let started = with_role(Role::Main).all(|task| task.state().started_at.0 != 0);
+        let only_poststop_left = !self.any_alive(|rules| rules.role != Role::Poststop);
         // A rerun starts only when all old processes have exited, because a prestart task may change files that a main
         // task still uses.
-        let ending = self.stage != Stage::None || self.tasks.values().any(TaskMachine::will_rerun);
+        let is_stopping = self.stage != StopStage::None || self.tasks.values().any(TaskMachine::will_rerun);
         let ready = self.names(|_, task| {
-            let turn = match task.rules().role {
-                Role::Prestart | Role::PrestartSidecar => !ending,
-                Role::Main => !ending && prestarted,
-                Role::Poststart | Role::PoststartSidecar => !ending && started,
-                Role::Poststop => ended && self.cause != Cause::Overrun,
+            let may_start = match task.rules().role {
+                Role::Prestart | Role::PrestartSidecar => !is_stopping,
+                Role::Main => !is_stopping && prestarted,
+                Role::Poststart | Role::PoststartSidecar => !is_stopping && started,
+                Role::Poststop => only_poststop_left && self.cause != StopCause::MaxRunExceeded,
             };
-            turn && task.phase() == Phase::Waiting
+            may_start && task.phase() == Phase::Waiting
         });
         for name in &ready {
             self.task(name, Input::Begin, now, seed, actions);
@@ -622,11 +641,11 @@ impl AllocationMachine {
 
     fn evaluate(&self, now: Time) -> Option<(HealthRules, Health)> {
         // A host shutdown does not make an allocation unhealthy.
-        let away = self.suspended || self.cause == Cause::HostShutdown;
-        if away || self.health.as_ref().is_some_and(|health| health.healthy.is_some()) {
+        let is_host_shutdown = self.suspended || self.cause == StopCause::HostShutdown;
+        if is_host_shutdown || self.health.as_ref().is_some_and(|health| health.healthy.is_some()) {
             return None;
         }
-        let mut rules = HealthRules::of(self.group.health.as_ref()?, self.begun)?;
+        let mut rules = HealthRules::of(self.group.health.as_ref()?, self.start_time)?;
         if self.waits_for_checks() {
             rules.checks_since = self.checks.passing_since();
         }
@@ -643,14 +662,14 @@ impl AllocationMachine {
         };
         let canary = self.health.as_ref().is_some_and(|health| health.canary);
         self.health = Some(AllocDeploymentStatus { canary, healthy: Some(healthy), modify_index: 0, timestamp: now });
-        if healthy || self.cause == Cause::Unwanted || self.group.judge == HealthPurpose::Migration {
+        if healthy || self.cause == StopCause::StopRequested || self.group.health_purpose == HealthPurpose::Migration {
             return;
         }
-        let of_checks = self.checks.unhealthy_reason(&rules, now);
+        let checks_reason = self.checks.unhealthy_reason(&rules, now);
         for task in self.tasks.values_mut() {
             let is_running = task.state().state == TaskStatus::Running;
             if let Some(unhealthy_reason) =
-                health::unhealthy_reason(&rules, task).or(of_checks.clone().filter(|_| is_running))
+                health::unhealthy_reason(&rules, task).or(checks_reason.clone().filter(|_| is_running))
             {
                 task.event(TaskEvent::new(Kind::AllocUnhealthy, now).with(detail::MESSAGE, unhealthy_reason));
             }

@@ -19,7 +19,7 @@ use nomadd_supervisor::cgroup;
 use nomadd_text::error_chain;
 use serde_json::Value;
 
-pub use self::addresses::present;
+pub use self::addresses::current_resources;
 use crate::allocation::shared::group_of;
 use crate::config::PortBindScope;
 use crate::context::Context;
@@ -55,7 +55,7 @@ fn request(context: &Context, assigned: &AssignedAllocation, environment: &Envir
     let id = allocation.id.to_string();
     let arguments = arguments(context, job, group, network, environment, &id);
     Some(Request {
-        ports: mappings(&present(context, assigned), context.config.network.port_bind_scope),
+        ports: mappings(&current_resources(context, assigned), context.config.network.port_bind_scope),
         dns: network.dns.as_ref().map(|dns| interpolated(dns, environment)),
         id,
         mode,
@@ -73,9 +73,10 @@ fn arguments(
     environment: &Environment,
     id: &str,
 ) -> String {
-    let own = network.cni.as_ref().and_then(|cni| cni.args.clone()).unwrap_or_default();
-    let own: Vec<_> = own.iter().map(|(name, value)| (name.clone(), environment.interpolate(value))).collect();
-    let ours = [
+    let job_arguments = network.cni.as_ref().and_then(|cni| cni.args.clone()).unwrap_or_default();
+    let job_arguments: Vec<_> =
+        job_arguments.iter().map(|(name, value)| (name.clone(), environment.interpolate(value))).collect();
+    let agent_arguments = [
         ("IgnoreUnknown", "true"),
         ("NOMAD_ALLOC_ID", id),
         ("NOMAD_GROUP_NAME", &group.name),
@@ -84,9 +85,11 @@ fn arguments(
         ("NOMAD_REGION", &context.config.region),
     ];
     // The job's arguments cannot override the agent's.
-    let taken: BTreeSet<&str> = ours.iter().map(|(name, _)| *name).collect();
-    let own = own.iter().filter(|(name, _)| !taken.contains(name.as_str()));
-    chain::arguments(ours.into_iter().chain(own.map(|(name, value)| (name.as_str(), value.as_str()))))
+    let reserved_names: BTreeSet<&str> = agent_arguments.iter().map(|(name, _)| *name).collect();
+    let job_arguments = job_arguments.iter().filter(|(name, _)| !reserved_names.contains(name.as_str()));
+    chain::arguments(
+        agent_arguments.into_iter().chain(job_arguments.map(|(name, value)| (name.as_str(), value.as_str()))),
+    )
 }
 
 fn interpolated(dns: &DNSConfig, environment: &Environment) -> DNSConfig {
@@ -100,7 +103,7 @@ fn interpolated(dns: &DNSConfig, environment: &Environment) -> DNSConfig {
 /// The TCP and UDP mappings of host ports into the namespace.
 fn mappings(resources: &AllocatedResources, port_bind_scope: PortBindScope) -> Vec<PortMapping> {
     let networks = &resources.shared.networks;
-    let named = |label: &str| {
+    let has_host_network = |label: &str| {
         let mut ports = networks.iter().flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports));
         ports.any(|port| port.label == label && !matches!(port.host_network.as_str(), "" | DEFAULT_ALIAS))
     };
@@ -108,7 +111,7 @@ fn mappings(resources: &AllocatedResources, port_bind_scope: PortBindScope) -> V
     for port in &resources.shared.ports {
         let inside = if port.to > 0 { port.to } else { port.value };
         let (Ok(host_port), Ok(container_port)) = (u16::try_from(port.value), u16::try_from(inside)) else { continue };
-        let everywhere = port_bind_scope == PortBindScope::EveryAddress && !named(&port.label);
+        let everywhere = port_bind_scope == PortBindScope::EveryAddress && !has_host_network(&port.label);
         let host_ip = if everywhere { String::new() } else { port.host_ip.to_string() };
         for protocol in ["tcp", "udp"] {
             let (protocol, host_ip) = (protocol.to_owned(), host_ip.clone());
@@ -170,21 +173,21 @@ async fn attach(
         // The host rebooted or changed its address, or the agent exited during the setup.
         RestoredNetwork::Intact(_) | RestoredNetwork::Broken => networks.detach(&request.id).await?,
     }
-    let resources = present(context, assigned);
+    let resources = current_resources(context, assigned);
     release_agent_ports(context, &resources).await;
-    let (held, pool) = match scope {
+    let (probed_resources, pool) = match scope {
         Scope::Group => (resources, &context.pool),
         Scope::Container => (Arc::new(with_mapped_ports(&resources, &request.ports)?), &context.start_pool),
     };
     if request.mode != Mode::Host {
         let (allocation, node) = (assigned.allocation.id.to_string(), context.node());
         // Both protocols are mapped.
-        let probe = move || taken(&held, &allocation, &node, &[Protocol::Tcp, Protocol::Udp]);
-        if let Ok(Some(taken)) = pool.run(probe).await {
-            return Err(taken);
+        let probe = move || port_conflict(&probed_resources, &allocation, &node, &[Protocol::Tcp, Protocol::Udp]);
+        if let Ok(Some(port_conflict)) = pool.run(probe).await {
+            return Err(port_conflict);
         }
     }
-    clear(context, &request.ports).await?;
+    remove_leftover_mappings(context, &request.ports).await?;
     let attached = networks.attach(request).await.map_err(|error| {
         let reason = error_chain(&error);
         match scope {
@@ -204,8 +207,8 @@ async fn attach(
 /// Has the agent close its DNS or catalog listener if the allocation holds that port.
 pub async fn release_agent_ports(context: &Context, resources: &AllocatedResources) {
     let networks = resources.shared.networks.iter().chain(resources.tasks.values().flat_map(|task| &task.networks));
-    let of_networks = networks.flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports));
-    let numbers = of_networks.map(|port| port.value).chain(resources.shared.ports.iter().map(|port| port.value));
+    let network_ports = networks.flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports));
+    let numbers = network_ports.map(|port| port.value).chain(resources.shared.ports.iter().map(|port| port.value));
     let ports: Vec<u16> = numbers.filter_map(|number| u16::try_from(number).ok()).collect();
     if !ports.is_empty() {
         context.networks.release_ports(&ports).await;
@@ -213,7 +216,7 @@ pub async fn release_agent_ports(context: &Context, resources: &AllocatedResourc
 }
 
 /// Tears down leftover networks that still map these ports.
-async fn clear(context: &Context, ports: &[PortMapping]) -> Result<(), String> {
+async fn remove_leftover_mappings(context: &Context, ports: &[PortMapping]) -> Result<(), String> {
     let numbers: BTreeSet<u16> = ports.iter().map(|port| port.host_port).collect();
     for (id, port) in context.networks.leftovers_with_port(&numbers) {
         context.networks.detach(&id).await.map_err(|reason| {
@@ -238,8 +241,8 @@ pub async fn tear_down(context: &Arc<Context>, allocation: &str) {
         if let Err(reason) = context.networks.detach(&id).await {
             tracing::error!(id, reason, "cannot tear down an allocation's network; retrying");
             let sweeping = Arc::clone(context);
-            let again = async move { sweeping.networks.sweep(vec![id]).await };
-            context.runtime.tasks.spawn(TaskKind::Background, again);
+            let retry = async move { sweeping.networks.sweep(vec![id]).await };
+            context.runtime.tasks.spawn(TaskKind::Background, retry);
         }
     }
 }
@@ -259,7 +262,9 @@ pub async fn of_container(
     dns: Option<DNSConfig>,
 ) -> Result<Option<Arc<Attachment>>, String> {
     let Some((_, group)) = group_of(assigned) else { return Ok(None) };
-    let Some(ports) = container_ports(group, task, config, &present(context, assigned)) else { return Ok(None) };
+    let Some(ports) = container_ports(group, task, config, &current_resources(context, assigned)) else {
+        return Ok(None);
+    };
     let id = container_network_id(assigned, group, &task.name);
     let request = Request { id, mode: Mode::Bridge, ports, dns, ..Request::default() };
     attach(context, assigned, &request, Scope::Container).await.map(Some)
@@ -295,24 +300,24 @@ fn container_ports(
     }
     let map = port_map(config);
     let inside = |label: &str, to: i64, value: i64| map.get(label).copied().unwrap_or(if to > 0 { to } else { value });
-    let mut given: Vec<(String, i64, i64)> = Vec::new();
+    let mut allocated: Vec<(String, i64, i64)> = Vec::new();
     let own = resources.tasks.get(&task.name).into_iter().flat_map(|own| &own.networks);
     for network in own {
         for port in network.reserved_ports.iter().chain(&network.dynamic_ports) {
-            given.push((network.ip.clone(), port.value, inside(&port.label, port.to, port.value)));
+            allocated.push((network.ip.clone(), port.value, inside(&port.label, port.to, port.value)));
         }
     }
     let listed: Vec<&str> = config["ports"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     for port in &resources.shared.ports {
         if listed.contains(&port.label.as_str()) || map.contains_key(port.label.as_str()) {
-            given.push((port.host_ip.to_string(), port.value, inside(&port.label, port.to, port.value)));
+            allocated.push((port.host_ip.to_string(), port.value, inside(&port.label, port.to, port.value)));
         }
     }
-    if mode != "bridge" && !task.changes_network() && given.iter().all(|(_, outside, inside)| outside == inside) {
+    if mode != "bridge" && !task.changes_network() && allocated.iter().all(|(_, outside, inside)| outside == inside) {
         return None;
     }
     let mut mappings = Vec::new();
-    for (host_ip, outside, inside) in given {
+    for (host_ip, outside, inside) in allocated {
         let (Ok(host_port), Ok(container_port)) = (u16::try_from(outside), u16::try_from(inside)) else { continue };
         for protocol in ["tcp", "udp"] {
             let (protocol, host_ip) = (protocol.to_owned(), host_ip.clone());
@@ -325,11 +330,11 @@ fn container_ports(
 /// The allocation's resources with only the ports that are mapped into a container's own network. A mapping captures
 /// all packets to its port, so such a port cannot be shared.
 fn with_mapped_ports(resources: &AllocatedResources, ports: &[PortMapping]) -> Result<AllocatedResources, String> {
-    let mut held = resources.clone();
-    let own = held.tasks.values_mut().flat_map(|task| &mut task.networks);
-    for network in held.shared.networks.iter_mut().chain(own) {
-        for asked in [&mut network.reserved_ports, &mut network.dynamic_ports] {
-            asked.retain(|port| ports.iter().any(|led| i64::from(led.host_port) == port.value));
+    let mut filtered = resources.clone();
+    let task_networks = filtered.tasks.values_mut().flat_map(|task| &mut task.networks);
+    for network in filtered.shared.networks.iter_mut().chain(task_networks) {
+        for port_list in [&mut network.reserved_ports, &mut network.dynamic_ports] {
+            port_list.retain(|port| ports.iter().any(|mapping| i64::from(mapping.host_port) == port.value));
         }
         if let Some(port) = network.reserved_ports.iter().find(|port| port.ignore_collision) {
             return Err(format!(
@@ -339,7 +344,7 @@ fn with_mapped_ports(resources: &AllocatedResources, ports: &[PortMapping]) -> R
             ));
         }
     }
-    Ok(held)
+    Ok(filtered)
 }
 
 /// The network as drivers see it.
@@ -365,7 +370,7 @@ pub fn status(attached: &Attachment) -> Option<AllocNetworkStatus> {
 const UDP_RECHECK_DELAY: Duration = Duration::from_millis(100);
 
 /// An error message if a process outside the allocation holds one of its ports. Blocks briefly if a UDP port is taken.
-pub fn taken(resources: &AllocatedResources, id: &str, node: &Node, protocols: &[Protocol]) -> Option<String> {
+pub fn port_conflict(resources: &AllocatedResources, id: &str, node: &Node, protocols: &[Protocol]) -> Option<String> {
     let found = find_port_holder(resources, id, protocols)?;
     let (label, ip, number, holder) = match found {
         (.., Holder { protocol: Protocol::Udp, .. }) => {
@@ -382,7 +387,7 @@ pub fn taken(resources: &AllocatedResources, id: &str, node: &Node, protocols: &
 }
 
 /// A warning if a port is held for UDP only. In the host's network this does not prevent the start, since TCP is free.
-pub fn held_for_udp(resources: &AllocatedResources, id: &str) -> Option<String> {
+pub fn udp_port_conflict(resources: &AllocatedResources, id: &str) -> Option<String> {
     find_port_holder(resources, id, &[Protocol::Udp])?;
     std::thread::sleep(UDP_RECHECK_DELAY);
     let (label, _, number, holder) = find_port_holder(resources, id, &[Protocol::Udp])?;
@@ -396,18 +401,18 @@ fn find_port_holder(
     protocols: &[Protocol],
 ) -> Option<(String, IpAddr, u16, Holder)> {
     let shared = resources.shared.networks.iter();
-    let own = resources.tasks.values().flat_map(|task| &task.networks);
-    let asked = shared.chain(own).flat_map(|network| {
+    let task_networks = resources.tasks.values().flat_map(|task| &task.networks);
+    let requested = shared.chain(task_networks).flat_map(|network| {
         network.reserved_ports.iter().chain(&network.dynamic_ports).map(|port| (port, network.ip.as_str()))
     });
-    let asked: Vec<_> = asked.filter(|(port, _)| !port.ignore_collision && port.value > 0).collect();
-    if asked.is_empty() {
+    let requested: Vec<_> = requested.filter(|(port, _)| !port.ignore_collision && port.value > 0).collect();
+    if requested.is_empty() {
         return None;
     }
     let listeners = Listeners::read(protocols);
-    asked.into_iter().find_map(|(port, ip)| {
-        let given = resources.shared.ports.iter().find(|given| *given.label == *port.label);
-        let ip: IpAddr = given.map_or(ip, |given| &given.host_ip).parse().ok()?;
+    requested.into_iter().find_map(|(port, ip)| {
+        let allocated = resources.shared.ports.iter().find(|allocated| *allocated.label == *port.label);
+        let ip: IpAddr = allocated.map_or(ip, |allocated| &allocated.host_ip).parse().ok()?;
         let number = u16::try_from(port.value).ok()?;
         let is_own = |holder: &Holder| {
             holder.allocation == id || holder.process.as_ref().is_some_and(|(pid, _)| cgroup::is_of(*pid, id))
@@ -419,7 +424,7 @@ fn find_port_holder(
 
 #[cfg(test)]
 mod tests {
-    use nomadd_model::{AllocatedTaskResources, Port, PortMapping as Given};
+    use nomadd_model::{AllocatedTaskResources, Port, PortMapping as AllocatedPort};
     use serde_json::json;
 
     use super::*;
@@ -436,9 +441,13 @@ mod tests {
             dynamic_ports: vec![port("http", ""), port("admin", "private")],
             ..NetworkResource::default()
         }];
-        let given =
-            |label: &str, host_ip: &str, to| Given { label: label.into(), host_ip: host_ip.into(), to, value: 80 };
-        resources.shared.ports = vec![given("http", "10.0.0.1", 8080), given("admin", "192.168.0.1", 0)];
+        let allocated = |label: &str, host_ip: &str, to| AllocatedPort {
+            label: label.into(),
+            host_ip: host_ip.into(),
+            to,
+            value: 80,
+        };
+        resources.shared.ports = vec![allocated("http", "10.0.0.1", 8080), allocated("admin", "192.168.0.1", 0)];
         let texts = |port_bind_scope| {
             let mappings = mappings(&resources, port_bind_scope);
             let text = |port: &PortMapping| {
@@ -462,7 +471,7 @@ mod tests {
         let own = AllocatedTaskResources { networks: vec![network], ..AllocatedTaskResources::default() };
         resources.tasks.insert("t".into(), own);
         let host_ip = "10.0.0.1".into();
-        resources.shared.ports = vec![Given { label: "web".into(), host_ip, to: 80, value: 8080 }];
+        resources.shared.ports = vec![AllocatedPort { label: "web".into(), host_ip, to: 80, value: 8080 }];
         let ports = |driver: &str, mode: &str, config: Value| {
             let networks = vec![NetworkResource { mode: mode.to_owned(), ..NetworkResource::default() }];
             let group = TaskGroup { networks, ..TaskGroup::default() };
@@ -515,23 +524,24 @@ mod tests {
         let port = Port { label: "http".to_owned(), value: number, ..Port::default() };
         resources.shared.networks = vec![NetworkResource { reserved_ports: vec![port], ..NetworkResource::default() }];
         let host_ip = "127.0.0.77".into();
-        resources.shared.ports = vec![Given { label: "http".into(), host_ip, to: 0, value: number }];
+        resources.shared.ports = vec![AllocatedPort { label: "http".into(), host_ip, to: 0, value: number }];
         let node = Node { name: "n1".into(), ..Node::default() };
-        let taken = |resources: &_, protocols: &[_]| taken(resources, "an-allocation", &node, protocols);
+        let port_conflict =
+            |resources: &_, protocols: &[_]| port_conflict(resources, "an-allocation", &node, protocols);
         let both = [Protocol::Tcp, Protocol::Udp];
-        let text = taken(&resources, &both).unwrap();
+        let text = port_conflict(&resources, &both).unwrap();
         for part in [format!("port {number} (label \"http\") on 127.0.0.77"), format!("process {}", std::process::id())]
         {
             assert!(text.contains(&part), "{text}");
         }
         drop(socket);
         let _packets = std::net::UdpSocket::bind(("127.0.0.77", u16::try_from(number).unwrap())).unwrap();
-        assert_eq!(taken(&resources, &[Protocol::Tcp]), None);
-        let text = taken(&resources, &both).unwrap();
+        assert_eq!(port_conflict(&resources, &[Protocol::Tcp]), None);
+        let text = port_conflict(&resources, &both).unwrap();
         assert!(text.contains("for UDP; stop that process"), "{text}");
         let network = &mut resources.shared.networks[0];
         network.reserved_ports[0].ignore_collision = true;
-        assert_eq!(taken(&resources, &both), None);
+        assert_eq!(port_conflict(&resources, &both), None);
     }
 
     #[test]

@@ -68,7 +68,7 @@ pub struct RestartTracker {
     pub window: Time,
 }
 
-const WITHIN: &str = "Restart within policy";
+const WITHIN_POLICY: &str = "Restart within policy";
 
 impl RestartTracker {
     /// Decides after an attempt. `seed` determines a jitter of up to a quarter of the delay.
@@ -76,20 +76,20 @@ impl RestartTracker {
         &mut self,
         policy: &RestartPolicy,
         on_success: OnSuccess,
-        ending: Outcome,
+        outcome: Outcome,
         now: Time,
         seed: u64,
     ) -> Verdict {
-        if ending == Outcome::Requested {
+        if outcome == Outcome::Requested {
             return Verdict::Restart { delay: Duration(0), reason: "" };
         }
-        if ending == Outcome::Success && on_success == OnSuccess::Complete {
+        if outcome == Outcome::Success && on_success == OnSuccess::Complete {
             return Verdict::Complete;
         }
         if policy.attempts == 0 {
             return Verdict::Fail { reason: "Policy allows no restarts".to_owned() };
         }
-        if ending == Outcome::FatalStartFailure {
+        if outcome == Outcome::FatalStartFailure {
             return Verdict::Fail { reason: "Error was unrecoverable".to_owned() };
         }
         let ends = self.window.plus(policy.interval);
@@ -98,7 +98,7 @@ impl RestartTracker {
         }
         self.count += 1;
         if self.count <= policy.attempts {
-            return Verdict::Restart { delay: jittered(policy.delay, seed), reason: WITHIN };
+            return Verdict::Restart { delay: jittered(policy.delay, seed), reason: WITHIN_POLICY };
         }
         if policy.mode == "delay" {
             let delay = self.window.plus(policy.interval).since(now);
@@ -166,13 +166,16 @@ mod tests {
             assert!(matches!(verdict, Verdict::Restart { .. }), "{verdict:?}");
         }
         let verdict = fails_at(4 * 61 + 1);
-        assert!(matches!(verdict, Verdict::Fail { .. }), "later ones allow no more than the first: {verdict:?}");
+        assert!(
+            matches!(verdict, Verdict::Fail { .. }),
+            "every interval allows the same number of attempts: {verdict:?}"
+        );
     }
 
     #[test]
     fn success_completes_and_an_unrecoverable_error_fails_at_once() {
         let mut tracker = RestartTracker::default();
-        let mut decide = |attempts, on, ending| tracker.decide(&policy(attempts, "fail"), on, ending, at(0), 0);
+        let mut decide = |attempts, on, outcome| tracker.decide(&policy(attempts, "fail"), on, outcome, at(0), 0);
         assert_eq!(decide(3, OnSuccess::Complete, Outcome::Success), Verdict::Complete);
         assert_eq!(decide(0, OnSuccess::Complete, Outcome::Success), Verdict::Complete);
         let fails = |reason: &str| Verdict::Fail { reason: reason.to_owned() };

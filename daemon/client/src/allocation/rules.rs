@@ -26,7 +26,7 @@ pub struct GroupRules {
     /// The health settings, if health is evaluated.
     pub health: Option<UpdateStrategy>,
     /// Why health is evaluated.
-    pub judge: HealthPurpose,
+    pub health_purpose: HealthPurpose,
 }
 
 /// When a task runs, relative to the main tasks.

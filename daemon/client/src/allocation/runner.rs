@@ -78,8 +78,8 @@ pub struct Runner {
     persisted: Option<StoredProgress>,
     /// Whether the last write of the state failed.
     persist_failed: bool,
-    /// Inputs that wait until a server confirms the allocation.
-    held: Vec<(Text, Input)>,
+    /// Task inputs that are applied only once a server confirms the restored allocation.
+    unconfirmed_inputs: Vec<(Text, Input)>,
     removal: Removal,
     /// The runners of the tasks that were started or adopted.
     task_runners: BTreeMap<Text, TaskControl>,
@@ -140,7 +140,7 @@ impl Runner {
         let shared = Arc::new(SharedAlloc::new(directory, Arc::clone(&assigned), sender));
         let tasks = context.runtime.tasks.child();
         let hooks = Hooks::new(&context, &shared);
-        let (reported, held, removal) = (None, Vec::new(), Removal::No);
+        let (reported, unconfirmed_inputs, removal) = (None, Vec::new(), Removal::No);
         let mut runner = Self {
             context,
             shared: Arc::clone(&shared),
@@ -151,7 +151,7 @@ impl Runner {
             reported,
             persisted,
             persist_failed: false,
-            held,
+            unconfirmed_inputs,
             removal,
             task_runners: BTreeMap::new(),
             hooks,
@@ -170,10 +170,10 @@ impl Runner {
     /// hold their memory.
     pub async fn run(mut self, origin: Origin) {
         match origin {
-            Origin::Fresh(mut before) => {
-                self.shared.settle();
-                // `before` holds the predecessor's files until they have been moved.
-                let inherited = Box::pin(self.wait_for_predecessors(&mut before)).await;
+            Origin::Fresh(mut barrier) => {
+                self.shared.finish_adoption();
+                // `barrier` holds the predecessor's files until they have been moved.
+                let inherited = Box::pin(self.wait_for_predecessors(&mut barrier)).await;
                 if self.is_host_stopping() {
                     // Nothing is persisted: the servers assign it again after the boot, and its files are migrated
                     // then.
@@ -204,7 +204,7 @@ impl Runner {
                 }
                 Box::pin(self.adopt(&progress)).await;
                 self.finish_restoring_services();
-                self.shared.settle();
+                self.shared.finish_adoption();
                 self.input(AllocationInput::Tick);
             }
         }
@@ -212,7 +212,7 @@ impl Runner {
         loop {
             self.resume().await;
             let suspended = self.is_suspended();
-            if suspended || self.machine.is_done() && self.held.is_empty() {
+            if suspended || self.machine.is_done() && self.unconfirmed_inputs.is_empty() {
                 self.persist().await;
                 // This precedes the report, so that the ports are free when servers learn that the allocation is terminal.
                 Box::pin(self.postrun(if suspended { AllocEnd::HostShutdown } else { AllocEnd::Finished })).await;
@@ -226,7 +226,7 @@ impl Runner {
             if suspended {
                 return;
             }
-            if self.machine.is_done() && self.held.is_empty() {
+            if self.machine.is_done() && self.unconfirmed_inputs.is_empty() {
                 break;
             }
             self.wait().await;
@@ -249,20 +249,20 @@ impl Runner {
         // A deployment replaces an unhealthy allocation, but waits for one whose health is unset.
         let mut status = self.assigned.allocation.deployment_status.clone().unwrap_or_default();
         status.healthy = status.healthy.or(Some(false));
-        let refused = failure_update(self.shared.id, error, self.context.runtime.clock.now());
-        let client_state = AllocationUpdate { deployment_status: Some(status), ..refused };
+        let failure = failure_update(self.shared.id, error, self.context.runtime.clock.now());
+        let client_state = AllocationUpdate { deployment_status: Some(status), ..failure };
         self.context.updates.put(client_state.clone(), Urgency::Now);
         self.shared.lock().client_state = client_state;
     }
 
-    /// Returns the current time, after adjusting the machine for a clock step.
+    /// Returns the current time, after adjusting the state machine for a clock step.
     fn now(&mut self) -> Time {
         let clock = &self.context.runtime.clock;
         let (now, epoch) = (clock.now(), epoch(clock));
-        let set = Duration(epoch.0.saturating_sub(self.epoch.0));
-        if set.0.abs() > CLOCK_STEP_THRESHOLD.0 {
+        let step = Duration(epoch.0.saturating_sub(self.epoch.0));
+        if step.0.abs() > CLOCK_STEP_THRESHOLD.0 {
             self.epoch = epoch;
-            self.machine.adjust_for_clock_step(set);
+            self.machine.adjust_for_clock_step(step);
         }
         now
     }
@@ -329,7 +329,7 @@ impl Runner {
                 self.agent_exits = true;
                 self.input(AllocationInput::Stop(KillMode::Immediate));
                 self.input(AllocationInput::ForceStop);
-                self.cancel_held();
+                self.cancel_unconfirmed_inputs();
             }
             Message::HostShutdown => self.host_shutdown(),
             Message::Remove => {
@@ -337,25 +337,25 @@ impl Runner {
                 self.input(AllocationInput::Stop(KillMode::Delayed));
                 // No user can force an allocation to stop that servers no longer know.
                 self.input(AllocationInput::ForceStop);
-                self.cancel_held();
+                self.cancel_unconfirmed_inputs();
             }
         }
     }
 
     /// Drops the inputs that waited for a server. Those tasks have no process to stop.
-    fn cancel_held(&mut self) {
-        for (task, _) in std::mem::take(&mut self.held) {
-            self.input(AllocationInput::Task(task, Input::Missing));
+    fn cancel_unconfirmed_inputs(&mut self) {
+        for (task, _) in std::mem::take(&mut self.unconfirmed_inputs) {
+            self.input(AllocationInput::Task(task, Input::LostWhileStopping));
         }
     }
 
-    /// Feeds an input to the machine and performs the resulting actions.
+    /// Feeds an input to the state machine and performs the resulting actions.
     fn input(&mut self, input: AllocationInput) {
         let (now, seed) = (self.now(), self.context.runtime.seeds.seed());
         self.observe_checks(now);
         let actions = self.machine.handle(input, now, seed);
         self.log_new_events();
-        self.order_tasks(&actions);
+        self.update_task_orders(&actions);
     }
 
     fn observe_checks(&mut self, now: Time) {
@@ -382,8 +382,9 @@ impl Runner {
     /// Handles a new assignment: a stop or an in-place update.
     fn assign(&mut self, update_kind: UpdateKind) {
         let before = std::mem::replace(&mut self.assigned, Arc::clone(&self.shared.lock().assigned));
-        let of = |assigned: &AssignedAllocation| (assigned.allocation.job_version, assigned.allocation.deployment_id);
-        let changed = of(&before) != of(&self.assigned);
+        let version =
+            |assigned: &AssignedAllocation| (assigned.allocation.job_version, assigned.allocation.deployment_id);
+        let changed = version(&before) != version(&self.assigned);
         if changed || is_canary(&before) != is_canary(&self.assigned) {
             self.hooks.schedule_update();
             self.task_runners.values().for_each(TaskControl::update);
@@ -395,8 +396,9 @@ impl Runner {
         let server_status = self.server_status();
         // Health that the servers already have is not sent again, because an operator may have overridden it.
         let health = self.assigned.allocation.deployment_status.as_ref().and_then(|status| status.healthy);
-        let is_lost = server_status != self.machine.status().0 || health.is_none() && self.machine.health().is_some();
-        if update_kind == UpdateKind::Resync && is_lost {
+        let server_is_stale =
+            server_status != self.machine.status().0 || health.is_none() && self.machine.health().is_some();
+        if update_kind == UpdateKind::Resync && server_is_stale {
             self.reported = None;
         }
         if server_status == ClientStatus::Unknown {
@@ -419,13 +421,13 @@ impl Runner {
         }
         self.server_responded();
         if !self.machine.is_suspended() {
-            self.release_held();
+            self.apply_unconfirmed_inputs();
         }
     }
 
     /// Applies the inputs that waited for a server.
-    fn release_held(&mut self) {
-        for (task, input) in std::mem::take(&mut self.held) {
+    fn apply_unconfirmed_inputs(&mut self) {
+        for (task, input) in std::mem::take(&mut self.unconfirmed_inputs) {
             self.input(AllocationInput::Task(task, input));
         }
     }
@@ -436,19 +438,19 @@ impl Runner {
         if self.persisted.as_ref() == Some(&progress) {
             return;
         }
-        let again = self.persisted.is_none().then(|| Arc::clone(&self.assigned));
+        let unsaved_assignment = self.persisted.is_none().then(|| Arc::clone(&self.assigned));
         self.persisted = Some(progress.clone());
         let (store, id) = (self.context.store.clone(), self.shared.id);
         let written = self.context.pool.run(move || {
-            if let Some(assigned) = again {
+            if let Some(assigned) = unsaved_assignment {
                 store.put_assigned(&assigned)?;
             }
             store.put_progress(id, &progress)
         });
-        let before = std::mem::take(&mut self.persist_failed);
+        let already_failing = std::mem::take(&mut self.persist_failed);
         if let Ok(Err(error)) = written.await {
             // The tasks keep running and the write is retried; only the first failure is logged.
-            if !before {
+            if !already_failing {
                 let (id, error) = (self.shared.id, error_chain(&error));
                 tracing::error!(%id, error, "cannot persist the state of an allocation");
             }
@@ -461,8 +463,8 @@ impl Runner {
         self.inbox.close();
         self.context.node.set_active(self.shared.id, false);
         // The servers may have deleted it while it waited to start.
-        let forgotten = self.deferred.iter().any(|message| matches!(message, Message::Remove));
-        let mut removed = forgotten || self.removal == Removal::WhenTerminal;
+        let deleted = self.deferred.iter().any(|message| matches!(message, Message::Remove));
+        let mut removed = deleted || self.removal == Removal::WhenTerminal;
         while let Some(message) = self.inbox.recv().await {
             match message {
                 Message::Remove => removed = true,
@@ -474,8 +476,8 @@ impl Runner {
             }
         }
         let finished = self.machine.tasks().values().map(|task| task.state().finished_at).max();
-        let over = finished.filter(|time| time.0 > 0).unwrap_or_else(|| self.context.runtime.clock.now());
-        self.shared.end(over);
+        let terminated_at = finished.filter(|time| time.0 > 0).unwrap_or_else(|| self.context.runtime.clock.now());
+        self.shared.end(terminated_at);
         if removed {
             remove(&self.context, &self.shared).await;
         }
@@ -485,7 +487,7 @@ impl Runner {
 /// Removes the files of a terminal allocation, and anything left by executors that were killed before they could clean
 /// up.
 pub async fn remove(context: &Arc<Context>, shared: &Arc<SharedAlloc>) {
-    let _alone = shared.lock_files().await;
+    let _exclusive = shared.lock_files().await;
     let (directory, store, id) = (shared.directory.clone(), context.store.clone(), shared.id);
     let persisted = context.store.clone();
     for task in context.pool.run(move || persisted.executors(id)).await.unwrap_or_default() {
@@ -525,7 +527,7 @@ fn group_rules(assigned: &AssignedAllocation) -> GroupRules {
         shutdown_delay: group.shutdown_delay.unwrap_or_default(),
         max_run: group.max_run_duration,
         health: if deployed { group.update.clone() } else { migrates() },
-        judge: if deployed { HealthPurpose::Deployment } else { HealthPurpose::Migration },
+        health_purpose: if deployed { HealthPurpose::Deployment } else { HealthPurpose::Migration },
     }
 }
 

@@ -37,7 +37,7 @@ pub struct SharedAlloc {
     view: Mutex<View>,
     hook_data: Mutex<HookData>,
     services: Mutex<Registry>,
-    settled: watch::Sender<bool>,
+    adoption_finished: watch::Sender<bool>,
     /// A read-write lock on the files: a reader takes one permit, a removal takes all.
     holds: Arc<Semaphore>,
 }
@@ -79,9 +79,9 @@ pub struct View {
     /// The running processes by task.
     pub running: SmallMap<Text, Running>,
     /// When the allocation became terminal.
-    pub over: Option<Time>,
+    pub terminated_at: Option<Time>,
     /// Whether its directories were created. If not, it never started and took over no files.
-    pub built: bool,
+    pub has_directories: bool,
 }
 
 /// A running process.
@@ -209,8 +209,8 @@ impl SharedAlloc {
         runner: mpsc::Sender<Message>,
     ) -> Self {
         let (client_state, running) = (AllocationUpdate::default(), SmallMap::new());
-        let (id, built) = (assigned.allocation.id, directory.shared().is_dir());
-        let view = Mutex::new(View { assigned, client_state, running, over: None, built });
+        let (id, has_directories) = (assigned.allocation.id, directory.shared().is_dir());
+        let view = Mutex::new(View { assigned, client_state, running, terminated_at: None, has_directories });
         let holds = Arc::new(Semaphore::new(MAX_HOLDS as usize));
         Self {
             id,
@@ -219,7 +219,7 @@ impl SharedAlloc {
             view,
             hook_data: Mutex::default(),
             services: Mutex::default(),
-            settled: watch::Sender::new(false),
+            adoption_finished: watch::Sender::new(false),
             holds,
         }
     }
@@ -242,7 +242,7 @@ impl SharedAlloc {
             assigned.job.clone_from(&view.assigned.job);
         }
         view.assigned = Arc::new(assigned);
-        if view.over.is_some() {
+        if view.terminated_at.is_some() {
             view.drop_unused_fields();
         }
         drop(view);
@@ -251,29 +251,29 @@ impl SharedAlloc {
         drop(self.runner.try_send(Message::Assigned(update_kind)));
     }
     /// Marks the allocation as stopped, because the servers have deleted it.
-    pub fn forget(&self) {
+    pub fn mark_deleted(&self) {
         Arc::make_mut(&mut self.lock().assigned).allocation.desired_status = DesiredStatus::Stop;
     }
     /// Marks the allocation as terminal.
-    pub fn end(&self, over: Time) {
+    pub fn end(&self, terminated_at: Time) {
         let mut view = self.lock();
-        view.over = Some(over);
+        view.terminated_at = Some(terminated_at);
         view.drop_unused_fields();
         drop(view);
         *self.hook_data() = HookData::default();
     }
     /// Signals that the adoption of an earlier agent's processes has finished.
-    pub fn settle(&self) {
-        self.settled.send_replace(true);
+    pub fn finish_adoption(&self) {
+        self.adoption_finished.send_replace(true);
     }
     /// Whether the adoption has finished.
-    pub fn is_settled(&self) -> bool {
-        *self.settled.borrow()
+    pub fn is_adoption_finished(&self) -> bool {
+        *self.adoption_finished.borrow()
     }
     /// Waits until the adoption has finished. Before that, the set of running processes is unknown.
-    pub async fn settled(&self) {
-        let mut settled = self.settled.subscribe();
-        drop(settled.wait_for(|settled| *settled).await);
+    pub async fn wait_for_adoption(&self) {
+        let mut adoption_finished = self.adoption_finished.subscribe();
+        drop(adoption_finished.wait_for(|adoption_finished| *adoption_finished).await);
     }
     /// The allocation as servers last sent it.
     pub fn assigned(&self) -> Arc<AssignedAllocation> {
@@ -302,26 +302,26 @@ impl SharedAlloc {
 }
 
 impl View {
-    /// Whether it became terminal less than `span` ago and `keeps` accepts its ephemeral disk.
-    pub fn leaves(&self, keeps: impl Fn(&EphemeralDisk) -> bool, span: Duration, now: Time) -> bool {
-        let ended = self.over.is_some_and(|over| now.since(over) < span);
-        ended && self.group().is_some_and(|(_, group)| keeps(&group.ephemeral_disk))
+    /// Whether it became terminal less than `span` ago and `is_retained` accepts its ephemeral disk.
+    pub fn left_disk_recently(&self, is_retained: impl Fn(&EphemeralDisk) -> bool, span: Duration, now: Time) -> bool {
+        let ended = self.terminated_at.is_some_and(|terminated_at| now.since(terminated_at) < span);
+        ended && self.group().is_some_and(|(_, group)| is_retained(&group.ephemeral_disk))
     }
     /// Its job and group.
     pub fn group(&self) -> Option<(&Job, &TaskGroup)> {
         group_of(&self.assigned)
     }
     /// Whether a task has yet to start or restart. After a boot the task states are still those from before it.
-    pub fn has_waiting(&self) -> bool {
+    pub fn has_unstarted_task(&self) -> bool {
         let mut tasks = self.client_state.task_states.iter();
-        let is_last = |name: &Text| {
+        let is_poststop = |name: &Text| {
             let hook =
                 self.task(name).and_then(|task| task.lifecycle.as_ref()).map(|lifecycle| lifecycle.hook.as_str());
             hook == Some("poststop")
         };
         // An allocation without directories waits for others or for disk space, which collecting images may free.
-        self.over.is_none()
-            && self.built
+        self.terminated_at.is_none()
+            && self.has_directories
             && tasks.any(|(name, task)| {
                 let mut events = task.events.iter().rev();
                 let last =
@@ -329,11 +329,11 @@ impl View {
                 let error = last.map_or("", |event| event.detail(detail::DRIVER_ERROR));
                 // A task whose image pull failed may need that disk space.
                 let lacks_image = ["Failed to pull ", "Failed to load "].iter().any(|begin| error.starts_with(begin));
-                task.state != TaskStatus::Dead && !lacks_image && !is_last(name) && !self.running.contains_key(name)
+                task.state != TaskStatus::Dead && !lacks_image && !is_poststop(name) && !self.running.contains_key(name)
             })
     }
     /// Whether all its processes were killed but are blocked in the kernel.
-    pub fn hangs(&self) -> bool {
+    pub fn is_stuck(&self) -> bool {
         !self.running.is_empty()
             && self.running.values().all(|running| running.handle.conditions().borrow().has_stuck_processes)
     }
@@ -365,7 +365,7 @@ mod tests {
     fn shared(assigned: AssignedAllocation) -> SharedAlloc {
         let directory = AllocationDirectory::new(Path::new("/nowhere"), AllocationId::NONE);
         let shared = SharedAlloc::new(directory, Arc::new(assigned), mpsc::channel(1).0);
-        shared.lock().built = true;
+        shared.lock().has_directories = true;
         shared
     }
 
@@ -375,7 +375,7 @@ mod tests {
         let waits = |state| {
             let task = TaskState { state, ..TaskState::default() };
             shared.lock().client_state.task_states = [(Text::from("t"), task)].into();
-            shared.lock().has_waiting()
+            shared.lock().has_unstarted_task()
         };
         // A task can be recorded as running after a power loss.
         let states = [TaskStatus::Pending, TaskStatus::Running, TaskStatus::Dead];
@@ -392,7 +392,7 @@ mod tests {
             let event = TaskEvent::new(TaskEventKind::DriverFailure, Time(1)).with(detail::DRIVER_ERROR, error);
             let task = TaskState { state: TaskStatus::Pending, events: vec![event], ..TaskState::default() };
             shared.lock().client_state.task_states = [(Text::from("t"), task)].into();
-            assert_eq!(shared.lock().has_waiting(), waits, "{what}");
+            assert_eq!(shared.lock().has_unstarted_task(), waits, "{what}");
         }
     }
 

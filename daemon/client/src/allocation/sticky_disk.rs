@@ -82,7 +82,7 @@ mod tests {
         assert_eq!(
             fs::read_to_string(new.shared().join("data/kept")).unwrap(),
             "kept",
-            "nothing is lost by asking twice"
+            "a repeated move loses nothing"
         );
     }
 

@@ -28,9 +28,9 @@ string_enum! {
         /// Its process is running.
         Running = "running",
         /// It waits for its restart delay.
-        Delaying = "delaying",
+        RestartDelay = "delaying",
         /// It waits for its shutdown delay.
-        ShuttingDown = "shutting-down",
+        ShutdownDelay = "shutting-down",
         /// Its process was sent the kill signal.
         Stopping = "stopping",
         /// It has exited and will not restart.
@@ -55,7 +55,7 @@ api_struct! {
     pub struct StoredTask {
         pub state: TaskState = "State",
         pub phase: Phase = "Phase",
-        pub until: Time = "Until",
+        pub delay_until: Time = "Until",
         pub kill: KillMode = "Kill",
         pub restart: RestartMode = "Restart",
         pub restart_count: i64 = "RestartCount",
@@ -171,7 +171,7 @@ pub enum Input {
         mode: RestartMode,
     },
     /// A queued restart may begin: the tasks that stop before this one have exited.
-    RestartTurn,
+    BeginQueuedRestart,
     /// Restarts the task together with all others, even if it has finished.
     Rerun {
         /// The reason for the task event.
@@ -185,12 +185,12 @@ pub enum Input {
     /// After an agent restart: its start had not created a process.
     NotStarted,
     /// After an agent restart: its process is lost, as after a reboot.
-    Vanished {
+    ProcessLost {
         /// The reason.
         message: String,
     },
     /// Its process is lost and must not be restarted now, because the allocation or the host is stopping.
-    Missing,
+    LostWhileStopping,
 }
 
 /// An action that the runner must perform for a task.
@@ -283,12 +283,12 @@ impl TaskMachine {
     }
     /// When the next `Tick` is due.
     pub fn deadline(&self) -> Option<Time> {
-        matches!(self.stored.phase, Phase::Delaying | Phase::ShuttingDown).then_some(self.stored.until)
+        matches!(self.stored.phase, Phase::RestartDelay | Phase::ShutdownDelay).then_some(self.stored.delay_until)
     }
 
     /// Shifts the deadlines after a step of the wall clock. Past events keep their timestamps.
     pub fn adjust_for_clock_step(&mut self, by: Duration) {
-        shift(&mut self.stored.until, by);
+        shift(&mut self.stored.delay_until, by);
         shift(&mut self.stored.restart_window, by);
         if self.stored.state.state == TaskStatus::Running {
             shift(&mut self.stored.state.started_at, by);
@@ -297,7 +297,7 @@ impl TaskMachine {
 
     /// Expires pending delays after a boot, when the clock may be behind the persisted times.
     pub fn resume(&mut self, now: Time) {
-        self.stored.until = self.stored.until.min(now);
+        self.stored.delay_until = self.stored.delay_until.min(now);
         self.stored.restart_window = self.stored.restart_window.min(now);
     }
 
@@ -320,12 +320,12 @@ impl TaskMachine {
     }
 
     /// Marks a task without a process as dead, using the servers' final state if they have one.
-    pub fn abandon(&mut self, known: Option<&TaskState>, now: Time) {
+    pub fn abandon(&mut self, server_state: Option<&TaskState>, now: Time) {
         if self.is_dead() {
             return;
         }
-        match known.filter(|known| known.state == TaskStatus::Dead) {
-            Some(known) => (self.stored.phase, self.stored.state) = (Phase::Dead, known.clone()),
+        match server_state.filter(|server_state| server_state.state == TaskStatus::Dead) {
+            Some(server_state) => (self.stored.phase, self.stored.state) = (Phase::Dead, server_state.clone()),
             None => {
                 if self.stored.state.started_at.0 != 0 {
                     // Without this event the servers would count the task as completed.
@@ -355,7 +355,7 @@ impl TaskMachine {
         std::mem::take(&mut self.new_events)
     }
 
-    /// Marks a running task for a restart that begins with [`Input::RestartTurn`].
+    /// Marks a running task for a restart that begins with [`Input::BeginQueuedRestart`].
     pub fn queue_restart(&mut self, reason: &str, mode: RestartMode, now: Time) {
         if self.stored.phase == Phase::Running {
             self.event(TaskEvent::new(Kind::RestartSignal, now).with(detail::RESTART_REASON, reason));
@@ -368,7 +368,7 @@ impl TaskMachine {
     /// Whether the task is to be restarted and its old process has not exited yet.
     pub fn is_restarting(&self) -> bool {
         self.stored.restart != RestartMode::None
-            && matches!(self.stored.phase, Phase::Running | Phase::ShuttingDown | Phase::Stopping)
+            && matches!(self.stored.phase, Phase::Running | Phase::ShutdownDelay | Phase::Stopping)
     }
 
     /// Handles an input and returns the action to perform.
@@ -386,28 +386,30 @@ impl TaskMachine {
             (Input::StartCancelled, Phase::Starting) => self.after_attempt(Outcome::NotStarted, now, seed),
             (
                 Input::Exited(exit),
-                Phase::Running | Phase::ShuttingDown | Phase::Stopping | Phase::Starting | Phase::Delaying,
+                Phase::Running | Phase::ShutdownDelay | Phase::Stopping | Phase::Starting | Phase::RestartDelay,
             ) => self.exited(&exit, now, seed),
-            (Input::Tick, Phase::Delaying) if now >= self.stored.until => Some(self.start()),
-            (Input::Tick, Phase::ShuttingDown) if now >= self.stored.until => Some(self.stop()),
+            (Input::Tick, Phase::RestartDelay) if now >= self.stored.delay_until => Some(self.start()),
+            (Input::Tick, Phase::ShutdownDelay) if now >= self.stored.delay_until => Some(self.stop()),
             (Input::Kill { reason, mode }, _) => self.kill(&reason, mode, now),
             (Input::Restart { reason, mode }, Phase::Running) => {
                 self.queue_restart(&reason, mode, now);
                 self.begin_stop(KillMode::Delayed, now)
             }
-            (Input::RestartTurn, Phase::Running) if self.is_restarting() => self.begin_stop(KillMode::Delayed, now),
+            (Input::BeginQueuedRestart, Phase::Running) if self.is_restarting() => {
+                self.begin_stop(KillMode::Delayed, now)
+            }
             (Input::Adopted { at }, _) => self.adopted(at, now),
             (Input::NotStarted, Phase::Starting) if self.stored.kill != KillMode::None => {
                 self.mark_dead(now);
                 None
             }
             (Input::NotStarted, Phase::Starting) => Some(self.start()),
-            (Input::Vanished { message }, _) => self.vanished(&message, now),
-            (Input::Missing, _) if self.stored.kill != KillMode::None => {
+            (Input::ProcessLost { message }, _) => self.process_lost(&message, now),
+            (Input::LostWhileStopping, _) if self.stored.kill != KillMode::None => {
                 self.mark_dead(now);
                 None
             }
-            (Input::Missing, _) => {
+            (Input::LostWhileStopping, _) => {
                 self.reset_to_waiting();
                 None
             }
@@ -451,11 +453,11 @@ impl TaskMachine {
             Step::Driver => (Kind::DriverFailure, detail::DRIVER_ERROR),
         };
         self.event(TaskEvent::new(kind, now).with(key, failure.message));
-        let ending = match failure.retry {
+        let outcome = match failure.retry {
             Recoverability::Recoverable => Outcome::NotStarted,
             Recoverability::Fatal => Outcome::FatalStartFailure,
         };
-        self.after_attempt(ending, now, seed)
+        self.after_attempt(outcome, now, seed)
     }
 
     fn exited(&mut self, exit: &Exit, now: Time, seed: u64) -> Option<Action> {
@@ -470,13 +472,13 @@ impl TaskMachine {
             .with(detail::EXIT_MESSAGE, message);
         event = event.with(detail::OOM_KILLED, exit.out_of_memory);
         self.event(event);
-        let ending = match self.stored.restart {
+        let outcome = match self.stored.restart {
             RestartMode::Requested | RestartMode::Rerun => Outcome::Requested,
             RestartMode::Failure => Outcome::Failure,
             RestartMode::None if exit.code == 0 && exit.signal == 0 && !exit.out_of_memory => Outcome::Success,
             RestartMode::None => Outcome::Failure,
         };
-        self.after_attempt(ending, now, seed)
+        self.after_attempt(outcome, now, seed)
     }
 
     fn rerun(&mut self, reason: String, now: Time) -> Option<Action> {
@@ -489,7 +491,7 @@ impl TaskMachine {
                 self.stored.restart = RestartMode::Rerun;
                 self.begin_stop(KillMode::Delayed, now)
             }
-            Phase::Dead | Phase::Delaying => {
+            Phase::Dead | Phase::RestartDelay => {
                 self.reset_to_waiting();
                 None
             }
@@ -515,14 +517,14 @@ impl TaskMachine {
     }
 
     /// Applies the restart policy after an attempt.
-    fn after_attempt(&mut self, ending: Outcome, now: Time, seed: u64) -> Option<Action> {
+    fn after_attempt(&mut self, outcome: Outcome, now: Time, seed: u64) -> Option<Action> {
         if self.stored.kill != KillMode::None {
             self.event(TaskEvent::new(Kind::Killed, now));
             self.mark_dead(now);
             return None;
         }
         let mut tracker = RestartTracker { count: self.stored.restart_count, window: self.stored.restart_window };
-        let verdict = tracker.decide(&self.rules.restart, self.rules.on_success, ending, now, seed);
+        let verdict = tracker.decide(&self.rules.restart, self.rules.on_success, outcome, now, seed);
         (self.stored.restart_count, self.stored.restart_window) = (tracker.count, tracker.window);
         match verdict {
             Verdict::Complete => {
@@ -551,8 +553,8 @@ impl TaskMachine {
                     self.reset_to_waiting();
                     return None;
                 }
-                self.stored.phase = Phase::Delaying;
-                self.stored.until = now.plus(delay);
+                self.stored.phase = Phase::RestartDelay;
+                self.stored.delay_until = now.plus(delay);
                 (delay.0 <= 0).then(|| self.start())
             }
         }
@@ -561,7 +563,7 @@ impl TaskMachine {
     fn kill(&mut self, reason: &str, mode: KillMode, now: Time) -> Option<Action> {
         if self.stored.kill != KillMode::None {
             // A second kill can only skip the shutdown delay.
-            let skip_delay = self.stored.phase == Phase::ShuttingDown && mode == KillMode::Immediate;
+            let skip_delay = self.stored.phase == Phase::ShutdownDelay && mode == KillMode::Immediate;
             return skip_delay.then(|| self.stop());
         }
         self.stored.kill = mode;
@@ -574,13 +576,13 @@ impl TaskMachine {
         self.event(if timeout == 0 { event } else { event.with(detail::KILL_TIMEOUT, timeout) });
         match self.stored.phase {
             Phase::Running => self.begin_stop(mode, now),
-            Phase::Delaying => {
+            Phase::RestartDelay => {
                 self.event(TaskEvent::new(Kind::Killed, now));
                 self.mark_dead(now);
                 None
             }
             // A restart had begun the shutdown delay.
-            Phase::ShuttingDown if mode == KillMode::Immediate => Some(self.stop()),
+            Phase::ShutdownDelay if mode == KillMode::Immediate => Some(self.stop()),
             // `started` continues for a starting task, and `exited` for a stopping one.
             _ => None,
         }
@@ -596,15 +598,15 @@ impl TaskMachine {
         if mode == KillMode::Immediate {
             return Some(self.stop());
         }
-        self.stored.phase = Phase::ShuttingDown;
-        self.stored.until = now.plus(delay);
+        self.stored.phase = Phase::ShutdownDelay;
+        self.stored.delay_until = now.plus(delay);
         None
     }
 
     fn adopted(&mut self, at: Time, now: Time) -> Option<Action> {
         match self.stored.phase {
             // The agent exited before it persisted the start.
-            Phase::Starting | Phase::Delaying | Phase::Waiting => {
+            Phase::Starting | Phase::RestartDelay | Phase::Waiting => {
                 self.stored.phase = Phase::Starting;
                 self.started(at, &[], now)
             }
@@ -613,9 +615,9 @@ impl TaskMachine {
         }
     }
 
-    fn vanished(&mut self, message: &str, now: Time) -> Option<Action> {
+    fn process_lost(&mut self, message: &str, now: Time) -> Option<Action> {
         match self.stored.phase {
-            Phase::Waiting | Phase::Delaying => None,
+            Phase::Waiting | Phase::RestartDelay => None,
             _ if self.stored.kill != KillMode::None => {
                 self.event(TaskEvent::new(Kind::Killed, now));
                 self.mark_dead(now);

@@ -38,11 +38,11 @@ fn with_credentials(
 ) -> Option<Environment> {
     let assigned = shared.assigned();
     let task = task_of(&assigned, name)?;
-    let own = shared.directory.task(name);
+    let task_dirs = shared.directory.task(name);
     // A task with its own root file system sees its directories at fixed paths.
     let paths = match context.drivers.capabilities(&task.driver).map(|driver| driver.host_paths) {
         Some(Support::No) => ["/alloc", "/local", "/secrets"].map(PathBuf::from),
-        _ => [shared.directory.shared(), own.local, own.secrets],
+        _ => [shared.directory.shared(), task_dirs.local, task_dirs.secrets],
     };
     build(context, &assigned, task, &paths, credentials)
 }
@@ -113,7 +113,7 @@ fn build(
         job,
         group,
         allocation: &assigned.allocation,
-        resources: &network::present(context, assigned),
+        resources: &network::current_resources(context, assigned),
         task,
         alloc_dir,
         task_dir,

@@ -23,13 +23,13 @@ pub async fn probe(first: &HttpProbe, provider: Provider) -> Result<CheckResult,
         let status = response.status();
         match response.headers().get(header::LOCATION).filter(|_| status.is_redirection()) {
             Some(location) => redirected = Some(redirect(probe, status, location)?),
-            None => return Ok(judge(status, response.body(), provider)),
+            None => return Ok(evaluate_response(status, response.body(), provider)),
         }
     }
     Err(ProbeError::Redirect("there are more than 10"))
 }
 
-fn judge(status: StatusCode, body: &[u8], provider: Provider) -> CheckResult {
+fn evaluate_response(status: StatusCode, body: &[u8], provider: Provider) -> CheckResult {
     let state = match (provider, status.as_u16()) {
         (Provider::Nomad, ..400) | (Provider::Consul, 200..300) => CheckState::Passing,
         (Provider::Consul, 429) => CheckState::Warning,

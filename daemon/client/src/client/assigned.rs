@@ -53,15 +53,15 @@ impl Inner {
         }
         let update_kind = if full { UpdateKind::Resync } else { UpdateKind::Change };
         // Existing allocations come first, because new ones wait for those that stop.
-        let (here, mut new): (Vec<_>, Vec<_>) = {
+        let (existing, mut new): (Vec<_>, Vec<_>) = {
             let known = self.lock();
             changed.into_iter().partition(|assigned| known.contains_key(&assigned.allocation.id))
         };
         // A successor comes after the allocation whose files it takes over.
         new.sort_by_key(|assigned| assigned.allocation.create_index);
         // New allocations wait for these too. Their files are removed last, because a new one may take them over.
-        gone.iter().filter_map(|id| self.shared(*id).ok()).for_each(|shared| shared.forget());
-        for assigned in here.into_iter().chain(new) {
+        gone.iter().filter_map(|id| self.shared(*id).ok()).for_each(|shared| shared.mark_deleted());
+        for assigned in existing.into_iter().chain(new) {
             self.assign(assigned, update_kind);
         }
         for id in gone {
@@ -69,19 +69,19 @@ impl Inner {
         }
     }
 
-    /// The allocations to remove because a full resync at `index` does not list them in `has`. An allocation that is
+    /// The allocations to remove because a full resync at `index` omits them from `assignments`. An allocation that is
     /// newer than the server's state stays, unless the server lists an older one: the servers of a new cluster have
     /// only later allocations, and may yet be restored from a snapshot. If they list nothing, every allocation older
     /// than their cluster stays. Restored servers send the maximum index.
-    fn unlisted(&self, has: &[AssignedAllocation], index: u64, founded: Time) -> Vec<AllocationId> {
-        let listed: BTreeSet<AllocationId> = has.iter().map(|assigned| assigned.allocation.id).collect();
-        let oldest = has.iter().map(|assigned| assigned.allocation.create_time).min();
+    fn unlisted(&self, assignments: &[AssignedAllocation], index: u64, cluster_created_at: Time) -> Vec<AllocationId> {
+        let listed: BTreeSet<AllocationId> = assignments.iter().map(|assigned| assigned.allocation.id).collect();
+        let oldest = assignments.iter().map(|assigned| assigned.allocation.create_time).min();
         let all: Vec<Arc<SharedAlloc>> = self.lock().values().cloned().collect();
         let mut gone = Vec::new();
         for shared in all.into_iter().filter(|shared| !listed.contains(&shared.id)) {
             let assigned = Arc::clone(&shared.lock().assigned);
             let (created, time) = (assigned.allocation.create_index, assigned.allocation.create_time);
-            let is_foreign = has.is_empty() && time < founded.0;
+            let is_foreign = assignments.is_empty() && time < cluster_created_at.0;
             let is_known = created <= index && !is_foreign;
             if is_known || oldest.is_some_and(|oldest| oldest < time) {
                 gone.push(shared.id);
@@ -112,12 +112,12 @@ impl Inner {
         }
         // A stopped allocation still runs its start barrier if it was to take over files or wait for others. Its
         // successor waits only for it, and the servers reassign its resources as soon as it is terminal.
-        let waits = || {
+        let must_wait = || {
             let before = self.start_barrier(&assigned);
-            let ends = before.stopping.iter().any(|one| !one.runner.is_closed());
-            ends || before.files.is_some() || before.elsewhere.is_some()
+            let any_stopping = before.stopping.iter().any(|alloc| !alloc.runner.is_closed());
+            any_stopping || before.files.is_some() || before.remote_predecessor.is_some()
         };
-        if assigned.allocation.desired_status.is_terminal() && !waits() {
+        if assigned.allocation.desired_status.is_terminal() && !must_wait() {
             // It never started here, so it is complete at once.
             let update = AllocationUpdate {
                 id,
@@ -139,12 +139,12 @@ impl Inner {
         if lost.client_status != ClientStatus::Lost || lost.has_run() {
             return;
         }
-        let Ok(before) = self.shared(lost.previous_allocation) else { return };
+        let Ok(predecessor) = self.shared(lost.previous_allocation) else { return };
         // The directory is missing if a successor has moved it.
-        let has_files = before.directory.shared().join("data").is_dir();
+        let has_files = predecessor.directory.shared().join("data").is_dir();
         let mut never_started = self.never_started();
         if has_files && never_started.len() < MAX_KNOWN {
-            never_started.insert(lost.id, before.id);
+            never_started.insert(lost.id, predecessor.id);
         }
     }
 
@@ -153,7 +153,7 @@ impl Inner {
     fn resend_terminal_state(&self, shared: &SharedAlloc) {
         let client_state = {
             let view = shared.lock();
-            view.over.is_some().then(|| view.client_state.clone())
+            view.terminated_at.is_some().then(|| view.client_state.clone())
         };
         if let Some(client_state) = client_state {
             let time = self.context.runtime.clock.now();
@@ -189,28 +189,28 @@ impl Inner {
             let share_volumes = has_volumes && group_of(&old).is_some_and(|(_, group)| runner::has_volumes(group));
             runner::must_wait_for(&old.allocation, new, share_volumes)
         };
-        let stopping = all.values().chain(&*self.forgotten()).filter(must_wait_for).cloned().collect();
-        let (node, held) = (self.context.node(), &new.allocated_resources);
-        let gate = MemoryGate::around(&node, held, all.values().chain(&*self.forgotten()));
+        let stopping = all.values().chain(&*self.deleted()).filter(must_wait_for).cloned().collect();
+        let (node, resources) = (self.context.node(), &new.allocated_resources);
+        let gate = MemoryGate::if_needed(&node, resources, all.values().chain(&*self.deleted()));
         let replaces = previous.is_some() && previous != new.id;
         // A local predecessor is already in `stopping`.
         let is_elsewhere = replaces && has_volumes && !all.contains_key(&previous);
-        let keeps = disk.is_sticky_or_migrated() && replaces;
-        let files = keeps.then(|| {
-            let here = predecessors(&all, previous);
-            if here.is_empty() { Previous::Elsewhere(previous) } else { Previous::Here(here) }
+        let inherits_disk = disk.is_sticky_or_migrated() && replaces;
+        let files = inherits_disk.then(|| {
+            let local_chain = predecessors(&all, previous);
+            if local_chain.is_empty() { Previous::Elsewhere(previous) } else { Previous::Here(local_chain) }
         });
-        StartBarrier { stopping, gate, elsewhere: is_elsewhere.then_some(previous), files }
+        StartBarrier { stopping, gate, remote_predecessor: is_elsewhere.then_some(previous), files }
     }
 
     /// Stops an allocation that the servers have deleted, and removes its files.
     fn remove(self: &Arc<Self>, id: AllocationId) {
         self.never_started().remove(&id);
         let Some(shared) = self.lock().remove(&id) else { return };
-        let mut forgotten = self.forgotten();
-        forgotten.push(Arc::clone(&shared));
-        forgotten.retain(|one| !one.runner.is_closed());
-        drop(forgotten);
+        let mut deleted = self.deleted();
+        deleted.push(Arc::clone(&shared));
+        deleted.retain(|alloc| !alloc.runner.is_closed());
+        drop(deleted);
         self.context.updates.forget(id);
         let context = Arc::clone(&self.context);
         // A busy runner must not block the others.
@@ -228,9 +228,9 @@ pub(crate) fn predecessors(
     all: &BTreeMap<AllocationId, Arc<SharedAlloc>>,
     newest: AllocationId,
 ) -> Vec<(Arc<SharedAlloc>, Hold)> {
-    let line = std::iter::successors(all.get(&newest), |one| {
-        let previous = one.lock().assigned.allocation.previous_allocation;
+    let chain = std::iter::successors(all.get(&newest), |alloc| {
+        let previous = alloc.lock().assigned.allocation.previous_allocation;
         all.get(&previous)
     });
-    line.take(MAX_PREDECESSORS).map_while(|one| Some((Arc::clone(one), one.hold()?))).collect()
+    chain.take(MAX_PREDECESSORS).map_while(|alloc| Some((Arc::clone(alloc), alloc.hold()?))).collect()
 }

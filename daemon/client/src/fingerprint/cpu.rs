@@ -110,12 +110,13 @@ fn speed(info: &str) -> Option<u64> {
 /// `cpu MHz` is not used: it can be the current frequency, and a node that shrinks at an agent restart is
 /// overcommitted. On x86, `bogomips` is twice the clock rate.
 fn speed_of(info: &str) -> Option<u64> {
-    let twice = field(info, "bogomips").and_then(|text| text.parse::<f64>().ok()).filter(|twice| *twice >= 2.0);
-    let named = || {
+    let bogomips =
+        field(info, "bogomips").and_then(|text| text.parse::<f64>().ok()).filter(|bogomips| *bogomips >= 2.0);
+    let from_model_name = || {
         let (_, ghz) = field(info, "model name")?.rsplit_once('@')?;
         ghz.trim().strip_suffix("GHz")?.trim().parse::<f64>().ok().map(|ghz| ghz * 1000.0)
     };
-    twice.map(|twice| twice / 2.0).or_else(named).map(|mhz| mhz.round() as u64)
+    bogomips.map(|bogomips| bogomips / 2.0).or_else(from_model_name).map(|mhz| mhz.round() as u64)
 }
 
 fn field<'a>(info: &'a str, key: &str) -> Option<&'a str> {
@@ -189,20 +190,20 @@ mod tests {
     fn tasks_reserve_only_cores_that_their_cgroup_has() {
         let subdirectory = crate::testing::TempDir::new("cores");
         let cgroups = subdirectory.path();
-        let given = || cgroup_cores(cgroups, "/nomad.slice");
+        let cgroup_allowed = || cgroup_cores(cgroups, "/nomad.slice");
         let write = |file: &str, text: &str| {
             let file = cgroups.join(file);
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, text).unwrap();
         };
-        assert_eq!(given(), None, "nothing says so");
+        assert_eq!(cgroup_allowed(), None, "no cpuset file exists");
         write("cpuset/cpuset.effective_cpus", "2-3\n");
-        assert_eq!(given(), Some([2, 3].into()), "a container");
+        assert_eq!(cgroup_allowed(), Some([2, 3].into()), "a container");
         write("cpuset/nomad.slice/cpuset.effective_cpus", "\n");
-        assert_eq!(given(), Some([2, 3].into()), "a new cgroup has none of its own yet");
+        assert_eq!(cgroup_allowed(), Some([2, 3].into()), "a new cgroup has none of its own yet");
         write("cpuset.cpus.effective", "0-7\n");
         write("nomad.slice/cpuset.cpus.effective", "4-7\n");
-        assert_eq!(given(), Some([4, 5, 6, 7].into()), "version 2, and its operator keeps tasks to some");
+        assert_eq!(cgroup_allowed(), Some([4, 5, 6, 7].into()), "cgroup v2 with a restricted parent cgroup");
     }
 
     #[test]

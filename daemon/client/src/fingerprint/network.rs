@@ -40,11 +40,11 @@ impl Uplink {
         self.by_route(interfaces, default_route().as_deref())
     }
     fn by_route<'a>(&self, interfaces: &'a [Interface], route: Option<&str>) -> Option<&'a Interface> {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = uplink(interfaces, route, kept.as_deref())?;
+        let mut remembered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = uplink(interfaces, route, remembered.as_deref())?;
         // Do not remember a VPN interface, which has no MAC address and may have had the route when the agent started.
         if !found.mac.is_empty() {
-            kept.get_or_insert_with(|| found.name.clone());
+            remembered.get_or_insert_with(|| found.name.clone());
         }
         Some(found)
     }
@@ -70,7 +70,7 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) {
 pub async fn follow(context: Arc<Context>, registered: watch::Sender<u64>) {
     loop {
         let renewing = Arc::clone(&context);
-        if let Ok(true) = context.pool.run(move || renew(&renewing)).await {
+        if let Ok(true) = context.pool.run(move || refresh_addresses(&renewing)).await {
             tracing::info!("the host's addresses have changed");
             // Close the streams first. With another network card, the servers would take them for those of a cloned
             // node.
@@ -82,10 +82,10 @@ pub async fn follow(context: Arc<Context>, registered: watch::Sender<u64>) {
 }
 
 /// Updates the node's addresses, and returns whether they changed.
-fn renew(context: &Context) -> bool {
+fn refresh_addresses(context: &Context) -> bool {
     let interfaces = interfaces(&context.config);
     let routed = context.uplink.find(&interfaces);
-    let check = |node: &mut Node| {
+    let update_addresses = |node: &mut Node| {
         let is_chosen =
             routed.is_some() || context.config.network_interface.as_ref().is_some_and(|name| !name.is_empty());
         if !is_chosen || addresses(node, &context.config, &interfaces, routed).is_err() {
@@ -94,11 +94,11 @@ fn renew(context: &Context) -> bool {
     };
     let known = context.node();
     let mut found = Node::clone(&known);
-    check(&mut found);
+    update_addresses(&mut found);
     let is_new = found != *known;
     if is_new {
         // Apply it again under the lock, so that concurrent changes to the node are kept.
-        context.change_node(check);
+        context.change_node(update_addresses);
     }
     is_new
 }
@@ -232,10 +232,10 @@ fn choose<'a>(
 }
 
 /// The remembered uplink if it has an address, else the interface of the default route.
-fn uplink<'a>(interfaces: &'a [Interface], route: Option<&str>, kept: Option<&str>) -> Option<&'a Interface> {
+fn uplink<'a>(interfaces: &'a [Interface], route: Option<&str>, remembered: Option<&str>) -> Option<&'a Interface> {
     let named = |name: &str| interfaces.iter().find(|interface| interface.name == name);
     let route = route?;
-    kept.and_then(named).or_else(|| named(route))
+    remembered.and_then(named).or_else(|| named(route))
 }
 
 /// The current interface of the default route.
@@ -338,7 +338,7 @@ fn interfaces(config: &ClientConfig) -> Vec<Interface> {
     let mut interfaces: Vec<Interface> = found.into_values().collect();
     let preferred = |address: &IpAddr| address.is_ipv6() == (config.preferred_family == Some(Family::V6));
     for interface in &mut interfaces {
-        arrange(&mut interface.addresses);
+        sort_addresses(&mut interface.addresses);
         interface.addresses.sort_by_key(|address| !preferred(address));
     }
     interfaces
@@ -346,7 +346,7 @@ fn interfaces(config: &ClientConfig) -> Vec<Interface> {
 
 /// Sorts IPv4 first and otherwise keeps the kernel's order, because an address added by keepalived or similar may move
 /// to another host.
-fn arrange(addresses: &mut [IpAddr]) {
+fn sort_addresses(addresses: &mut [IpAddr]) {
     addresses.sort_by_key(|address| match address {
         IpAddr::V4(_) => None,
         IpAddr::V6(address) => Some(*address),
@@ -387,7 +387,7 @@ mod tests {
     #[test]
     fn the_hosts_own_address_comes_before_those_that_were_added_to_it() {
         let mut addresses = ["10.0.0.9", "10.0.0.4", "fd00::2", "fd00::1"].map(|text| text.parse::<IpAddr>().unwrap());
-        arrange(&mut addresses);
+        sort_addresses(&mut addresses);
         assert_eq!(addresses.map(|address| address.to_string()), ["10.0.0.9", "10.0.0.4", "fd00::1", "fd00::2"]);
     }
 
@@ -413,23 +413,23 @@ mod tests {
     #[test]
     fn a_vpn_that_takes_the_default_route_leaves_the_ports_where_they_are() {
         let both = [device("eth0", "10.0.0.1"), device("wg0", "10.8.0.1")];
-        for (there, route, kept, expected) in [
+        for (available, route, remembered, expected) in [
             (&both[..], Some("eth0"), None, Some("eth0")),
             (&both[..], Some("wg0"), Some("eth0"), Some("eth0")),
             (&both[1..], Some("wg0"), Some("eth0"), Some("wg0")),
             (&both[..], None, Some("eth0"), None),
         ] {
-            let found = uplink(there, route, kept).map(|found| found.name.as_str());
-            assert_eq!(found, expected, "{} devices, {route:?}, {kept:?}", there.len());
+            let found = uplink(available, route, remembered).map(|found| found.name.as_str());
+            assert_eq!(found, expected, "{} devices, {route:?}, {remembered:?}", available.len());
         }
     }
 
     #[test]
     fn ports_return_to_the_primary_link_when_it_recovers() {
         let (both, uplink) = ([device("eth0", "10.0.0.1"), device("wwan0", "10.9.0.1")], Uplink::default());
-        for (there, route) in [(&both[..], "eth0"), (&both[1..], "wwan0"), (&both[..], "eth0")] {
-            let found = uplink.by_route(there, Some(route)).map(|found| found.name.as_str());
-            assert_eq!(found, Some(route), "{} devices", there.len());
+        for (available, route) in [(&both[..], "eth0"), (&both[1..], "wwan0"), (&both[..], "eth0")] {
+            let found = uplink.by_route(available, Some(route)).map(|found| found.name.as_str());
+            assert_eq!(found, Some(route), "{} devices", available.len());
         }
     }
 

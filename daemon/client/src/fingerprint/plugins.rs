@@ -23,16 +23,16 @@ pub async fn follow(context: Arc<Context>) {
     loop {
         let directories = context.config.network.plugins.clone();
         // The directories may be on an unresponsive file system.
-        let Ok(there) = context.read_pool.run(move || programs(&directories)).await else { return };
-        let found = versions(&unasked(&there, &before, &context.node())).await;
+        let Ok(installed) = context.read_pool.run(move || programs(&directories)).await else { return };
+        let found = versions(&unqueried(&installed, &before, &context.node())).await;
         if !found.is_empty() {
-            context.change_node(|node| note(node, &found));
+            context.change_node(|node| set_versions(node, &found));
             context.metadata.request_registration();
         }
         if missing(&context.node()).is_empty() {
             return;
         }
-        before = there;
+        before = installed;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -41,7 +41,7 @@ fn attribute(plugin: &str) -> String {
     format!("plugins.cni.version.{plugin}")
 }
 
-fn note(node: &mut Node, versions: &BTreeMap<String, String>) {
+fn set_versions(node: &mut Node, versions: &BTreeMap<String, String>) {
     for (plugin, version) in versions {
         set(node, &attribute(plugin), version);
     }
@@ -55,15 +55,15 @@ fn missing(node: &Node) -> Vec<&'static str> {
 
 /// The binaries to query for their version: new ones since the last poll, and bridge plugins that have not responded.
 /// Other binaries that did not respond are not plugins.
-fn unasked(
-    there: &BTreeMap<String, PathBuf>,
+fn unqueried(
+    installed: &BTreeMap<String, PathBuf>,
     before: &BTreeMap<String, PathBuf>,
     node: &Node,
 ) -> BTreeMap<String, PathBuf> {
     let missing = missing(node);
-    let is_unasked = |name: &str| !before.contains_key(name) || missing.contains(&name);
-    let unasked = there.iter().filter(|(name, _)| is_unasked(name));
-    unasked.map(|(name, path)| (name.clone(), path.clone())).collect()
+    let needs_query = |name: &str| !before.contains_key(name) || missing.contains(&name);
+    let unqueried = installed.iter().filter(|(name, _)| needs_query(name));
+    unqueried.map(|(name, path)| (name.clone(), path.clone())).collect()
 }
 
 #[cfg(test)]
@@ -78,7 +78,7 @@ mod tests {
         };
         let (mut node, mut before) = (Node::default(), BTreeMap::new());
         let (some, all) = ("bridge install portmap", "bridge firewall host-local install loopback portmap");
-        for (there, asked, answer) in [
+        for (installed, asked, answer) in [
             ("", "", ""),
             (some, some, "bridge"),
             (some, "portmap", "portmap"),
@@ -87,11 +87,11 @@ mod tests {
             (all, "firewall", "firewall"),
         ] {
             assert!(!missing(&node).is_empty());
-            let there = programs(there);
-            assert_eq!(unasked(&there, &before, &node), programs(asked));
+            let installed = programs(installed);
+            assert_eq!(unqueried(&installed, &before, &node), programs(asked));
             let versions = answer.split_whitespace().map(|name| (name.to_owned(), "1.0.0".to_owned()));
-            note(&mut node, &versions.collect());
-            before = there;
+            set_versions(&mut node, &versions.collect());
+            before = installed;
         }
         assert!(missing(&node).is_empty(), "{:?}", node.attributes);
     }

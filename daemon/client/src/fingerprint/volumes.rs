@@ -140,7 +140,7 @@ fn probe_until_known(path: &Path, mut path_exists: impl FnMut(&Path) -> Option<b
     while !answer.is_closed() {
         let found = if mounts::missing(path).is_none() { path_exists(path) } else { None };
         if let Some(found) = found {
-            let _unless_late = answer.send(found);
+            let _receiver_dropped = answer.send(found);
             return;
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -180,7 +180,7 @@ mod tests {
         let (answer, answered) = oneshot::channel();
         let mut waiting = Some(answered);
         let failing = |_: &Path| {
-            drop(waiting.take().expect("it is looked though nobody waits"));
+            drop(waiting.take().expect("probed again after the receiver was dropped"));
             None
         };
         probe_until_known(Path::new("/"), failing, answer);
@@ -203,7 +203,7 @@ mod tests {
         let again = probe_all(&configured, &before, late).await;
         let moved = probe_all(&volume("/mnt/other"), &before, late).await;
         assert!(first.offered.is_empty() && moved.offered.is_empty());
-        assert_eq!(again.offered, before, "what jobs have they keep");
+        assert_eq!(again.offered, before, "a volume that was offered stays offered");
         ANSWERS.store(true, Ordering::Relaxed);
         assert_eq!(first.pending.pop().unwrap().wait_available().await, Some(expected));
     }

@@ -39,12 +39,12 @@ impl Root {
     }
 
     fn failed(&self, what: &'static str, path: &str) -> impl FnOnce(Errno) -> FsError + use<> {
-        let (shown, asked) = (self.display(path), path.to_owned());
+        let (display_path, requested) = (self.display(path), path.to_owned());
         move |error| match error {
-            Errno::NOENT | Errno::NOTDIR => FsError::NotFound { what, path: shown },
+            Errno::NOENT | Errno::NOTDIR => FsError::NotFound { what, path: display_path },
             // ELOOP covers magic links of /proc and symlink loops.
-            Errno::XDEV | Errno::LOOP => FsError::Escapes(asked),
-            error => FsError::System { what, path: shown, source: error.into() },
+            Errno::XDEV | Errno::LOOP => FsError::Escapes(requested),
+            error => FsError::System { what, path: display_path, source: error.into() },
         }
     }
 
@@ -137,8 +137,8 @@ impl Root {
     /// A file's metadata. The content type is detected only for regular files that are not secret.
     pub fn stat(&self, path: &str) -> Result<AllocFileInfo, FsError> {
         let (found, stat) = self.locate("stat", path)?;
-        let shown = self.display(path);
-        let name = shown.file_name().unwrap_or(OsStr::new("/")).to_string_lossy().into_owned();
+        let display_path = self.display(path);
+        let name = display_path.file_name().unwrap_or(OsStr::new("/")).to_string_lossy().into_owned();
         let mut info = info::of(&name, &stat);
         if FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile && !self.is_secret(&found) {
             let mut head = vec![0; 512];

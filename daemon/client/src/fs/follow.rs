@@ -105,12 +105,12 @@ impl FileStream {
                 self.ended = true;
                 return Ok(None);
             }
-            let (size, named) = state(&self.file);
+            let (size, is_linked) = state(&self.file);
             if size < self.offset {
                 self.offset = 0;
                 return Ok(Some(self.event("file truncated")));
             }
-            if !named {
+            if !is_linked {
                 self.ended = true;
                 return Ok(Some(self.event("file deleted")));
             }

@@ -43,8 +43,8 @@ fn mode(kind: FileType, mode: u32) -> String {
     if text.is_empty() {
         text.push('-');
     }
-    for (place, letter) in "rwxrwxrwx".chars().enumerate() {
-        text.push(if mode & (0o400 >> place) != 0 { letter } else { '-' });
+    for (position, letter) in "rwxrwxrwx".chars().enumerate() {
+        text.push(if mode & (0o400 >> position) != 0 { letter } else { '-' });
     }
     text
 }

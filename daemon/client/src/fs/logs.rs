@@ -89,7 +89,7 @@ impl LogStream {
     pub async fn next(&mut self) -> Result<Option<StreamFrame>, FsError> {
         loop {
             // Check before reading, so that output written just before the exit is not missed.
-            let over = self.follow == Follow::No || self.files.is_task_dead(&self.task);
+            let is_finished = self.follow == Follow::No || self.files.is_task_dead(&self.task);
             if self.current.is_none() {
                 self.current = self.open_from(self.from).await?;
             }
@@ -119,7 +119,7 @@ impl LogStream {
                     continue;
                 }
             }
-            if over {
+            if is_finished {
                 return Ok(None);
             }
             self.backoff.wait().await;

@@ -184,12 +184,12 @@ fn make_directories(root: &File, path: &Path) -> io::Result<File> {
         }
     };
     for name in missing.into_iter().rev() {
-        let made = rustix::fs::mkdirat(&directory, name, DIRECTORY_MODE);
-        directory = match made {
+        let created = rustix::fs::mkdirat(&directory, name, DIRECTORY_MODE);
+        directory = match created {
             Ok(()) | Err(Errno::EXIST) => locate(&directory, Path::new(name), OFlags::DIRECTORY | OFlags::NOFOLLOW)?,
             Err(error) => return Err(error.into()),
         };
-        if made.is_ok() {
+        if created.is_ok() {
             // The agent's umask must not hide the directory from the task.
             rustix::fs::fchmod(reopen(&directory, OpenOptions::new().read(true))?, DIRECTORY_MODE)?;
         }
@@ -201,9 +201,9 @@ fn has_content(found: &File, metadata: &Metadata, content: &[u8]) -> bool {
     if metadata.len() != content.len() as u64 {
         return false;
     }
-    let mut present = vec![0; content.len()];
-    reopen(found, OpenOptions::new().read(true)).and_then(|mut file| file.read_exact(&mut present)).is_ok()
-        && present == content
+    let mut existing = vec![0; content.len()];
+    reopen(found, OpenOptions::new().read(true)).and_then(|mut file| file.read_exact(&mut existing)).is_ok()
+        && existing == content
 }
 
 fn has_permissions(metadata: &Metadata, Permissions { mode, uid, gid }: Permissions) -> bool {

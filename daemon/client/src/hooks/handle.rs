@@ -190,17 +190,17 @@ impl AllocHandle {
     /// The addresses and ports of a task, or of the group.
     pub(crate) fn addresses(&self, owner: &Owner) -> Addresses {
         let assigned = self.assigned();
-        let of = |attached: Option<Arc<Attachment>>| {
-            let own = attached.filter(|attached| attached.namespace.is_some())?;
-            Some(NamespaceAddresses { v4: own.address.clone(), v6: own.address6.clone() })
+        let namespace_addresses = |attached: Option<Arc<Attachment>>| {
+            let attachment = attached.filter(|attached| attached.namespace.is_some())?;
+            Some(NamespaceAddresses { v4: attachment.address.clone(), v6: attachment.address6.clone() })
         };
         Addresses {
-            resources: network::present(&self.context, &assigned),
+            resources: network::current_resources(&self.context, &assigned),
             task: owner.clone(),
-            alloc: of(network::current(&self.context, &assigned)),
-            container: of(owner
-                .as_ref()
-                .and_then(|task| network::current_of_container(&self.context, &assigned, task))),
+            alloc: namespace_addresses(network::current(&self.context, &assigned)),
+            container: namespace_addresses(
+                owner.as_ref().and_then(|task| network::current_of_container(&self.context, &assigned, task)),
+            ),
             port_map: owner.as_ref().map(|task| port_map(&self.task(task).driver_config())).unwrap_or_default(),
         }
     }
@@ -330,7 +330,7 @@ impl TaskHandle {
     }
 
     /// Applies the `change_mode` of a token that was replaced. A task without a process gets the new one at its next start.
-    pub async fn announce_change(&self, mode: &str, signal: &str, reason: String) {
+    pub async fn apply_change_mode(&self, mode: &str, signal: &str, reason: String) {
         match mode {
             "restart" if self.is_running() => self.restart(reason, RestartKind::Planned).await,
             "signal" if self.is_running() => {

@@ -69,12 +69,17 @@ impl Addresses {
             "" | "auto" if !address.is_empty() => Ok((address.to_owned(), number(outside)?)),
             "" | "auto" | "host" => on_host(),
             "alloc" | "alloc_ipv6" => {
-                let ip = self.alloc.as_ref().map(|own| if mode == "alloc" { own.preferred() } else { &own.v6 });
+                let ip = self
+                    .alloc
+                    .as_ref()
+                    .map(|namespace| if mode == "alloc" { namespace.preferred() } else { &namespace.v6 });
                 let ip = ip.filter(|ip| !ip.is_empty()).ok_or_else(|| AddressError::NoAllocAddress(mode.to_owned()))?;
                 Ok((ip.to_owned(), number(inside)?))
             }
             "driver" => match self.container.as_ref().or(self.alloc.as_ref()) {
-                Some(own) => Ok((own.preferred().to_owned(), number(self.port_map.get(label).copied().or(inside))?)),
+                Some(namespace) => {
+                    Ok((namespace.preferred().to_owned(), number(self.port_map.get(label).copied().or(inside))?))
+                }
                 // A task in the host's network has the host's address.
                 None => on_host(),
             },
@@ -83,12 +88,14 @@ impl Addresses {
     }
 
     fn port(&self, label: &str) -> Option<Port<'_>> {
-        let own = self.task.as_ref().and_then(|task| self.resources.tasks.get(task));
-        let of_task = own.into_iter().flat_map(|own| &own.networks).find_map(|network| {
-            let port = network.reserved_ports.iter().chain(&network.dynamic_ports).find(|port| port.label == label)?;
-            Some(Port { host_ip: &network.ip, host: port.value, to: port.to })
-        });
-        of_task.or_else(|| {
+        let task_resources = self.task.as_ref().and_then(|task| self.resources.tasks.get(task));
+        let task_port =
+            task_resources.into_iter().flat_map(|task_resources| &task_resources.networks).find_map(|network| {
+                let port =
+                    network.reserved_ports.iter().chain(&network.dynamic_ports).find(|port| port.label == label)?;
+                Some(Port { host_ip: &network.ip, host: port.value, to: port.to })
+            });
+        task_port.or_else(|| {
             let port = self.resources.shared.ports.iter().find(|port| port.label.as_str() == label)?;
             Some(Port { host_ip: &port.host_ip, host: port.value, to: port.to })
         })

@@ -65,9 +65,9 @@ fn desired(inner: &Inner) -> Desired {
     let mut desired = Desired::default();
     let allocations: Vec<_> = inner.lock().values().cloned().collect();
     for shared in allocations {
-        let is_settled = shared.is_settled();
+        let is_adoption_finished = shared.is_adoption_finished();
         let registry = shared.services();
-        let Some(instances) = registry.instances().filter(|_| is_settled) else {
+        let Some(instances) = registry.instances().filter(|_| is_adoption_finished) else {
             desired.unknown.insert(shared.id);
             continue;
         };

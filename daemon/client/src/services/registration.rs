@@ -8,7 +8,7 @@ use nomadd_model::TaskEventKind;
 use crate::checks::runner;
 use crate::checks::spec::CheckSpec;
 use crate::hooks::handle::{AllocHandle, Background};
-use crate::services::registry::Continuity;
+use crate::services::registry::RegistrationOrigin;
 use crate::services::spec::{self, Owner, ServiceError, ServiceSpec, Workload};
 
 /// The registration of an owner's services. Dropping it stops the checks and leaves the services registered.
@@ -31,7 +31,7 @@ impl Registration {
 
     /// Registers the services of the job's current version in place of those before. A check that has not changed keeps running.
     /// A service that cannot be registered is left out and reported in an event.
-    pub fn register(&mut self, alloc: &AllocHandle, continuity: Continuity) {
+    pub fn register(&mut self, alloc: &AllocHandle, registration_origin: RegistrationOrigin) {
         let (job_version, services, errors) = self.resolve(alloc);
         for error in errors {
             alloc.try_emit(self.owner.clone(), TaskEventKind::HookFailed, format!("Not registered: {error}"));
@@ -40,7 +40,7 @@ impl Registration {
             return self.deregister(alloc);
         }
         let specs: Vec<CheckSpec> = services.iter().flat_map(|service| service.checks.clone()).collect();
-        alloc.services().register(&self.owner, job_version, services, continuity);
+        alloc.services().register(&self.owner, job_version, services, registration_origin);
         let mut before = std::mem::take(&mut self.checks);
         for spec in specs {
             let running = before.remove(&spec.id).filter(|(running, _)| **running == spec).unwrap_or_else(|| {

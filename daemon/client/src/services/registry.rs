@@ -17,7 +17,7 @@ api_struct! {
     pub struct SavedChecks {
         pub states: BTreeMap<String, SavedCheck> = "States",
         /// The checks that began under a running task and have never passed. They restart nothing.
-        pub unproven: Vec<String> = "Unproven",
+        pub never_passed: Vec<String> = "Unproven",
     }
 
     /// The state of one check.
@@ -31,7 +31,7 @@ api_struct! {
 
 /// Whether a registration is for processes that this agent has started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Continuity {
+pub enum RegistrationOrigin {
     /// It is, and new checks begin in their initial state.
     Started,
     /// They were running before, and checks continue in their saved state.
@@ -55,7 +55,7 @@ struct Check {
 pub struct Registry {
     owners: BTreeMap<Owner, Registered>,
     checks: BTreeMap<String, Check>,
-    unproven: BTreeSet<String>,
+    never_passed: BTreeSet<String>,
     /// The states that an earlier agent saved, until their checks are registered again.
     restored: BTreeMap<String, SavedCheck>,
     /// Owners whose services servers have, and which have yet to register with this agent.
@@ -71,7 +71,7 @@ impl Registry {
 
     /// Takes what an earlier agent saved. Nothing is reported until each of `owners` is registered or removed.
     pub fn restore(&mut self, saved: SavedChecks, owners: Vec<Owner>) {
-        (self.restored, self.unproven) = (saved.states, saved.unproven.into_iter().collect());
+        (self.restored, self.never_passed) = (saved.states, saved.never_passed.into_iter().collect());
         self.restoring = owners.into_iter().collect();
         self.revision += 1;
     }
@@ -80,19 +80,26 @@ impl Registry {
     pub fn saved(&self) -> Option<SavedChecks> {
         self.restoring.is_empty().then(|| SavedChecks {
             states: self.checks.iter().map(|(id, check)| (id.clone(), check.saved.clone())).collect(),
-            unproven: self.unproven.iter().cloned().collect(),
+            never_passed: self.never_passed.iter().cloned().collect(),
         })
     }
 
     /// Replaces the services of an owner in one step. A check that stays keeps its state.
-    pub fn register(&mut self, owner: &Owner, job_version: u64, services: Vec<ServiceSpec>, continuity: Continuity) {
+    pub fn register(
+        &mut self,
+        owner: &Owner,
+        job_version: u64,
+        services: Vec<ServiceSpec>,
+        registration_origin: RegistrationOrigin,
+    ) {
         let mut before = self.take_checks(owner);
         for spec in services.iter().flat_map(|service| &service.checks) {
-            let restored = self.restored.remove(&spec.id).filter(|_| continuity == Continuity::Adopted);
+            let restored =
+                self.restored.remove(&spec.id).filter(|_| registration_origin == RegistrationOrigin::Adopted);
             let known = before.remove(&spec.id).or(restored.map(|saved| Check { saved, latest: None }));
-            if known.is_none() && continuity == Continuity::Adopted {
+            if known.is_none() && registration_origin == RegistrationOrigin::Adopted {
                 // The task was started by a release that ran no checks, and an upgrade must not restart it.
-                self.unproven.insert(spec.id.clone());
+                self.never_passed.insert(spec.id.clone());
             }
             let initial = || Check { saved: SavedCheck { state: spec.initial, output: Text::default() }, latest: None };
             self.checks.insert(spec.id.clone(), known.unwrap_or_else(initial));
@@ -127,7 +134,7 @@ impl Registry {
 
     /// Whether a failure of the check may restart its task.
     pub fn may_restart(&self, id: &str) -> bool {
-        self.checks.contains_key(id) && !self.unproven.contains(id)
+        self.checks.contains_key(id) && !self.never_passed.contains(id)
     }
 
     /// Records a result, with the new state if it reaches a threshold. Returns whether the revision rose.
@@ -140,7 +147,7 @@ impl Registry {
             let output = &result.output[..result.output.floor_char_boundary(MAX_REPORTED_CHECK_OUTPUT)];
             check.saved = SavedCheck { state, output: output.into() };
         }
-        changed |= result.state == CheckState::Passing && self.unproven.remove(id);
+        changed |= result.state == CheckState::Passing && self.never_passed.remove(id);
         check.latest = Some((result, now));
         self.revision += u64::from(changed);
         changed
@@ -257,7 +264,7 @@ mod tests {
     #[test]
     fn only_a_change_of_state_is_reported() {
         let mut registry = Registry::default();
-        registry.register(&None, 0, service(OnUpdate::RequireHealthy), Continuity::Started);
+        registry.register(&None, 0, service(OnUpdate::RequireHealthy), RegistrationOrigin::Started);
         assert!(record(&mut registry, CheckState::Critical, &"é".repeat(1000)));
         assert!(registry.instances().unwrap()[0].checks[0].output.len() <= MAX_REPORTED_CHECK_OUTPUT);
         assert!(!record(&mut registry, CheckState::Critical, "another output"));
@@ -275,7 +282,7 @@ mod tests {
             (OnUpdate::Ignore, [false, true, true, true]),
         ] {
             let mut registry = Registry::default();
-            registry.register(&None, 3, service(on_update), Continuity::Started);
+            registry.register(&None, 3, service(on_update), RegistrationOrigin::Started);
             let healthy = states.map(|state| {
                 state.map(|state| record(&mut registry, state, ""));
                 registry.unhealthy(&None, 3).unwrap().is_empty()
@@ -291,7 +298,7 @@ mod tests {
             let mut registry = Registry::default();
             registry.restore(saved, vec![None]);
             assert_eq!(registry.instances(), None);
-            registry.register(&None, 0, service(OnUpdate::RequireHealthy), Continuity::Adopted);
+            registry.register(&None, 0, service(OnUpdate::RequireHealthy), RegistrationOrigin::Adopted);
             registry
         };
         let mut upgraded = adopt(SavedChecks::default());

@@ -38,14 +38,14 @@ impl Storage {
 
     /// Creates the directory in which a node plugin mounts volumes, such that its mounts reach the host.
     pub(crate) async fn create_base_dir(&self, plugin_id: &str) -> Result<(), StorageError> {
-        let _turn = self.base_dirs.lock().await;
+        let _guard = self.base_dirs.lock().await;
         let create = |path: &Path| create_private(path).and_then(|()| mount::make_shared(path));
         self.on_disk("create a shared mount at", self.publisher.base_dir(plugin_id), create).await
     }
 
     /// Removes the shared mounts that no plugin or volume needs any more. For a client that stops with all its tasks.
     pub async fn release_base_dirs(&self) {
-        let _turn = self.base_dirs.lock().await;
+        let _guard = self.base_dirs.lock().await;
         let release = |root: &Path| {
             let points = mount::mounts_below(root)?;
             let is_unused = |base: &Path| !points.iter().any(|it| it != base && it.starts_with(base));

@@ -15,7 +15,7 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use tokio::io::AsyncReadExt as _;
 
-async fn sleeping(name: &str, before: &str) -> (std::sync::Arc<Server>, TempDir, Agent, AllocationId) {
+async fn start_sleeping_task(name: &str, before: &str) -> (std::sync::Arc<Server>, TempDir, Agent, AllocationId) {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let id = server.assign(allocation(JobType::Service, vec![script(name, &format!("{before}; exec sleep 1000"))]));
@@ -31,7 +31,7 @@ async fn end(server: &Server, id: AllocationId, agent: Agent) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_listed_described_and_read() {
-    let (server, dir, agent, id) = sleeping("web", "echo 0123456789; echo '{}' > local/x.json").await;
+    let (server, dir, agent, id) = start_sleeping_task("web", "echo 0123456789; echo '{}' > local/x.json").await;
     let path = dir.path().join(format!("alloc/{id}/web/local/x.json"));
     until("the file", || fs::read(&path).is_ok_and(|bytes| !bytes.is_empty())).await;
     // Output passes through the executor before it reaches the log.
@@ -63,7 +63,7 @@ async fn files_are_listed_described_and_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_path_leads_out_of_an_allocation() {
-    let (server, dir, agent, id) = sleeping("web", "true").await;
+    let (server, dir, agent, id) = start_sleeping_task("web", "true").await;
     let root = dir.path().join(format!("alloc/{id}"));
     let local = root.join("web/local");
     symlink("/etc/passwd", local.join("passwd")).unwrap();
@@ -144,7 +144,7 @@ async fn logs_are_followed_over_rotated_files_to_the_end_of_the_task() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_followed_file_reports_growth_truncation_and_deletion() {
-    let (server, dir, agent, id) = sleeping("web", "true").await;
+    let (server, dir, agent, id) = start_sleeping_task("web", "true").await;
     let path = dir.path().join(format!("alloc/{id}/alloc/data/f"));
     fs::write(&path, "0123456789").unwrap();
     let files = agent.client.files(id).unwrap();
@@ -163,18 +163,18 @@ async fn a_followed_file_reports_growth_truncation_and_deletion() {
 /// A mounted file system that blocks every request until it is dropped.
 struct HungMount {
     server: Option<fs::File>,
-    place: PathBuf,
+    location: PathBuf,
 }
 
 impl HungMount {
     /// `None` if mounting is not possible here.
-    fn mount(place: PathBuf) -> Option<Self> {
-        fs::create_dir(&place).unwrap();
+    fn mount(location: PathBuf) -> Option<Self> {
+        fs::create_dir(&location).unwrap();
         let server = fs::File::options().read(true).write(true).open("/dev/fuse").ok()?;
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", server.as_raw_fd());
         let options = CString::new(options).unwrap();
-        mount("silent", &place, "fuse", MountFlags::empty(), Some(options.as_c_str())).ok()?;
-        Some(Self { server: Some(server), place })
+        mount("silent", &location, "fuse", MountFlags::empty(), Some(options.as_c_str())).ok()?;
+        Some(Self { server: Some(server), location })
     }
 }
 
@@ -182,14 +182,14 @@ impl Drop for HungMount {
     fn drop(&mut self) {
         // Close the server first, so that blocked requests fail.
         drop(self.server.take());
-        let _ = unmount(&self.place, UnmountFlags::DETACH);
+        let _ = unmount(&self.location, UnmountFlags::DETACH);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unresponsive_file_system_blocks_only_its_users() {
-    let (server, dir, agent, id) = sleeping("web", "true").await;
-    let Some(silent) = HungMount::mount(dir.path().join(format!("alloc/{id}/web/local/silent"))) else {
+    let (server, dir, agent, id) = start_sleeping_task("web", "true").await;
+    let Some(hung_mount) = HungMount::mount(dir.path().join(format!("alloc/{id}/web/local/silent"))) else {
         eprintln!("SKIPPED: nothing can be mounted here");
         return end(&server, id, agent).await;
     };
@@ -197,27 +197,27 @@ async fn an_unresponsive_file_system_blocks_only_its_users() {
         let id = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
         server.wait_status(id, ClientStatus::Complete).await;
     };
-    let mut needs = script("t", "");
-    needs.config.insert("command".to_owned(), silent.place.join("program").display().to_string().into());
-    let starting = [(); 8].map(|()| server.assign(allocation(JobType::Batch, vec![needs.clone()])));
+    let mut blocked_task = script("t", "");
+    blocked_task.config.insert("command".to_owned(), hung_mount.location.join("program").display().to_string().into());
+    let starting = [(); 8].map(|()| server.assign(allocation(JobType::Batch, vec![blocked_task.clone()])));
     for id in starting {
-        let begun = "Building Task Directory".to_owned();
-        server.wait(id, "its start", |update| messages(update, "t").contains(&begun)).await;
+        let setup_message = "Building Task Directory".to_owned();
+        server.wait(id, "its start", |update| messages(update, "t").contains(&setup_message)).await;
     }
     another_runs().await;
     let files = agent.client.files(id).unwrap();
     for _ in 0..8 {
-        let soon = std::time::Duration::from_millis(50);
-        assert!(tokio::time::timeout(soon, files.stat("web/local/silent/x")).await.is_err());
+        let short_timeout = std::time::Duration::from_millis(50);
+        assert!(tokio::time::timeout(short_timeout, files.stat("web/local/silent/x")).await.is_err());
     }
     another_runs().await;
-    drop(silent);
+    drop(hung_mount);
     end(&server, id, agent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exec_works_also_after_the_agent_was_killed() {
-    let (server, dir, agent, id) = sleeping("web", "true").await;
+    let (server, dir, agent, id) = start_sleeping_task("web", "true").await;
     agent.crash().await;
     let agent = Agent::start(&server, &dir).await;
     let argv = ["sh", "-c", "echo $NOMAD_TASK_NAME; pwd; exit 3"].map(str::to_owned).to_vec();
@@ -243,7 +243,7 @@ async fn exec_works_also_after_the_agent_was_killed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restart_and_signal_reach_the_tasks_and_say_what_is_wrong() {
     let (server, dir, agent, id) =
-        sleeping("web", "trap 'echo usr1' USR1; echo ready; while :; do sleep 0.02; done").await;
+        start_sleeping_task("web", "trap 'echo usr1' USR1; echo ready; while :; do sleep 0.02; done").await;
     let log = dir.path().join(format!("alloc/{id}/alloc/logs/web.stdout.0"));
     until("the trap", || fs::read_to_string(&log).is_ok_and(|text| text == "ready\n")).await;
     agent.client.signal(id, None, "SIGUSR1").await.unwrap();
@@ -268,12 +268,12 @@ async fn restart_and_signal_reach_the_tasks_and_say_what_is_wrong() {
 async fn files_that_are_being_migrated_or_are_awaited_are_not_collected() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    let leaves = script("t", "head -c 3000000 /dev/zero > $NOMAD_ALLOC_DIR/data/large");
-    let fetched = server.assign(allocation(JobType::Batch, vec![leaves.clone()]));
-    let sticky = server.assign(assigned(JobType::Batch, vec![leaves], |group, _| group.ephemeral_disk.sticky = true));
+    let writer = script("t", "head -c 3000000 /dev/zero > $NOMAD_ALLOC_DIR/data/large");
+    let fetched = server.assign(allocation(JobType::Batch, vec![writer.clone()]));
+    let sticky = server.assign(assigned(JobType::Batch, vec![writer], |group, _| group.ephemeral_disk.sticky = true));
     server.wait_status(fetched, ClientStatus::Complete).await;
     server.wait_status(sticky, ClientStatus::Complete).await;
-    let mut pieces = agent.client.snapshot(fetched).await.unwrap();
+    let mut chunks = agent.client.snapshot(fetched).await.unwrap();
     let other = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
     server.wait_status(other, ClientStatus::Complete).await;
     let exists = |id| dir.path().join(format!("alloc/{id}")).exists();
@@ -285,14 +285,14 @@ async fn files_that_are_being_migrated_or_are_awaited_are_not_collected() {
     };
     gone(other).await;
     assert!(exists(fetched) && exists(sticky));
-    let soon = std::time::Duration::from_millis(50);
+    let short_timeout = std::time::Duration::from_millis(50);
     assert!(
-        tokio::time::timeout(soon, agent.client.wait_for_migrations()).await.is_err(),
-        "an agent that leaves waits"
+        tokio::time::timeout(short_timeout, agent.client.wait_for_migrations()).await.is_err(),
+        "a stopping agent waits for the migration"
     );
     let mut bytes = 0;
-    while let Some(piece) = pieces.recv().await {
-        bytes += piece.unwrap().len();
+    while let Some(chunk) = chunks.recv().await {
+        bytes += chunk.unwrap().len();
     }
     assert!(bytes > 3_000_000);
     agent.client.wait_for_migrations().await;
@@ -302,7 +302,7 @@ async fn files_that_are_being_migrated_or_are_awaited_are_not_collected() {
 }
 
 /// The snapshot that another node sends for an allocation with one file.
-fn sent() -> Vec<u8> {
+fn snapshot_response() -> Vec<u8> {
     let mut header = tar::Header::new_gnu();
     header.set_mode(0o644);
     header.set_size(5);
@@ -323,7 +323,7 @@ fn successor_of(previous: AllocationId) -> AssignedAllocation {
 async fn an_interrupted_migration_is_retried() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    let whole = sent();
+    let whole = snapshot_response();
     server.set_peer_responses(vec![whole[..whole.len() / 2].to_vec(), whole]);
     let id = server.assign(successor_of(AllocationId([7; 16])));
     server.wait_status(id, ClientStatus::Complete).await;
@@ -337,7 +337,7 @@ async fn files_skip_an_allocation_that_was_stopped_before_it_got_them() {
     let first = server.assign(successor_of(AllocationId([7; 16])));
     server.stop(first);
     server.wait_status(first, ClientStatus::Complete).await;
-    server.set_peer_responses(vec![sent()]);
+    server.set_peer_responses(vec![snapshot_response()]);
     let second = server.assign(successor_of(first));
     server.wait_status(second, ClientStatus::Complete).await;
     agent.crash().await;
@@ -355,9 +355,9 @@ async fn a_migration_follows_the_redirect_to_an_earlier_allocation() {
     assert!(matches!(left, Err(FsError::LeftWith(found)) if found == before), "{left:?}");
     // The other node redirects too. The response is queued twice, because the first allocation's request may still
     // consume one.
-    let place = format!("/v1/client/allocation/{before}/snapshot");
-    let reported = format!("HTTP/1.1 307 Temporary Redirect\r\nlocation: {place}\r\ncontent-length: 0\r\n\r\n");
-    server.set_peer_responses(vec![reported.clone().into_bytes(), reported.into_bytes(), sent()]);
+    let location = format!("/v1/client/allocation/{before}/snapshot");
+    let reported = format!("HTTP/1.1 307 Temporary Redirect\r\nlocation: {location}\r\ncontent-length: 0\r\n\r\n");
+    server.set_peer_responses(vec![reported.clone().into_bytes(), reported.into_bytes(), snapshot_response()]);
     let second = server.assign(successor_of(AllocationId([8; 16])));
     server.wait_status(second, ClientStatus::Complete).await;
     agent.crash().await;
@@ -372,7 +372,7 @@ async fn files_are_migrated_from_a_node_that_was_lost_before_it_received_the_suc
     let refusal =
         |text: &str| format!("HTTP/1.1 404 Not Found\r\ncontent-length: {}\r\n\r\n{text}", text.len()).into_bytes();
     // At first the node is still unreachable.
-    server.set_peer_responses(vec![refusal("No path to node: 7"), refusal("Unknown allocation"), sent()]);
+    server.set_peer_responses(vec![refusal("No path to node: 7"), refusal("Unknown allocation"), snapshot_response()]);
     let id = server.assign(successor_of(lost));
     server.wait_status(id, ClientStatus::Complete).await;
     agent.crash().await;
@@ -382,8 +382,8 @@ async fn files_are_migrated_from_a_node_that_was_lost_before_it_received_the_suc
 async fn files_skip_an_allocation_that_was_lost_in_a_power_failure_before_it_got_them() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    let leaves = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
-    let first = server.assign(allocation(JobType::Batch, vec![leaves]));
+    let writer = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
+    let first = server.assign(allocation(JobType::Batch, vec![writer]));
     server.wait_status(first, ClientStatus::Complete).await;
     // Two consecutive allocations without local state.
     let last = (0..2).fold(first, |previous, _| {
@@ -401,14 +401,14 @@ async fn files_skip_an_allocation_that_failed_to_take_them_over() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     // A file blocks its directory, or a subdirectory after an earlier agent created the rest.
-    for place in ["", "/alloc/logs"] {
-        let leaves = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
-        let first = server.assign(allocation(JobType::Batch, vec![leaves]));
+    for location in ["", "/alloc/logs"] {
+        let writer = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
+        let first = server.assign(allocation(JobType::Batch, vec![writer]));
         server.wait_status(first, ClientStatus::Complete).await;
         let second = successor_of(first);
-        let taken = dir.path().join(format!("alloc/{}{place}", second.allocation.id));
-        fs::create_dir_all(taken.parent().unwrap()).unwrap();
-        fs::write(taken, "").unwrap();
+        let blocker = dir.path().join(format!("alloc/{}{location}", second.allocation.id));
+        fs::create_dir_all(blocker.parent().unwrap()).unwrap();
+        fs::write(blocker, "").unwrap();
         let second = server.assign(second);
         server.wait_status(second, ClientStatus::Failed).await;
         let third = server.assign(successor_of(second));
@@ -426,14 +426,14 @@ async fn a_successor_waits_for_disk_space_and_keeps_the_files() {
         return eprintln!("SKIPPED: nothing can be mounted here: {error}");
     }
     let agent = Agent::start(&server, &dir).await;
-    let leaves = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
-    let first = server.assign(allocation(JobType::Batch, vec![leaves]));
+    let writer = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
+    let first = server.assign(allocation(JobType::Batch, vec![writer]));
     server.wait_status(first, ClientStatus::Complete).await;
     let paths = (0..).map(|number| disk.join(format!("full.{number}")));
     let filling: Vec<PathBuf> = paths.take_while(|path| fs::write(path, "").is_ok()).collect();
     let second = server.assign(successor_of(first));
-    let waits = |text: &String| text.starts_with("Waiting for free disk space");
-    server.wait(second, "its wait", |update| messages(update, "t").iter().any(waits)).await;
+    let is_waiting_event = |text: &String| text.starts_with("Waiting for free disk space");
+    server.wait(second, "the waiting event", |update| messages(update, "t").iter().any(is_waiting_event)).await;
     // The servers garbage collect it after an hour.
     server.remove(first);
     filling.iter().for_each(|path| fs::remove_file(path).unwrap());
@@ -446,8 +446,8 @@ async fn a_successor_waits_for_disk_space_and_keeps_the_files() {
 async fn files_of_an_allocation_with_corrupt_state_reach_its_successor() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    let leaves = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
-    let first = server.assign(allocation(JobType::Batch, vec![leaves]));
+    let writer = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
+    let first = server.assign(allocation(JobType::Batch, vec![writer]));
     server.wait_status(first, ClientStatus::Complete).await;
     agent.crash().await;
     server.forget(first);
@@ -461,16 +461,16 @@ async fn files_of_an_allocation_with_corrupt_state_reach_its_successor() {
 #[tokio::test(flavor = "multi_thread")]
 async fn terminal_allocations_are_collected_above_the_limit_or_on_request() {
     let (server, dir) = (Server::new(), TempDir::new());
-    let few = |config: &mut nomadd_client::ClientConfig| {
+    let low_limit = |config: &mut nomadd_client::ClientConfig| {
         config.gc.max_allocs = 1;
         config.gc.interval = nomadd_model::Duration::from_millis(100);
     };
-    let agent = Agent::start_with(&server, &dir, few).await;
+    let agent = Agent::start_with(&server, &dir, low_limit).await;
     let kept = server.assign(allocation(JobType::Service, vec![script("web", "exec sleep 1000")]));
     server.wait_status(kept, ClientStatus::Running).await;
-    let over = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
-    server.wait_status(over, ClientStatus::Complete).await;
-    until("the files to go", || !dir.path().join(format!("alloc/{over}")).exists()).await;
+    let finished = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
+    server.wait_status(finished, ClientStatus::Complete).await;
+    until("the files to be removed", || !dir.path().join(format!("alloc/{finished}")).exists()).await;
     assert_eq!(agent.client.allocations(), [kept]);
     let error = agent.client.collect(kept).await.unwrap_err().to_string();
     assert!(error.contains("still running"), "{error}");
@@ -485,16 +485,16 @@ async fn orphaned_directories_are_removed_after_the_grace_period() {
     let (stray, notes) = (dir.path().join(format!("alloc/{}", AllocationId([9; 16]))), dir.path().join("alloc/notes"));
     let older = dir.path().join(format!("alloc/{}", AllocationId([8; 16])));
     fs::create_dir_all(&older).unwrap();
-    let often = |config: &mut nomadd_client::ClientConfig| {
+    let frequent_gc = |config: &mut nomadd_client::ClientConfig| {
         config.gc.interval = nomadd_model::Duration::from_millis(100);
     };
-    let agent = Agent::start_with(&server, &dir, often).await;
+    let agent = Agent::start_with(&server, &dir, frequent_gc).await;
     fs::create_dir_all(stray.join("web/local")).unwrap();
     fs::create_dir(&notes).unwrap();
     let id = server.assign(allocation(JobType::Service, vec![script("web", "exec sleep 1000")]));
     server.wait_status(id, ClientStatus::Running).await;
-    until("the files to go", || !stray.exists()).await;
-    assert!(older.exists(), "another program's, which had the folder before");
+    until("the files to be removed", || !stray.exists()).await;
+    assert!(older.exists(), "a directory older than the node's state is kept");
     assert!(notes.exists() && dir.path().join(format!("alloc/{id}")).exists());
     end(&server, id, agent).await;
 }
@@ -502,10 +502,10 @@ async fn orphaned_directories_are_removed_after_the_grace_period() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unused_images_stay_until_the_grace_period_has_passed() {
     let (server, dir) = (Server::new(), TempDir::new());
-    let often = |config: &mut nomadd_client::ClientConfig| {
+    let frequent_gc = |config: &mut nomadd_client::ClientConfig| {
         config.gc.interval = nomadd_model::Duration::from_millis(100);
     };
-    let agent = Agent::start_with(&server, &dir, often).await;
+    let agent = Agent::start_with(&server, &dir, frequent_gc).await;
     if !agent.client.node().drivers["docker"].detected {
         eprintln!("SKIPPED: the driver docker is not here");
         return agent.crash().await;
@@ -514,8 +514,8 @@ async fn unused_images_stay_until_the_grace_period_has_passed() {
     let layer = dir.path().join("images/layers/old");
     fs::create_dir(&stray).unwrap();
     fs::create_dir(&layer).unwrap();
-    until("the image to go", || !layer.exists()).await;
-    until("files that nobody knows, which wait for that, too", || !stray.exists()).await;
+    until("the image to be removed", || !layer.exists()).await;
+    until("the orphaned directory to be removed", || !stray.exists()).await;
     agent.crash().await;
 }
 
@@ -536,7 +536,7 @@ async fn forced_collection_keeps_images_while_a_task_waits_to_start() {
     agent.client.collect_garbage().await;
     assert!(layer.exists());
     server.stop(id);
-    server.wait(id, "its end", |update| update.client_status.is_terminal()).await;
+    server.wait(id, "a terminal status", |update| update.client_status.is_terminal()).await;
     while layer.exists() {
         agent.client.collect_garbage().await;
         tokio::task::yield_now().await;
@@ -553,10 +553,10 @@ async fn a_starting_agent_removes_its_own_leftover_container_roots_only() {
     if !detected {
         return eprintln!("SKIPPED: the driver docker is not here");
     }
-    let [unknown, torn, others] = [7, 8, 9].map(|byte| AllocationId([byte; 16]));
-    let roots = [unknown, torn, others].map(|id| dir.path().join(format!("images/roots/{id}.web")));
+    let [unknown, corrupt, others] = [7, 8, 9].map(|byte| AllocationId([byte; 16]));
+    let roots = [unknown, corrupt, others].map(|id| dir.path().join(format!("images/roots/{id}.web")));
     roots.iter().for_each(|root| fs::create_dir(root).unwrap());
-    fs::create_dir_all(dir.path().join(format!("client/allocations/{torn}/tasks/web"))).unwrap();
+    fs::create_dir_all(dir.path().join(format!("client/allocations/{corrupt}/tasks/web"))).unwrap();
     fs::create_dir_all(dir.path().join(format!("alloc-of-another/{others}"))).unwrap();
     let agent = Agent::start(&server, &dir).await;
     assert_eq!(roots.map(|root| root.exists()), [false, false, true]);
@@ -566,27 +566,28 @@ async fn a_starting_agent_removes_its_own_leftover_container_roots_only() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_removal_is_retried() {
     let (server, dir) = (Server::new(), TempDir::new());
-    let none = |config: &mut nomadd_client::ClientConfig| {
+    let zero_limit = |config: &mut nomadd_client::ClientConfig| {
         config.gc.max_allocs = 0;
         config.gc.interval = nomadd_model::Duration::from_millis(100);
     };
-    let agent = Agent::start_with(&server, &dir, none).await;
+    let agent = Agent::start_with(&server, &dir, zero_limit).await;
     let task = script("web", "touch local/held; exec sleep 1000");
     let id = server.assign(allocation(JobType::Service, vec![task]));
     server.wait_status(id, ClientStatus::Running).await;
-    let places = ["alloc", "alloc/strays", "client/allocations"].map(|place| dir.path().join(format!("{place}/{id}")));
+    let places =
+        ["alloc", "alloc/strays", "client/allocations"].map(|location| dir.path().join(format!("{location}/{id}")));
     let path = places[0].join("web/local/held");
     until("the file", || path.exists()).await;
-    let held = fs::File::open(path).unwrap();
-    let hold = |flags: IFlags| ioctl_setflags(&held, flags | IFlags::IMMUTABLE).map(|()| flags);
-    let Ok(flags) = ioctl_getflags(&held).and_then(hold) else {
+    let immutable_file = fs::File::open(path).unwrap();
+    let make_immutable = |flags: IFlags| ioctl_setflags(&immutable_file, flags | IFlags::IMMUTABLE).map(|()| flags);
+    let Ok(flags) = ioctl_getflags(&immutable_file).and_then(make_immutable) else {
         eprintln!("SKIPPED: every file can be removed here");
         return end(&server, id, agent).await;
     };
     server.stop(id);
-    until("the try", || !places[2].exists()).await;
-    assert!(!places[0].exists(), "the next one would take what is left for all of it");
-    ioctl_setflags(&held, flags).unwrap();
-    until("the files to go", || !places.iter().any(|place| place.exists())).await;
+    until("the removal attempt", || !places[2].exists()).await;
+    assert!(!places[0].exists(), "a successor would mistake the remainder for the complete data");
+    ioctl_setflags(&immutable_file, flags).unwrap();
+    until("the files to be removed", || !places.iter().any(|location| location.exists())).await;
     agent.crash().await;
 }

@@ -10,33 +10,33 @@ use nomadd_model::{ClientStatus, JobType};
 #[ignore = "prints figures"]
 async fn from_an_assignment_to_a_running_process_and_back() {
     let (server, dir) = (Server::new(), TempDir::new());
-    let begun = Instant::now();
+    let started = Instant::now();
     let agent = Agent::start(&server, &dir).await;
-    println!("start to registered: {:?}", begun.elapsed());
+    println!("start to registered: {:?}", started.elapsed());
     let mut spans = Vec::new();
     for _ in 0..50 {
-        let begun = Instant::now();
+        let started = Instant::now();
         let id = server.assign(allocation(JobType::Service, vec![script("t", "exec sleep 1000")]));
         server.wait_status(id, ClientStatus::Running).await;
-        spans.push(begun.elapsed());
+        spans.push(started.elapsed());
     }
     spans.sort();
     println!("assigned to told running: p50 {:?}, p90 {:?}, max {:?}", spans[25], spans[45], spans[49]);
-    let begun = Instant::now();
+    let started = Instant::now();
     agent.crash().await;
-    let ended = begun.elapsed();
-    let begun = Instant::now();
+    let ended = started.elapsed();
+    let started = Instant::now();
     let agent = Agent::start(&server, &dir).await;
-    println!("50 tasks left in {ended:?}, adopted after {:?}", begun.elapsed());
+    println!("50 tasks left in {ended:?}, adopted after {:?}", started.elapsed());
     for id in agent.client.allocations() {
         server.stop(id);
     }
     let mut changes = server.changes();
-    let begun = Instant::now();
+    let started = Instant::now();
     while server.count(ClientStatus::Complete) < 50 {
         changes.changed().await.unwrap_or_default();
     }
-    println!("50 tasks stopped in {:?}", begun.elapsed());
+    println!("50 tasks stopped in {:?}", started.elapsed());
     let before = cpu();
     tokio::time::sleep(Duration::from_secs(2)).await;
     println!("idle: {:.2} % of a core", (cpu() - before).as_secs_f64() / 2.0 * 100.0);

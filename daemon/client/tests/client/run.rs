@@ -45,7 +45,7 @@ async fn a_service_runs_until_the_servers_stop_it() {
     let id = server.assign(allocation(JobType::Service, vec![script("web", "exec sleep 1000")]));
     let update = server.wait_status(id, ClientStatus::Running).await;
     assert_eq!(update.task_states["web"].state, TaskStatus::Running);
-    assert_eq!(agent.client.heartbeat_ttl(), Duration::from_secs(1), "what the server says");
+    assert_eq!(agent.client.heartbeat_ttl(), Duration::from_secs(1), "the TTL from the server");
     server.stop(id);
     let update = server.wait_status(id, ClientStatus::Complete).await;
     let events = messages(&update, "web");
@@ -78,8 +78,8 @@ async fn a_task_that_ignores_its_signal_is_killed_after_its_timeout() {
     }
     server.stop(id);
     let update = server.wait_status(id, ClientStatus::Complete).await;
-    let late = "Exit Code: 137, Signal: 9, Exit Message: \"killed: it did not exit within its kill_timeout\"";
-    assert!(messages(&update, "stubborn").contains(&late.to_owned()));
+    let timeout_event = "Exit Code: 137, Signal: 9, Exit Message: \"killed: it did not exit within its kill_timeout\"";
+    assert!(messages(&update, "stubborn").contains(&timeout_event.to_owned()));
     assert_eq!(log(&dir, id, "obedient.stdout.0"), "ready\ngot TERM\n");
     agent.crash().await;
 }
@@ -170,8 +170,8 @@ async fn hooks_run_around_the_main_task() {
     // Both run concurrently, and either may print first.
     lines[1..3].sort_unstable();
     assert_eq!(lines, ["init", "after", "main", "cleanup"]);
-    let begun = |task: &str| update.task_states[task].started_at;
-    assert!(begun("main") <= begun("after"));
+    let start_time = |task: &str| update.task_states[task].started_at;
+    assert!(start_time("main") <= start_time("after"));
     assert!(messages(&update, "side").contains(&"Main tasks in the group died".to_owned()));
     agent.crash().await;
 }
@@ -186,7 +186,7 @@ async fn a_task_survives_an_agent_crash_and_loses_no_output() {
     let node = agent.client.node_id();
     agent.crash().await;
     let lines = log(&dir, id, "count.stdout.0").lines().count();
-    until("more lines while nobody looks", || log(&dir, id, "count.stdout.0").lines().count() > lines + 3).await;
+    until("more output while the agent is down", || log(&dir, id, "count.stdout.0").lines().count() > lines + 3).await;
     server.reachable(false);
     server.reachable(true);
     let agent = Agent::start(&server, &dir).await;
@@ -213,7 +213,7 @@ async fn the_exit_code_of_a_task_that_exited_while_the_agent_was_down_is_known()
     let executor = dir.path().join(format!("client/allocations/{id}/tasks/t/executor.exit"));
     agent.crash().await;
     fs::write(&go, "").unwrap();
-    until("the exit to be noted", || executor.exists()).await;
+    until("the exit to be recorded", || executor.exists()).await;
     let agent = Agent::start(&server, &dir).await;
     let update = server.wait_status(id, ClientStatus::Failed).await;
     assert!(messages(&update, "t").contains(&"Exit Code: 5".to_owned()));
@@ -232,13 +232,13 @@ async fn a_task_whose_start_was_not_persisted_does_not_start_twice() {
     let running =
         |task: &'static str| server.wait(id, task, move |update| update.task_states[task].state == TaskStatus::Running);
     running("init").await;
-    let kept = dir.path().join(format!("client/allocations/{id}/progress"));
-    let before = fs::read(&kept).unwrap();
+    let progress_file = dir.path().join(format!("client/allocations/{id}/progress"));
+    let before = fs::read(&progress_file).unwrap();
     fs::write(&go, "").unwrap();
     let earlier = running("main").await;
-    until("it has said so", || fs::read(&runs).is_ok_and(|events| events == b"x\n")).await;
+    until("the main task to write its line", || fs::read(&runs).is_ok_and(|events| events == b"x\n")).await;
     agent.crash().await;
-    fs::write(&kept, before).unwrap();
+    fs::write(&progress_file, before).unwrap();
     let agent = Agent::start(&server, &dir).await;
     server.stop(id);
     let later = server.wait_status(id, ClientStatus::Complete).await;
@@ -285,8 +285,8 @@ async fn a_task_with_an_unresponsive_executor_is_stopped_gracefully() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let order = dir.path().join("order");
-    let says = |what: &str| format!("echo {what} >> {}", order.display());
-    let id = server.assign(allocation(JobType::Service, vec![slow_to_stop("web", &says("first"))]));
+    let append_line = |what: &str| format!("echo {what} >> {}", order.display());
+    let id = server.assign(allocation(JobType::Service, vec![slow_to_stop("web", &append_line("first"))]));
     server.wait_status(id, ClientStatus::Running).await;
     until("the trap", || log(&dir, id, "web.stdout.0") == "ready\n").await;
     agent.crash().await;
@@ -296,12 +296,12 @@ async fn a_task_with_an_unresponsive_executor_is_stopped_gracefully() {
     assert!(std::process::Command::new("kill").args(["-STOP", executor]).status().unwrap().success());
     let agent = Agent::start(&server, &dir).await;
     server.stop(id);
-    let next = server.assign(allocation(JobType::Batch, vec![script("web", &says("second"))]));
-    let waits = format!("Waiting for allocation {id} to stop");
+    let next = server.assign(allocation(JobType::Batch, vec![script("web", &append_line("second"))]));
+    let expected_prefix = format!("Waiting for allocation {id} to stop");
     let is_reported = |update: &nomadd_rpc::AllocationUpdate| {
-        messages(update, "web").iter().any(|message| message.starts_with(&waits))
+        messages(update, "web").iter().any(|message| message.starts_with(&expected_prefix))
     };
-    server.wait(next, "what it waits for", is_reported).await;
+    server.wait(next, "the waiting event", is_reported).await;
     server.wait_status(id, ClientStatus::Complete).await;
     server.wait_status(next, ClientStatus::Complete).await;
     assert_eq!(fs::read_to_string(&order).unwrap(), "first\nsecond\n");
@@ -316,7 +316,7 @@ async fn a_host_shutdown_does_not_wait_for_unkillable_processes() {
     let agent = Agent::start(&server, &dir).await;
     let tasks = vec![script("web", "sleep 1000 & echo $!; exec sleep 1000")];
     let id = server.assign(allocation(JobType::Service, tasks));
-    until("the child says its id", || log(&dir, id, "web.stdout.0").ends_with('\n')).await;
+    until("the child to print its PID", || log(&dir, id, "web.stdout.0").ends_with('\n')).await;
     let child: i32 = log(&dir, id, "web.stdout.0").trim().parse().unwrap();
     // A traced process is not reaped, even after SIGKILL, until its tracer waits for it or exits.
     let (release, released) = std::sync::mpsc::channel::<()>();
@@ -330,10 +330,10 @@ async fn a_host_shutdown_does_not_wait_for_unkillable_processes() {
     let connection = InProcess::new(Arc::clone(&server) as Arc<dyn Service>);
     let stopped = agent.client.stop_with_host(&connection);
     tokio::time::timeout(std::time::Duration::from_secs(60), stopped).await.unwrap();
-    let hangs = |update: &nomadd_rpc::AllocationUpdate| {
+    let reports_stuck = |update: &nomadd_rpc::AllocationUpdate| {
         messages(update, "web").iter().any(|message| message.contains("blocked in the kernel"))
     };
-    let update = server.wait(id, "what it waits for", hangs).await;
+    let update = server.wait(id, "the waiting event", reports_stuck).await;
     assert_eq!(update.client_status, ClientStatus::Running);
     drop(release);
     tracer.join().unwrap();
@@ -366,18 +366,18 @@ async fn a_failed_state_write_is_retried_without_a_further_change() {
     let agent = Agent::start(&server, &dir).await;
     let id = server.assign(allocation(JobType::Service, vec![script("web", "exec sleep 1000")]));
     server.wait_status(id, ClientStatus::Running).await;
-    let kept = dir.path().join(format!("client/allocations/{id}/progress"));
+    let progress_file = dir.path().join(format!("client/allocations/{id}/progress"));
     // A directory in its place makes the write fail.
-    until("its place is taken", || {
-        drop(fs::remove_file(&kept));
-        fs::create_dir(&kept).is_ok()
+    until("a directory to replace the state file", || {
+        drop(fs::remove_file(&progress_file));
+        fs::create_dir(&progress_file).is_ok()
     })
     .await;
     agent.client.signal(id, Some("web"), "SIGCONT").await.unwrap();
     // The runner tries to persist the first event before it takes the second request.
     agent.client.signal(id, Some("web"), "SIGCONT").await.unwrap();
-    fs::remove_dir(&kept).unwrap();
-    until("it is kept", || kept.is_file()).await;
+    fs::remove_dir(&progress_file).unwrap();
+    until("the state to be persisted", || progress_file.is_file()).await;
     agent.crash().await;
 }
 
@@ -385,7 +385,7 @@ async fn a_failed_state_write_is_retried_without_a_further_change() {
 async fn deployment_health_is_reported() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    let judged = |script: Task, min_healthy_time: Duration| {
+    let with_deployment = |script: Task, min_healthy_time: Duration| {
         assigned(JobType::Service, vec![script], |group, allocation| {
             group.update = Some(nomadd_model::UpdateStrategy {
                 health_check: "task_states".to_owned(),
@@ -396,9 +396,9 @@ async fn deployment_health_is_reported() {
             allocation.deployment_id = nomadd_model::DeploymentId::from_random([9; 16]);
         })
     };
-    let good = server.assign(judged(script("web", "exec sleep 1000"), Duration::from_millis(50)));
+    let good = server.assign(with_deployment(script("web", "exec sleep 1000"), Duration::from_millis(50)));
     // On a slow machine even this runs for a while, and must not pass for healthy.
-    let bad = server.assign(judged(script("web", "exit 1"), Duration::from_secs(300)));
+    let bad = server.assign(with_deployment(script("web", "exit 1"), Duration::from_secs(300)));
     let healthy = |update: &nomadd_rpc::AllocationUpdate| update.deployment_status.as_ref().and_then(|s| s.healthy);
     server.wait(good, "health", |update| healthy(update) == Some(true)).await;
     let update = server.wait(bad, "health", |update| healthy(update) == Some(false)).await;
@@ -436,16 +436,16 @@ async fn an_allocation_starts_when_its_predecessors_are_terminal() {
     let slow = slow_to_stop("t", &format!("{end}; echo first >> {order}"));
     let first = server.assign(allocation(JobType::Service, vec![slow]));
     until("the trap", || log(&dir, first, "t.stdout.0") == "ready\n").await;
-    let says = |what: &str| allocation(JobType::Batch, vec![script("t", &format!("echo {what} >> {order}"))]);
+    let append_line = |what: &str| allocation(JobType::Batch, vec![script("t", &format!("echo {what} >> {order}"))]);
     server.stop(first);
-    let second = server.assign(says("second"));
+    let second = server.assign(append_line("second"));
     server.stop(second);
     // The node receives this allocation only after it was stopped.
-    let mut late = says("late");
+    let mut late = append_line("late");
     late.allocation.desired_status = DesiredStatus::Stop;
     let late = server.assign(late);
-    let third = server.assign(says("third"));
-    until("the node to have heard of all", || agent.client.allocations().contains(&third)).await;
+    let third = server.assign(append_line("third"));
+    until("the node to receive all allocations", || agent.client.allocations().contains(&third)).await;
     fs::write(dir.path().join(format!("alloc/{first}/t/local/end")), "").unwrap();
     server.wait_status(third, ClientStatus::Complete).await;
     assert_eq!(fs::read_to_string(dir.path().join("order")).unwrap(), "first\nthird\n");
@@ -485,7 +485,7 @@ async fn an_allocation_with_volumes_waits_for_its_predecessor_on_another_node() 
         group.volumes.insert("data".into(), VolumeRequest::default());
         allocation.previous_allocation = nomadd_model::AllocationId([7; 16]);
     }));
-    until("it waits", || server.has_peer_waiters()).await;
+    until("the allocation to wait", || server.has_peer_waiters()).await;
     assert!(server.updates(id).is_empty());
     server.set_peers_running(false);
     server.wait_status(id, ClientStatus::Complete).await;
@@ -556,7 +556,7 @@ async fn an_allocation_waits_for_memory_used_by_an_unrelated_stopping_one() {
 async fn many_short_tasks_all_complete() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    let begun = std::time::Instant::now();
+    let start_time = std::time::Instant::now();
     let mut changes = server.changes();
     let mut task = script("t", "");
     task.config = serde_json::json!({"command": "/bin/true"}).as_object().unwrap().clone();
@@ -567,6 +567,6 @@ async fn many_short_tasks_all_complete() {
         }
     };
     tokio::time::timeout(std::time::Duration::from_secs(300), complete).await.unwrap();
-    println!("200 tasks in {:?}", begun.elapsed());
+    println!("200 tasks in {:?}", start_time.elapsed());
     agent.crash().await;
 }

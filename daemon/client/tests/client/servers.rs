@@ -22,7 +22,7 @@ async fn a_terminal_allocation_does_not_rerun_after_a_power_loss_erased_its_exit
     fs::write(state.join("boot"), b"\x01\xa7another").unwrap();
     let reported = server.updates(id).len();
     let agent = Agent::start(&server, &dir).await;
-    until("its end is told again", || server.updates(id).len() > reported).await;
+    until("the terminal status to be resent", || server.updates(id).len() > reported).await;
     assert_eq!(server.updates(id).last().unwrap().client_status, ClientStatus::Complete);
     assert_eq!(fs::read_to_string(runs).unwrap(), "x\n");
     agent.crash().await;
@@ -34,13 +34,13 @@ async fn a_terminal_status_is_resent_to_servers_that_lost_it() {
     let agent = Agent::start(&server, &dir).await;
     let id = server.assign(allocation(JobType::Batch, vec![script("t", "exit 3")]));
     server.wait_status(id, ClientStatus::Failed).await;
-    let kept = || agent.client.assigned()[0].allocation.allocated_resources.tasks.len();
-    until("what only a running one needs to be let go of", || kept() == 0).await;
+    let resource_count = || agent.client.assigned()[0].allocation.allocated_resources.tasks.len();
+    until("the resources of the terminal allocation to be dropped", || resource_count() == 0).await;
     let reported = server.updates(id).len();
     // The servers list it as pending again, as after a snapshot restore.
     server.reachable(false);
     server.reachable(true);
-    until("its end to be told again", || server.updates(id).len() > reported).await;
+    until("the terminal status to be resent", || server.updates(id).len() > reported).await;
     let again = server.updates(id).pop().unwrap();
     assert_eq!(again.client_status, ClientStatus::Failed);
     assert!(messages(&again, "t").contains(&"Exit Code: 3".to_owned()));
@@ -59,8 +59,8 @@ async fn unchanged_allocations_are_not_resent_and_keep_running() {
     let reported = server.updates(forgotten).len();
     server.reachable(false);
     server.reachable(true);
-    until("the node to say what it has", || server.spared() == [same]).await;
-    until("what they have lost to be told again", || server.updates(forgotten).len() > reported).await;
+    until("the node to list its known allocations", || server.omitted() == [same]).await;
+    until("the lost status to be resent", || server.updates(forgotten).len() > reported).await;
     // Messages are processed in order.
     let later = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
     server.wait_status(later, ClientStatus::Complete).await;
@@ -77,10 +77,10 @@ async fn health_is_resent_only_to_servers_that_lost_it() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let web = vec![script("web", "exec sleep 1000")];
-    let id = server.assign(assigned(JobType::Service, web, |group, found| {
+    let id = server.assign(assigned(JobType::Service, web, |group, alloc| {
         let (health_check, healthy_deadline) = ("task_states".to_owned(), Duration::from_secs(600));
         group.update = Some(UpdateStrategy { health_check, healthy_deadline, ..UpdateStrategy::default() });
-        found.deployment_id = DeploymentId::from_random([9; 16]);
+        alloc.deployment_id = DeploymentId::from_random([9; 16]);
     }));
     let is_healthy = |update: &AllocationUpdate| {
         let status = update.deployment_status.as_ref();
@@ -89,15 +89,15 @@ async fn health_is_resent_only_to_servers_that_lost_it() {
     server.wait(id, "health", is_healthy).await;
     server.reachable(false);
     // As in a snapshot taken while it was running.
-    server.change(id, |found| (found.client_status, found.alloc_modify_index) = (ClientStatus::Running, 5));
+    server.change(id, |alloc| (alloc.client_status, alloc.alloc_modify_index) = (ClientStatus::Running, 5));
     let reported = server.updates(id).len();
     server.reachable(true);
-    until("its health to be told again", || server.updates(id)[reported..].iter().any(is_healthy)).await;
+    until("the health to be resent", || server.updates(id)[reported..].iter().any(is_healthy)).await;
 
     server.reachable(false);
     let reported = server.updates(id).len();
     server.reachable(true);
-    until("the node to say what it has", || server.spared() == [id]).await;
+    until("the node to list its known allocations", || server.omitted() == [id]).await;
     // Messages are processed in order.
     let later = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
     server.wait_status(later, ClientStatus::Complete).await;
@@ -144,15 +144,15 @@ async fn on_a_full_disk_files_are_removed_before_the_terminal_status_is_reported
             (group.restart_policy.attempts, group.restart_policy.delay) = (attempts, Duration::from_secs(3600));
         }))
     };
-    let (over, sticky, delayed) = (begin(false, 0), begin(true, 0), begin(false, 1));
-    for id in [over, sticky, delayed] {
+    let (finished, sticky, delayed) = (begin(false, 0), begin(true, 0), begin(false, 1));
+    for id in [finished, sticky, delayed] {
         server.wait_status(id, ClientStatus::Running).await;
     }
-    until("all have begun", || fs::read_to_string(&runs).is_ok_and(|runs| runs == "x\nx\nx\n")).await;
+    until("all tasks to start", || fs::read_to_string(&runs).is_ok_and(|runs| runs == "x\nx\nx\n")).await;
     server.reachable(false);
     fs::write(&end, "").unwrap();
     let exists = |id| dir.path().join(format!("alloc/{id}")).exists();
-    until("the files to go", || !exists(over)).await;
+    until("the files to be removed", || !exists(finished)).await;
     until("the wait for a restart", || agent.client.allocation_status(delayed) == Ok(ClientStatus::Pending)).await;
     let refused = loop {
         match agent.client.collect(sticky).await {
@@ -162,12 +162,12 @@ async fn on_a_full_disk_files_are_removed_before_the_terminal_status_is_reported
     };
     assert_eq!(refused, Err(RequestError::NotReported(sticky)));
     agent.client.collect_garbage().await;
-    assert!(exists(sticky) && exists(delayed), "the next one takes them over, or the next run");
+    assert!(exists(sticky) && exists(delayed), "a replacement or a restart still needs the files");
     assert_eq!(agent.client.allocations().len(), 3);
     agent.crash().await;
     server.reachable(true);
     let agent = Agent::start(&server, &dir).await;
-    server.wait_status(over, ClientStatus::Failed).await;
+    server.wait_status(finished, ClientStatus::Failed).await;
     server.wait_status(sticky, ClientStatus::Failed).await;
     assert_eq!(fs::read_to_string(&runs).unwrap(), "x\nx\nx\n", "nothing runs again");
     agent.crash().await;
@@ -178,12 +178,12 @@ async fn an_agents_own_control_stream_does_not_block_its_registration() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     agent.offer(&server);
-    until("it is heard", || server.has_control_stream()).await;
+    until("the control stream to open", || server.has_control_stream()).await;
     let before = server.registrations();
     let volume = HostVolume { path: "/".into(), read_only: true };
     agent.client.reload_host_volumes([("root".to_owned(), volume)].into()).await;
-    until("it is registered anew", || server.registrations() > before).await;
-    until("it is heard again", || server.has_control_stream()).await;
+    until("a new registration", || server.registrations() > before).await;
+    until("the control stream to reopen", || server.has_control_stream()).await;
     agent.crash().await;
 }
 
@@ -196,12 +196,12 @@ async fn an_unlisted_allocation_is_removed_with_its_files() {
     server.wait_status(reported, ClientStatus::Running).await;
     server.wait_status(silent, ClientStatus::Running).await;
     server.remove(reported);
-    until("the files to go", || !dir.path().join(format!("alloc/{reported}")).exists()).await;
+    until("the files to be removed", || !dir.path().join(format!("alloc/{reported}")).exists()).await;
     agent.crash().await;
     server.forget(silent);
     let agent = Agent::start(&server, &dir).await;
-    until("the files to go", || !dir.path().join(format!("alloc/{silent}")).exists()).await;
-    until("the state to go", || !dir.path().join(format!("client/allocations/{silent}")).exists()).await;
+    until("the files to be removed", || !dir.path().join(format!("alloc/{silent}")).exists()).await;
+    until("the state to be removed", || !dir.path().join(format!("client/allocations/{silent}")).exists()).await;
     assert!(agent.client.allocations().is_empty());
     agent.crash().await;
 }
@@ -211,15 +211,16 @@ async fn a_new_cluster_stops_no_older_allocation() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let web = vec![script("web", "exec sleep 1000")];
-    let id = server.assign(assigned(JobType::Service, web, |_, found| found.create_index = 1_000));
+    let id = server.assign(assigned(JobType::Service, web, |_, alloc| alloc.create_index = 1_000));
     server.wait_status(id, ClientStatus::Running).await;
     agent.crash().await;
     server.forget(id);
     let later = vec![script("t", "true")];
-    let later = server.assign(assigned(JobType::Batch, later, |_, found| found.create_time = 1));
+    let later = server.assign(assigned(JobType::Batch, later, |_, alloc| alloc.create_time = 1));
     let agent = Agent::start(&server, &dir).await;
     server.wait_status(later, ClientStatus::Complete).await;
-    until("it is found again", || agent.client.allocation_status(id).unwrap() == ClientStatus::Running).await;
+    until("the allocation to be adopted", || agent.client.allocation_status(id).unwrap() == ClientStatus::Running)
+        .await;
     agent.client.destroy_allocations().await;
     assert!(!dir.path().join(format!("alloc/{id}")).exists());
     agent.crash().await;
@@ -230,7 +231,7 @@ async fn a_new_cluster_awaiting_a_restore_stops_nothing() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let web = vec![script("web", "exec sleep 1000")];
-    let id = server.assign(assigned(JobType::Service, web, |_, found| found.create_time = 5));
+    let id = server.assign(assigned(JobType::Service, web, |_, alloc| alloc.create_time = 5));
     server.wait_status(id, ClientStatus::Running).await;
     // Agents are restarted to find the new servers.
     agent.crash().await;
@@ -239,10 +240,11 @@ async fn a_new_cluster_awaiting_a_restore_stops_nothing() {
     server.founded_at(Time(10));
     server.reachable(true);
     let agent = Agent::start(&server, &dir).await;
-    until("the node to have heard that they have nothing of it", || server.is_subscribed()).await;
+    until("the node to subscribe to the empty cluster", || server.is_subscribed()).await;
     let later = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
     server.wait_status(later, ClientStatus::Complete).await;
-    until("it is found again", || agent.client.allocation_status(id).unwrap() == ClientStatus::Running).await;
+    until("the allocation to be adopted", || agent.client.allocation_status(id).unwrap() == ClientStatus::Running)
+        .await;
     agent.client.destroy_allocations().await;
     agent.crash().await;
 }
@@ -252,17 +254,17 @@ async fn servers_restored_to_an_older_state_are_obeyed() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let web = || vec![script("web", "exec sleep 1000")];
-    let placed = server.assign(assigned(JobType::Service, web(), |_, found| {
-        (found.create_index, found.create_time) = (1_000, 1);
+    let placed = server.assign(assigned(JobType::Service, web(), |_, alloc| {
+        (alloc.create_index, alloc.create_time) = (1_000, 1);
     }));
-    let changed = server.assign(assigned(JobType::Service, web(), |_, found| found.alloc_modify_index = 1_000));
+    let changed = server.assign(assigned(JobType::Service, web(), |_, alloc| alloc.alloc_modify_index = 1_000));
     server.wait_status(placed, ClientStatus::Running).await;
     server.wait_status(changed, ClientStatus::Running).await;
     server.reachable(false);
     server.forget(placed);
-    server.change(changed, |found| found.alloc_modify_index = 500);
+    server.change(changed, |alloc| alloc.alloc_modify_index = 500);
     server.reachable(true);
-    until("what they have lost to go", || !dir.path().join(format!("alloc/{placed}")).exists()).await;
+    until("the unlisted allocation to be removed", || !dir.path().join(format!("alloc/{placed}")).exists()).await;
     server.stop(changed);
     server.wait_status(changed, ClientStatus::Complete).await;
     agent.crash().await;

@@ -30,7 +30,7 @@ fn file_check(dir: &TempDir) -> ServiceCheck {
     ServiceCheck { command: "/bin/sh".to_owned(), args: vec!["-c".to_owned(), test], ..check("script") }
 }
 
-fn set_up(dir: &TempDir, is_up: bool) {
+fn set_passing(dir: &TempDir, is_up: bool) {
     let path = dir.path().join("up");
     if is_up { std::fs::write(path, "").unwrap() } else { std::fs::remove_file(path).unwrap() }
 }
@@ -142,7 +142,7 @@ async fn a_deployment_waits_for_a_script_check() {
     let id = server.assign(deployed(web(service("web", vec![file_check(&dir)])), Duration::from_secs(1000)));
     assert_eq!(wait_state(&server, id, CheckState::Critical).await.checks[0].output.as_str(), "web is down\n");
     assert!(server.updates(id).iter().all(|update| healthy(update).is_none()));
-    set_up(&dir, true);
+    set_passing(&dir, true);
     server.wait(id, "health", |update| healthy(update) == Some(true)).await;
     stop(&server, id, agent).await;
 }
@@ -182,7 +182,7 @@ async fn check_restart_counts_against_the_restart_policy() {
 async fn promotion_and_an_in_place_update_change_tags_without_a_gap() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    set_up(&dir, true);
+    set_passing(&dir, true);
     let tags = |tag: &str| vec![tag.to_owned()];
     let service = Service { tags: tags("live"), canary_tags: tags("canary"), ..service("web", vec![file_check(&dir)]) };
     let mut assigned = allocation(JobType::Service, vec![web(service)]);
@@ -207,7 +207,7 @@ async fn promotion_and_an_in_place_update_change_tags_without_a_gap() {
 async fn a_restart_of_the_agent_leaves_a_passing_service_passing() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    set_up(&dir, true);
+    set_passing(&dir, true);
     let id = server.assign(allocation(JobType::Service, vec![web(service("web", vec![file_check(&dir)]))]));
     wait_state(&server, id, CheckState::Passing).await;
     let saved = dir.path().join(format!("client/allocations/{id}/hooks/alloc/checks"));
@@ -219,7 +219,7 @@ async fn a_restart_of_the_agent_leaves_a_passing_service_passing() {
     until("a report of the new agent", || reports(&server, id).len() > before).await;
     let since = reports(&server, id).split_off(before);
     assert!(since.iter().all(|all| all.len() == 1 && all[0].state() == CheckState::Passing), "{since:?}");
-    set_up(&dir, false);
+    set_passing(&dir, false);
     wait_state(&server, id, CheckState::Critical).await;
     stop(&server, id, agent).await;
 }

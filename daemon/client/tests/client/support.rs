@@ -55,9 +55,9 @@ pub struct Server {
     state: Mutex<State>,
     changed: watch::Sender<u64>,
     /// The responses of other nodes to snapshot requests, in order. The last one repeats.
-    files: watch::Sender<Vec<Vec<u8>>>,
+    snapshot_responses: watch::Sender<Vec<Vec<u8>>>,
     /// Whether the allocations of other nodes still run.
-    others: watch::Sender<bool>,
+    peers_running: watch::Sender<bool>,
     /// An allocation that was lost before it began, and the one before it on the same node.
     lost: Mutex<Option<[AllocationId; 2]>>,
 }
@@ -70,7 +70,7 @@ struct State {
     updates: Vec<AllocationUpdate>,
     subscribers: Vec<mpsc::Sender<Vec<u8>>>,
     /// The allocations omitted for the last subscriber, which already had them.
-    spared: Vec<AllocationId>,
+    omitted: Vec<AllocationId>,
     /// Control streams.
     controls: Vec<mpsc::Sender<Vec<u8>>>,
     registrations: u32,
@@ -131,11 +131,11 @@ impl Server {
     }
     /// Sets the responses of other nodes to snapshot requests.
     pub fn set_peer_responses(&self, answers: Vec<Vec<u8>>) {
-        self.files.send_replace(answers);
+        self.snapshot_responses.send_replace(answers);
     }
     /// Sets whether the allocations of other nodes are still running.
     pub fn set_peers_running(&self, run: bool) {
-        self.others.send_replace(run);
+        self.peers_running.send_replace(run);
     }
     /// Reports an allocation of another node as lost before it could replace `before`.
     pub fn set_lost_peer_allocation(&self, lost: AllocationId, before: AllocationId) {
@@ -143,7 +143,7 @@ impl Server {
     }
     /// Whether the client is waiting for an allocation of another node.
     pub fn has_peer_waiters(&self) -> bool {
-        self.others.receiver_count() > 0
+        self.peers_running.receiver_count() > 0
     }
     /// Sets the time at which the cluster was created.
     pub fn founded_at(&self, time: Time) {
@@ -187,7 +187,7 @@ impl Server {
         };
         match tokio::time::timeout(Duration::from_secs(60), check).await {
             Ok(update) => update,
-            Err(_) => panic!("waited in vain for {what}: {:#?}", self.updates(id).last()),
+            Err(_) => panic!("timed out waiting for {what}: {:#?}", self.updates(id).last()),
         }
     }
     pub async fn wait_status(&self, id: AllocationId, status: ClientStatus) -> AllocationUpdate {
@@ -207,8 +207,8 @@ impl Server {
         self.state.lock().unwrap().has_control_stream()
     }
     /// The allocations omitted at the last subscription, because the node already had them.
-    pub fn spared(&self) -> Vec<AllocationId> {
-        self.state.lock().unwrap().spared.clone()
+    pub fn omitted(&self) -> Vec<AllocationId> {
+        self.state.lock().unwrap().omitted.clone()
     }
     /// How often the node was registered.
     pub fn registrations(&self) -> u32 {
@@ -274,8 +274,8 @@ impl Service for Server {
             let found = &assigned.allocation;
             known.contains(&KnownAllocation::of(found, found.client_status))
         });
-        state.spared = same.iter().map(|assigned| assigned.allocation.id).collect();
-        let same = state.spared.clone();
+        state.omitted = same.iter().map(|assigned| assigned.allocation.id).collect();
+        let same = state.omitted.clone();
         let founded = state.founded;
         let message = NodeAllocations { index: 1, full: true, changed, same, founded, ..NodeAllocations::default() };
         drop(updates.try_send(encode(&lean(message))?));
@@ -286,14 +286,15 @@ impl Service for Server {
     /// Simulates other agents' API: allocation queries respond once the allocations have stopped, and snapshots once
     /// responses are set.
     async fn tunnel(&self, _: &Peer, _: TunnelHello, mut stream: Tunnel) -> Result<(), RpcError> {
-        let (files, mut others, lost) = (self.files.clone(), self.others.subscribe(), *self.lost.lock().unwrap());
+        let (snapshot_responses, mut peers_running, lost) =
+            (self.snapshot_responses.clone(), self.peers_running.subscribe(), *self.lost.lock().unwrap());
         tokio::spawn(async move {
             let mut request = Vec::new();
             while !request.ends_with(b"\r\n\r\n") {
                 let Ok(byte) = stream.read_u8().await else { return };
                 request.push(byte);
             }
-            drop(others.wait_for(|run| !run).await);
+            drop(peers_running.wait_for(|run| !run).await);
             let mut answer = http(br#"{"ClientStatus":"complete"}"#);
             if let Some([lost, before]) = lost
                 && request.starts_with(format!("GET /v1/allocation/{lost}?").as_bytes())
@@ -301,8 +302,8 @@ impl Service for Server {
                 answer = http(format!(r#"{{"ClientStatus":"lost","PreviousAllocation":"{before}"}}"#).as_bytes());
             }
             if request.starts_with(b"GET /v1/client/") {
-                drop(files.subscribe().wait_for(|answers| !answers.is_empty()).await);
-                files.send_modify(|answers| {
+                drop(snapshot_responses.subscribe().wait_for(|answers| !answers.is_empty()).await);
+                snapshot_responses.send_modify(|answers| {
                     answer = if answers.len() > 1 { answers.remove(0) } else { answers[0].clone() };
                 });
             }
@@ -376,9 +377,9 @@ impl Agent {
 /// The executor that was built with the tests.
 fn executor() -> Option<PathBuf> {
     let program = std::env::current_exe().unwrap();
-    let up = program.parent()?.parent()?.join("nomadd-executor");
-    assert!(up.is_file(), "build it first: cargo build -p nomadd-executor");
-    Some(up)
+    let executor_path = program.parent()?.parent()?.join("nomadd-executor");
+    assert!(executor_path.is_file(), "build it first: cargo build -p nomadd-executor");
+    Some(executor_path)
 }
 
 /// A task of raw_exec that runs a shell script.
@@ -408,9 +409,9 @@ pub fn assigned(
     id[4..8].copy_from_slice(&std::process::id().to_be_bytes());
     let mut resources = AllocatedResources::default();
     for task in &tasks {
-        let mut own = AllocatedTaskResources::default();
-        (own.cpu.cpu_shares, own.memory.memory_mb) = (100, 64);
-        resources.tasks.insert(task.name.clone(), own);
+        let mut task_resources = AllocatedTaskResources::default();
+        (task_resources.cpu.cpu_shares, task_resources.memory.memory_mb) = (100, 64);
+        resources.tasks.insert(task.name.clone(), task_resources);
     }
     let restart_policy = RestartPolicy { mode: "fail".to_owned(), ..RestartPolicy::default() };
     let mut group = TaskGroup { name: "g".into(), count: 1, tasks, restart_policy, ..TaskGroup::default() };
@@ -446,7 +447,7 @@ pub fn messages(update: &AllocationUpdate, task: &str) -> Vec<String> {
 pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "waited in vain for {what}");
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

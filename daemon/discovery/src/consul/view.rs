@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use nomadd_model::{CatalogNode, CheckState, InstanceCheck, NodeId, Text};
 use serde::Serialize;
 
-use crate::catalog::Placed;
+use crate::catalog::InstanceWithNode;
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -120,8 +120,8 @@ impl<'a> Node<'a> {
 }
 
 impl<'a> Service<'a> {
-    pub fn of(placed: Placed<'a>) -> Self {
-        let instance = placed.instance;
+    pub fn of(entry: InstanceWithNode<'a>) -> Self {
+        let instance = entry.instance;
         let extras = || instance.extras.iter();
         let meta = extras().flat_map(|extras| &extras.meta).map(|(key, value)| (key.as_str(), value.as_str()));
         let tagged = extras().flat_map(|extras| &extras.tagged_addresses).map(|(name, text)| {
@@ -131,7 +131,7 @@ impl<'a> Service<'a> {
             };
             (name.as_str(), TaggedAddress { address, port })
         });
-        let (passing, warning) = placed.weights();
+        let (passing, warning) = entry.weights();
         Self {
             id: &instance.id,
             service: &instance.name,
@@ -169,7 +169,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    pub fn of_instance(Placed { instance, node }: Placed<'a>) -> impl Iterator<Item = Self> {
+    pub fn of_instance(InstanceWithNode { instance, node }: InstanceWithNode<'a>) -> impl Iterator<Item = Self> {
         instance.checks.iter().zip(1..).map(move |(InstanceCheck { name, kind, state, output }, number): (_, usize)| {
             Self {
                 node: &node.name,
@@ -188,16 +188,16 @@ impl<'a> Check<'a> {
 }
 
 impl<'a> ServiceEntry<'a> {
-    pub fn of(placed: Placed<'a>) -> Self {
-        let checks = [Check::of_node(placed.node)].into_iter().chain(Check::of_instance(placed)).collect();
-        Self { node: Node::of(placed.node), service: Service::of(placed), checks }
+    pub fn of(entry: InstanceWithNode<'a>) -> Self {
+        let checks = [Check::of_node(entry.node)].into_iter().chain(Check::of_instance(entry)).collect();
+        Self { node: Node::of(entry.node), service: Service::of(entry), checks }
     }
 }
 
 impl<'a> CatalogService<'a> {
-    pub fn of(placed: Placed<'a>) -> Self {
-        let Node { id, node, address, datacenter, tagged_addresses, meta } = Node::of(placed.node);
-        let service = Service::of(placed);
+    pub fn of(entry: InstanceWithNode<'a>) -> Self {
+        let Node { id, node, address, datacenter, tagged_addresses, meta } = Node::of(entry.node);
+        let service = Service::of(entry);
         Self {
             id,
             node,

@@ -38,7 +38,7 @@ pub(crate) struct Forwarder {
     /// `None` stands for the servers of `/etc/resolv.conf`.
     configured: Option<Vec<SocketAddr>>,
     /// The agent's own listener, which is never asked.
-    own: Option<SocketAddr>,
+    own_address: Option<SocketAddr>,
     host_servers: tokio::sync::Mutex<Option<(Instant, Vec<SocketAddr>)>>,
     in_flight: Mutex<HashMap<QueryKey, Exchange>>,
 }
@@ -53,8 +53,8 @@ impl Drop for Registration<'_> {
 }
 
 impl Forwarder {
-    pub fn new(configured: Option<Vec<SocketAddr>>, own: Option<SocketAddr>) -> Self {
-        Self { configured, own, ..Self::default() }
+    pub fn new(configured: Option<Vec<SocketAddr>>, own_address: Option<SocketAddr>) -> Self {
+        Self { configured, own_address, ..Self::default() }
     }
 
     /// The response of the first recursor that has one. The packet has a complete header.
@@ -75,7 +75,7 @@ impl Forwarder {
 
     async fn ask_recursors(&self, packet: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let (mut query, mut last) = (packet.to_vec(), None);
-        for recursor in self.recursors().await.into_iter().filter(|recursor| Some(*recursor) != self.own) {
+        for recursor in self.recursors().await.into_iter().filter(|recursor| Some(*recursor) != self.own_address) {
             // Other callers share the response, so the ID must not be one that a caller can choose or predict.
             getrandom::fill(&mut query[..2]).ok()?;
             match tokio::time::timeout(RECURSOR_TIMEOUT, exchange(recursor, &query, transport)).await {

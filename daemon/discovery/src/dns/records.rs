@@ -9,7 +9,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use nomadd_model::{CatalogNode, CheckState, DataValue};
 
 use super::name::{Lookup, Zone, to_hex};
-use crate::catalog::{Identity, Placed, is_in};
+use crate::catalog::{Identity, InstanceWithNode, is_in};
 
 /// The most bytes in one string of a TXT record.
 const MAX_TXT_STRING: usize = 255;
@@ -54,13 +54,14 @@ impl Question<'_> {
             Lookup::NameServer => Some(Answer::of(self.host(&self.identity.address))),
             Lookup::Address(address) => Some(Answer::of(self.address(*address))),
             Lookup::Service { tag, datacenter, .. } => {
-                let mut instances = Placed::all(value, self.identity.foreign_datacenter(datacenter.as_deref()));
-                instances.retain(|placed| {
-                    placed.state() != CheckState::Critical && tag.as_ref().is_none_or(|tag| placed.has_tag(tag))
+                let mut instances =
+                    InstanceWithNode::all(value, self.identity.foreign_datacenter(datacenter.as_deref()));
+                instances.retain(|entry| {
+                    entry.state() != CheckState::Critical && tag.as_ref().is_none_or(|tag| entry.has_tag(tag))
                 });
                 shuffle(&mut instances, self.seed);
                 (!instances.is_empty()).then(|| match self.kind {
-                    RecordType::SRV => self.locations(zone, &instances),
+                    RecordType::SRV => self.srv_records(zone, &instances),
                     _ => self.addresses(&instances),
                 })
             }
@@ -107,34 +108,34 @@ impl Question<'_> {
         }
     }
 
-    fn addresses(&self, instances: &[Placed<'_>]) -> Answer {
+    fn addresses(&self, instances: &[InstanceWithNode<'_>]) -> Answer {
         let mut seen = HashSet::with_capacity(instances.len());
-        let addresses = instances.iter().filter_map(|placed| placed.address().parse::<IpAddr>().ok());
+        let addresses = instances.iter().filter_map(|entry| entry.address().parse::<IpAddr>().ok());
         let records = addresses.filter(|address| seen.insert(*address)).filter_map(|address| self.address(address));
         let answer = Answer::of(records.take(self.limit));
         // An alias must be the only record of its name (RFC 1034, section 3.6.2).
         match seen.is_empty() {
-            true => Answer::of(instances.iter().find_map(|placed| self.host(placed.address()))),
+            true => Answer::of(instances.iter().find_map(|entry| self.host(entry.address()))),
             false => answer,
         }
     }
 
-    fn locations(&self, zone: Zone, instances: &[Placed<'_>]) -> Answer {
+    fn srv_records(&self, zone: Zone, instances: &[InstanceWithNode<'_>]) -> Answer {
         let (mut answer, mut seen, mut glued) = (Answer::default(), HashSet::new(), HashSet::new());
-        let distinct = instances.iter().filter(|placed| seen.insert((placed.address(), placed.instance.port)));
-        for placed in distinct.take(self.limit) {
-            let address = placed.address().parse::<IpAddr>().ok();
+        let distinct = instances.iter().filter(|entry| seen.insert((entry.address(), entry.instance.port)));
+        for entry in distinct.take(self.limit) {
+            let address = entry.address().parse::<IpAddr>().ok();
             let target = match address {
-                Some(address) => join(&[&to_hex(address), "addr", &placed.node.datacenter, zone.label()]),
-                None => join(&[placed.address()]),
+                Some(address) => join(&[&to_hex(address), "addr", &entry.node.datacenter, zone.label()]),
+                None => join(&[entry.address()]),
             };
             let Some(target) = target else { continue };
-            if let Some(address) = address.filter(|address| glued.insert((*address, &placed.node.datacenter))) {
+            if let Some(address) = address.filter(|address| glued.insert((*address, &entry.node.datacenter))) {
                 answer.additionals.push(record(target.clone(), address.into()));
             }
-            let (passing, warning) = placed.weights();
-            let weight = if placed.state() == CheckState::Passing { passing } else { warning };
-            let location = SRV::new(1, u16::try_from(weight).unwrap_or(u16::MAX), placed.instance.port, target);
+            let (passing, warning) = entry.weights();
+            let weight = if entry.state() == CheckState::Passing { passing } else { warning };
+            let location = SRV::new(1, u16::try_from(weight).unwrap_or(u16::MAX), entry.instance.port, target);
             answer.answers.push(record(self.name.clone(), RData::SRV(location)));
         }
         answer

@@ -99,7 +99,7 @@ pub struct HttpClient {
     client: reqwest::Client,
     base: Url,
     /// The address for messages, without credentials.
-    shown: String,
+    display_address: String,
 }
 
 impl Request {
@@ -136,8 +136,8 @@ impl HttpClient {
         if let Some(path) = socket {
             builder = builder.unix_socket(PathBuf::from(path));
         }
-        let shown = if socket.is_some() { address.clone() } else { base.origin().ascii_serialization() };
-        Ok(Self { client: builder.build().map_err(|error| SetupError::Tls(root_cause(error)))?, base, shown })
+        let display_address = if socket.is_some() { address.clone() } else { base.origin().ascii_serialization() };
+        Ok(Self { client: builder.build().map_err(|error| SetupError::Tls(root_cause(error)))?, base, display_address })
     }
 
     /// Sends a request. One temporary redirect is followed, as a Vault standby sends it, but never from https to http.
@@ -151,7 +151,7 @@ impl HttpClient {
                 None => Ok(response),
             }
         };
-        let timeout = || Err(HttpError::Timeout(self.shown.clone(), request.timeout));
+        let timeout = || Err(HttpError::Timeout(self.display_address.clone(), request.timeout));
         tokio::time::timeout(request.timeout, exchange).await.unwrap_or_else(|_| timeout())
     }
 
@@ -172,7 +172,7 @@ impl HttpClient {
     }
 
     async fn exchange(&self, url: Url, request: &Request) -> Result<Response, HttpError> {
-        let unreachable = |reason| HttpError::Unreachable(self.shown.clone(), reason);
+        let unreachable = |reason| HttpError::Unreachable(self.display_address.clone(), reason);
         let mut builder = self.client.request(request.method.clone(), url);
         for (name, value) in &request.headers {
             let invalid = |_| unreachable(format!("the value of {name} has characters that a header cannot hold"));

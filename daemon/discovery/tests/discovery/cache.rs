@@ -46,10 +46,10 @@ async fn names_that_callers_choose_never_crowd_out_those_of_tasks() {
     let (_, cache, _) = cache();
     cache.watch(key("template")).value().await;
     let ask = |number: usize| cache.watch_on_demand(key(&number.to_string()));
-    let mut held: Vec<_> = (0..MAX_ON_DEMAND_KEYS).map(|number| ask(number).unwrap()).collect();
+    let mut watches: Vec<_> = (0..MAX_ON_DEMAND_KEYS).map(|number| ask(number).unwrap()).collect();
     assert_eq!(ask(MAX_ON_DEMAND_KEYS).unwrap_err(), CacheFull);
     cache.watch(key("another-template")).value().await;
-    held.pop();
+    watches.pop();
     ask(MAX_ON_DEMAND_KEYS).unwrap().value().await;
     assert!(cache.watch(key("template")).current().is_some());
 }

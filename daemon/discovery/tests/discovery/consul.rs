@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use crate::support::{agent, key, value, web};
 
 /// Four keys. A token is the namespace whose services it may read; none may read everything.
-struct Fixed;
+struct FakeBackend;
 
 struct OneNamespace(String);
 
@@ -27,7 +27,7 @@ impl Permissions for OneNamespace {
 }
 
 #[async_trait]
-impl Backend for Fixed {
+impl Backend for FakeBackend {
     async fn permissions(&self, token: &str) -> Result<Option<Arc<dyn Permissions>>, BackendError> {
         Ok((!token.is_empty()).then(|| Arc::new(OneNamespace(token.to_owned())) as _))
     }
@@ -110,7 +110,7 @@ async fn a_blocking_query_returns_at_a_change_or_when_its_time_is_up() {
 #[tokio::test]
 async fn unsupported_requests_are_rejected_with_a_reason() {
     let agent = agent(vec![]);
-    agent.listeners.set_backend(Arc::new(Fixed));
+    agent.listeners.set_backend(Arc::new(FakeBackend));
     for (line, status, text) in [
         ("PUT /v1/agent/service/register", "501", "service block"),
         ("PUT /v1/kv/app/lock?acquire=1", "501", "nomadctl var lock"),
@@ -134,7 +134,7 @@ async fn unsupported_requests_are_rejected_with_a_reason() {
 #[tokio::test]
 async fn keys_are_listed_and_read_as_in_consul() {
     let agent = agent(vec![]);
-    agent.listeners.set_backend(Arc::new(Fixed));
+    agent.listeners.set_backend(Arc::new(FakeBackend));
     assert_eq!(get(agent.api, "kv/app/?keys").await, json!(["app/a", "app/b/1", "app/b/2"]));
     assert_eq!(get(agent.api, "kv/app/?keys&separator=%2F").await, json!(["app/a", "app/b/"]));
     assert_eq!(get(agent.api, "kv/?keys&separator=/").await, json!(["app/", "other"]));
@@ -147,7 +147,7 @@ async fn keys_are_listed_and_read_as_in_consul() {
 #[tokio::test]
 async fn a_token_sees_only_the_instances_of_its_namespaces_and_no_node_metadata() {
     let agent = agent(vec![]);
-    agent.listeners.set_backend(Arc::new(Fixed));
+    agent.listeners.set_backend(Arc::new(FakeBackend));
     let mut catalog = web();
     Arc::make_mut(&mut catalog.as_mut().unwrap().instances[0]).namespace = "team".into();
     for key in [key("web"), DataKey::Nodes, DataKey::ConsulCatalog] {

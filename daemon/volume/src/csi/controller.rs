@@ -37,10 +37,10 @@ pub async fn validate(plugins: &Registry, volume: &CSIVolume) -> Outcome {
 
 /// Creates the volume, or finds the one with its name.
 pub async fn create(plugins: &Registry, volume: &CSIVolume) -> Outcome {
-    let (client, can) = controller(plugins, &volume.plugin_id).await?;
-    require(can.supports_create_delete, "creating volumes")?;
-    require(volume.clone_id.is_empty() || can.supports_clone, "cloning volumes")?;
-    require(volume.snapshot_id.is_empty() || can.supports_create_delete_snapshot, "snapshots")?;
+    let (client, capabilities) = controller(plugins, &volume.plugin_id).await?;
+    require(capabilities.supports_create_delete, "creating volumes")?;
+    require(volume.clone_id.is_empty() || capabilities.supports_clone, "cloning volumes")?;
+    require(volume.snapshot_id.is_empty() || capabilities.supports_create_delete_snapshot, "snapshots")?;
     let response: wire::CreateVolumeResponse =
         client.call("/csi.v1.Controller/CreateVolume", convert::create_request(volume)?, &volume.secrets).await?;
     let created = response.volume.filter(|it| !it.volume_id.is_empty());
@@ -57,8 +57,8 @@ pub async fn create(plugins: &Registry, volume: &CSIVolume) -> Outcome {
 /// Deletes the volume and its data.
 pub async fn delete(plugins: &Registry, volume: &CSIVolume) -> Outcome {
     let _guard = plugins.lock_controller(&volume.plugin_id).await;
-    let (client, can) = controller(plugins, &volume.plugin_id).await?;
-    require(can.supports_create_delete, "deleting volumes")?;
+    let (client, capabilities) = controller(plugins, &volume.plugin_id).await?;
+    require(capabilities.supports_create_delete, "deleting volumes")?;
     let request = wire::DeleteRequest { id: convert::external_id(volume), secrets: volume.secrets.0.clone() };
     ignore_not_found::<Empty>(client.call("/csi.v1.Controller/DeleteVolume", request, &volume.secrets).await)?;
     Ok(VolumeOutcome::default())
@@ -67,8 +67,8 @@ pub async fn delete(plugins: &Registry, volume: &CSIVolume) -> Outcome {
 /// Grows the volume to its requested capacity.
 pub async fn expand(plugins: &Registry, volume: &CSIVolume) -> Outcome {
     let _guard = plugins.lock_controller(&volume.plugin_id).await;
-    let (client, can) = controller(plugins, &volume.plugin_id).await?;
-    require(can.supports_expand, "expanding volumes")?;
+    let (client, capabilities) = controller(plugins, &volume.plugin_id).await?;
+    require(capabilities.supports_expand, "expanding volumes")?;
     let request = wire::ControllerExpandRequest {
         volume_id: convert::external_id(volume),
         capacity_range: convert::capacity_range(volume),
@@ -84,15 +84,15 @@ pub async fn expand(plugins: &Registry, volume: &CSIVolume) -> Outcome {
 /// Attaches the volume to a node, if the plugin has that step.
 pub async fn attach(plugins: &Registry, volume: &CSIVolume, node_id: String, usage: &VolumeUsage) -> Outcome {
     let _guard = plugins.lock_controller(&volume.plugin_id).await;
-    let (client, can) = controller(plugins, &volume.plugin_id).await?;
-    if !can.supports_attach_detach {
+    let (client, capabilities) = controller(plugins, &volume.plugin_id).await?;
+    if !capabilities.supports_attach_detach {
         return Ok(VolumeOutcome::default());
     }
     let request = wire::ControllerPublishRequest {
         volume_id: convert::external_id(volume),
         node_id,
         volume_capability: Some(convert::used_capability(usage)?),
-        readonly: usage.read_only && can.supports_read_only_attach,
+        readonly: usage.read_only && capabilities.supports_read_only_attach,
         secrets: volume.secrets.0.clone(),
         volume_context: volume.context.clone(),
     };
@@ -108,8 +108,8 @@ pub async fn detach(plugins: &Registry, volume: &CSIVolume, node_id: String) -> 
         return Err(Error::Invalid("cannot detach a volume without the provider's ID of the node".to_owned()));
     }
     let _guard = plugins.lock_controller(&volume.plugin_id).await;
-    let (client, can) = controller(plugins, &volume.plugin_id).await?;
-    require(can.supports_attach_detach, "detaching volumes")?;
+    let (client, capabilities) = controller(plugins, &volume.plugin_id).await?;
+    require(capabilities.supports_attach_detach, "detaching volumes")?;
     let (volume_id, secrets) = (convert::external_id(volume), volume.secrets.0.clone());
     let request = wire::ControllerUnpublishRequest { volume_id, node_id, secrets };
     let path = "/csi.v1.Controller/ControllerUnpublishVolume";
@@ -119,8 +119,8 @@ pub async fn detach(plugins: &Registry, volume: &CSIVolume, node_id: String) -> 
 
 /// Takes a snapshot, or finds the one with its name.
 pub async fn create_snapshot(plugins: &Registry, wanted: CSISnapshot) -> Outcome {
-    let (client, can) = controller(plugins, &wanted.plugin_id).await?;
-    require(can.supports_create_delete_snapshot, "snapshots")?;
+    let (client, capabilities) = controller(plugins, &wanted.plugin_id).await?;
+    require(capabilities.supports_create_delete_snapshot, "snapshots")?;
     let request = wire::CreateSnapshotRequest {
         source_volume_id: wanted.external_source_volume_id,
         name: wanted.name.clone(),
@@ -135,8 +135,8 @@ pub async fn create_snapshot(plugins: &Registry, wanted: CSISnapshot) -> Outcome
 
 /// Deletes a snapshot.
 pub async fn delete_snapshot(plugins: &Registry, snapshot: CSISnapshot) -> Outcome {
-    let (client, can) = controller(plugins, &snapshot.plugin_id).await?;
-    require(can.supports_create_delete_snapshot, "snapshots")?;
+    let (client, capabilities) = controller(plugins, &snapshot.plugin_id).await?;
+    require(capabilities.supports_create_delete_snapshot, "snapshots")?;
     let request = wire::DeleteRequest { id: snapshot.id, secrets: snapshot.secrets.0.clone() };
     ignore_not_found::<Empty>(client.call("/csi.v1.Controller/DeleteSnapshot", request, &snapshot.secrets).await)?;
     Ok(VolumeOutcome::default())
@@ -144,8 +144,8 @@ pub async fn delete_snapshot(plugins: &Registry, snapshot: CSISnapshot) -> Outco
 
 /// A page of the provider's snapshots.
 pub async fn list_snapshots(plugins: &Registry, id: &str, secrets: &Map, max_entries: i32, token: String) -> Outcome {
-    let (client, can) = controller(plugins, id).await?;
-    require(can.supports_list_snapshots, "listing snapshots")?;
+    let (client, capabilities) = controller(plugins, id).await?;
+    require(capabilities.supports_list_snapshots, "listing snapshots")?;
     let request =
         wire::ListSnapshotsRequest { max_entries, starting_token: token, secrets: secrets.clone(), ..<_>::default() };
     let wire::ListSnapshotsResponse { entries, next_token } =
@@ -156,8 +156,8 @@ pub async fn list_snapshots(plugins: &Registry, id: &str, secrets: &Map, max_ent
 
 /// A page of the provider's volumes.
 pub async fn list_volumes(plugins: &Registry, id: &str, max_entries: i32, token: String) -> Outcome {
-    let (client, can) = controller(plugins, id).await?;
-    require(can.supports_list_volumes, "listing volumes")?;
+    let (client, capabilities) = controller(plugins, id).await?;
+    require(capabilities.supports_list_volumes, "listing volumes")?;
     let request = wire::ListVolumesRequest { max_entries, starting_token: token };
     let wire::ListVolumesResponse { entries, next_token } =
         client.call("/csi.v1.Controller/ListVolumes", request, &Map::new()).await?;

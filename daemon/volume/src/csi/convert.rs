@@ -52,9 +52,12 @@ pub(super) fn external_id(volume: &CSIVolume) -> String {
 pub(super) fn create_request(volume: &CSIVolume) -> Result<wire::CreateVolumeRequest, Error> {
     let source = |id: &String| (!id.is_empty()).then(|| wire::SourceId { id: id.clone() });
     let content = wire::ContentSource { snapshot: source(&volume.snapshot_id), volume: source(&volume.clone_id) };
-    let places = |all: &[CSITopology]| all.iter().map(|it| wire::Topology { segments: it.segments.clone() }).collect();
-    let requirements = (volume.requested_topologies.as_ref())
-        .map(|it| wire::TopologyRequirement { requisite: places(&it.required), preferred: places(&it.preferred) });
+    let topologies =
+        |all: &[CSITopology]| all.iter().map(|it| wire::Topology { segments: it.segments.clone() }).collect();
+    let requirements = (volume.requested_topologies.as_ref()).map(|it| wire::TopologyRequirement {
+        requisite: topologies(&it.required),
+        preferred: topologies(&it.preferred),
+    });
     Ok(wire::CreateVolumeRequest {
         name: if volume.name.is_empty() { volume.id.clone() } else { volume.name.clone() },
         capacity_range: capacity_range(volume),

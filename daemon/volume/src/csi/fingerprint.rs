@@ -42,11 +42,11 @@ pub async fn fingerprint(client: &CsiClient, kind: PluginKind, previous: Option<
         None => describe(client, kind).await?,
     };
     if let Some(node) = &mut info.node_info {
-        let can: wire::ServiceCapabilities = client.query("/csi.v1.Node/NodeGetCapabilities").await?;
-        node.requires_node_stage_volume = can.has(node_rpc::STAGE_UNSTAGE_VOLUME);
-        node.supports_condition = can.has(node_rpc::VOLUME_CONDITION);
-        node.supports_expand = can.has(node_rpc::EXPAND_VOLUME);
-        node.supports_stats = can.has(node_rpc::GET_VOLUME_STATS);
+        let capabilities: wire::ServiceCapabilities = client.query("/csi.v1.Node/NodeGetCapabilities").await?;
+        node.requires_node_stage_volume = capabilities.has(node_rpc::STAGE_UNSTAGE_VOLUME);
+        node.supports_condition = capabilities.has(node_rpc::VOLUME_CONDITION);
+        node.supports_expand = capabilities.has(node_rpc::EXPAND_VOLUME);
+        node.supports_stats = capabilities.has(node_rpc::GET_VOLUME_STATS);
     }
     if kind == PluginKind::Controller || (kind == PluginKind::Monolith && info.requires_controller_plugin) {
         info.controller_info = Some(controller(&client.query("/csi.v1.Controller/ControllerGetCapabilities").await?));
@@ -80,19 +80,19 @@ async fn describe(client: &CsiClient, kind: PluginKind) -> Result<CSIInfo, Error
     Ok(info)
 }
 
-fn controller(can: &wire::ServiceCapabilities) -> CSIControllerInfo {
+fn controller(capabilities: &wire::ServiceCapabilities) -> CSIControllerInfo {
     CSIControllerInfo {
-        supports_attach_detach: can.has(controller_rpc::PUBLISH_UNPUBLISH_VOLUME),
-        supports_clone: can.has(controller_rpc::CLONE_VOLUME),
-        supports_condition: can.has(controller_rpc::VOLUME_CONDITION),
-        supports_create_delete: can.has(controller_rpc::CREATE_DELETE_VOLUME),
-        supports_create_delete_snapshot: can.has(controller_rpc::CREATE_DELETE_SNAPSHOT),
-        supports_expand: can.has(controller_rpc::EXPAND_VOLUME),
-        supports_get: can.has(controller_rpc::GET_VOLUME),
-        supports_get_capacity: can.has(controller_rpc::GET_CAPACITY),
-        supports_list_snapshots: can.has(controller_rpc::LIST_SNAPSHOTS),
-        supports_list_volumes: can.has(controller_rpc::LIST_VOLUMES),
-        supports_list_volumes_attached_nodes: can.has(controller_rpc::LIST_VOLUMES_PUBLISHED_NODES),
-        supports_read_only_attach: can.has(controller_rpc::PUBLISH_READONLY),
+        supports_attach_detach: capabilities.has(controller_rpc::PUBLISH_UNPUBLISH_VOLUME),
+        supports_clone: capabilities.has(controller_rpc::CLONE_VOLUME),
+        supports_condition: capabilities.has(controller_rpc::VOLUME_CONDITION),
+        supports_create_delete: capabilities.has(controller_rpc::CREATE_DELETE_VOLUME),
+        supports_create_delete_snapshot: capabilities.has(controller_rpc::CREATE_DELETE_SNAPSHOT),
+        supports_expand: capabilities.has(controller_rpc::EXPAND_VOLUME),
+        supports_get: capabilities.has(controller_rpc::GET_VOLUME),
+        supports_get_capacity: capabilities.has(controller_rpc::GET_CAPACITY),
+        supports_list_snapshots: capabilities.has(controller_rpc::LIST_SNAPSHOTS),
+        supports_list_volumes: capabilities.has(controller_rpc::LIST_VOLUMES),
+        supports_list_volumes_attached_nodes: capabilities.has(controller_rpc::LIST_VOLUMES_PUBLISHED_NODES),
+        supports_read_only_attach: capabilities.has(controller_rpc::PUBLISH_READONLY),
     }
 }

@@ -27,21 +27,21 @@ fn install(root: &Path, id: &str, script: &str) {
 #[tokio::test]
 async fn a_directory_keeps_its_data_until_it_is_deleted() {
     let root = tempfile::tempdir().unwrap();
-    let made = HostVolumes::new(settings(root.path())).create(volume("mkdir", &[("mode", "0751")])).await.unwrap();
-    let path = Path::new(&made.host_path);
+    let created = HostVolumes::new(settings(root.path())).create(volume("mkdir", &[("mode", "0751")])).await.unwrap();
+    let path = Path::new(&created.host_path);
     assert_eq!(path.metadata().unwrap().permissions().mode() & 0o7777, 0o751);
     fs::write(path.join("file"), "kept").unwrap();
 
     let volumes = HostVolumes::new(settings(root.path()));
-    assert_eq!(volumes.recorded().await.unwrap(), std::slice::from_ref(&made));
-    assert_eq!(volumes.restore(&made).await.unwrap().as_ref(), Some(&made));
+    assert_eq!(volumes.recorded().await.unwrap(), std::slice::from_ref(&created));
+    assert_eq!(volumes.restore(&created).await.unwrap().as_ref(), Some(&created));
     assert_eq!(fs::read_to_string(path.join("file")).unwrap(), "kept");
-    let twin = volumes.create(HostVolume { id: "id-2".into(), ..made.clone() }).await.unwrap_err();
+    let twin = volumes.create(HostVolume { id: "id-2".into(), ..created.clone() }).await.unwrap_err();
     assert!(twin.to_string().contains("already has a host volume named \"data\""), "{twin}");
 
-    volumes.delete(made.clone()).await.unwrap();
+    volumes.delete(created.clone()).await.unwrap();
     assert!(!path.exists());
-    assert_eq!(volumes.restore(&made).await.unwrap(), None);
+    assert_eq!(volumes.restore(&created).await.unwrap(), None);
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ fn tasks() -> Vec<String> {
     vec!["web".to_owned(), "db".to_owned()]
 }
 
-fn fresh(test_dir: &TempDir, name: &str) -> PathBuf {
+fn new_directory(test_dir: &TempDir, name: &str) -> PathBuf {
     let path = test_dir.path().join(name);
     fs::create_dir(&path).unwrap();
     path
@@ -38,7 +38,7 @@ fn stream(entries: &[(EntryType, &str, &str, &[u8])]) -> Vec<u8> {
 #[test]
 fn only_files_directories_and_symlinks_are_migrated() {
     let test_dir = TempDir::new("archive");
-    let (old, new) = (fresh(&test_dir, "old"), fresh(&test_dir, "new"));
+    let (old, new) = (new_directory(&test_dir, "old"), new_directory(&test_dir, "new"));
     for path in ["alloc/data/deep/er", "alloc/logs", "web/local", "web/secrets"] {
         fs::create_dir_all(old.join(path)).unwrap();
     }
@@ -66,7 +66,7 @@ fn only_files_directories_and_symlinks_are_migrated() {
         assert!(!new.join(path).exists(), "{path}");
     }
     for cut in (0..bytes.len() - 1024).step_by(97) {
-        let new = fresh(&test_dir, &format!("cut{cut}"));
+        let new = new_directory(&test_dir, &format!("cut{cut}"));
         let broken = bytes[..cut].chain(Broken);
         assert!(unpack(broken, &new, &tasks(), 1 << 20).is_err(), "cut at {cut}");
         fs::remove_dir_all(new).unwrap();
@@ -79,9 +79,9 @@ impl<F: FnOnce()> Write for InterferingWriter<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0 = self.0.saturating_sub(bytes.len());
         if self.0 == 0
-            && let Some(meddle) = self.1.take()
+            && let Some(interfere) = self.1.take()
         {
-            meddle();
+            interfere();
         }
         Ok(bytes.len())
     }
@@ -95,7 +95,7 @@ fn a_file_deleted_during_packing_fails_the_stream() {
     const HEADER: usize = 512;
     let test_dir = TempDir::new("vanishing");
     let data = |name: &str| {
-        let data = fresh(&test_dir, name).join("alloc/data");
+        let data = new_directory(&test_dir, name).join("alloc/data");
         fs::create_dir_all(&data).unwrap();
         for file in ["a", "b"] {
             fs::write(data.join(file), file).unwrap();
@@ -123,7 +123,7 @@ impl Read for Broken {
 fn escaping_entries_are_rejected_and_write_nothing_outside() {
     use EntryType as Kind;
     let test_dir = TempDir::new("hostile");
-    let outside = fresh(&test_dir, "outside");
+    let outside = new_directory(&test_dir, "outside");
     let absolute = outside.join("x").display().to_string();
     let cases: Vec<(Vec<u8>, &str)> = vec![
         (stream(&[(Kind::Regular, &absolute, "", b"x")]), "not beneath"),
@@ -154,7 +154,7 @@ fn escaping_entries_are_rejected_and_write_nothing_outside() {
         (b"not a tar file at all, but long enough to look at".repeat(20), "truncated or invalid"),
     ];
     for (at, (bytes, expected)) in cases.into_iter().enumerate() {
-        let new = fresh(&test_dir, &format!("new{at}"));
+        let new = new_directory(&test_dir, &format!("new{at}"));
         let error = unpack(bytes.as_slice(), &new, &tasks(), 65_536).unwrap_err().to_string();
         assert!(error.contains(expected), "case {at}: {error}");
     }
@@ -164,11 +164,11 @@ fn escaping_entries_are_rejected_and_write_nothing_outside() {
 #[test]
 fn setuid_bits_are_dropped_and_an_endless_stream_is_cut_off() {
     let test_dir = TempDir::new("modes");
-    let new = fresh(&test_dir, "new");
+    let new = new_directory(&test_dir, "new");
     let bytes = stream(&[(EntryType::Regular, "alloc/data/tool", "", b"#!")]);
     unpack(bytes.as_slice(), &new, &tasks(), 1 << 20).unwrap();
     assert_eq!(fs::metadata(new.join("alloc/data/tool")).unwrap().permissions().mode() & 0o7777, 0o755);
     let endless = bytes[..1024].chain(io::repeat(0));
-    let error = unpack(endless, &fresh(&test_dir, "endless"), &tasks(), 1 << 20);
+    let error = unpack(endless, &new_directory(&test_dir, "endless"), &tasks(), 1 << 20);
     assert!(error.is_err());
 }

@@ -4,7 +4,7 @@
 
 use nomadd_model::Time;
 
-use super::{AllocationMachine, Stage, TaskAction};
+use super::{AllocationMachine, StopStage, TaskAction};
 use crate::allocation::rules::Role;
 use crate::allocation::task::{Input, KillMode, TaskMachine};
 
@@ -33,7 +33,7 @@ impl AllocationMachine {
     }
 
     pub(super) fn stop_overdue_poststop(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
-        if self.force == Force::Requested && self.stage == Stage::Done {
+        if self.force == Force::Requested && self.stage == StopStage::Done {
             self.force = Force::Since(now);
         }
         for name in self.names(|_, task| self.deadline_of(task).is_some_and(|deadline| deadline <= now)) {

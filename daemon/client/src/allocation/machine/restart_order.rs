@@ -45,7 +45,7 @@ impl AllocationMachine {
         let restarting = self.tasks.values().filter(|task| task.is_restarting());
         let next = restarting.map(|task| task.rules().stop_rank()).min().filter(|_| !self.is_stopping());
         for name in self.names(|_, task| Some(task.rules().stop_rank()) == next) {
-            self.task(&name, Input::RestartTurn, now, seed, actions);
+            self.task(&name, Input::BeginQueuedRestart, now, seed, actions);
         }
     }
 }

@@ -17,7 +17,7 @@ fn rules(role: Role) -> Rules {
     Rules { role, leader, restart, on_success, kill_timeout, shutdown_delay }
 }
 
-/// A machine with a simulated clock.
+/// A state machine with a simulated clock.
 struct Scenario {
     machine: AllocationMachine,
     now: Time,
@@ -214,7 +214,7 @@ fn a_newer_version_in_place_gives_a_batch_no_more_time() {
     assert_eq!(scenario.tick(60), ["stop main"]);
 }
 
-fn judged(min_healthy: i64, deadline: i64) -> GroupRules {
+fn with_health_checks(min_healthy: i64, deadline: i64) -> GroupRules {
     let update = UpdateStrategy {
         health_check: "checks".to_owned(),
         min_healthy_time: Duration::from_secs(min_healthy),
@@ -226,7 +226,8 @@ fn judged(min_healthy: i64, deadline: i64) -> GroupRules {
 
 #[test]
 fn an_allocation_is_healthy_when_all_tasks_ran_for_long_enough() {
-    let mut scenario = Scenario::new(judged(10, 60), &[("main", rules(Role::Main)), ("init", rules(Role::Prestart))]);
+    let mut scenario =
+        Scenario::new(with_health_checks(10, 60), &[("main", rules(Role::Main)), ("init", rules(Role::Prestart))]);
     scenario.begin();
     scenario.started("init");
     scenario.exited("init", 0);
@@ -235,7 +236,7 @@ fn an_allocation_is_healthy_when_all_tasks_ran_for_long_enough() {
     assert_eq!(scenario.machine.deadline(at(3)), Some(at(13)));
     scenario.tick(12);
     assert!(scenario.machine.health().is_none());
-    assert_eq!(scenario.machine.deadline(at(14)), Some(at(14)), "who looks late is told at once");
+    assert_eq!(scenario.machine.deadline(at(14)), Some(at(14)), "an overdue health evaluation is due immediately");
     scenario.tick(13);
     assert_eq!(scenario.machine.health().unwrap().healthy, Some(true));
     assert_eq!(scenario.machine.deadline(at(13)), None);
@@ -243,7 +244,7 @@ fn an_allocation_is_healthy_when_all_tasks_ran_for_long_enough() {
 
 #[test]
 fn waiting_before_the_start_does_not_count_towards_deadlines() {
-    let mut scenario = Scenario::new(judged(10, 60), &[("main", rules(Role::Main))]);
+    let mut scenario = Scenario::new(with_health_checks(10, 60), &[("main", rules(Role::Main))]);
     scenario.now = at(600);
     assert_eq!(scenario.begin(), ["start main"]);
     assert!(scenario.machine.health().is_none());
@@ -252,13 +253,13 @@ fn waiting_before_the_start_does_not_count_towards_deadlines() {
 
 #[test]
 fn an_allocation_is_unhealthy_when_a_task_fails_or_the_deadline_passes() {
-    let mut scenario = Scenario::new(judged(10, 60), &[("main", rules(Role::Main))]);
+    let mut scenario = Scenario::new(with_health_checks(10, 60), &[("main", rules(Role::Main))]);
     scenario.begin();
     scenario.started("main");
     scenario.exited("main", 1);
     assert_eq!(scenario.machine.health().unwrap().healthy, Some(false));
     assert_eq!(scenario.last_event("main"), "Unhealthy because of failed task");
-    let mut scenario = Scenario::new(judged(10, 60), &[("main", rules(Role::Main))]);
+    let mut scenario = Scenario::new(with_health_checks(10, 60), &[("main", rules(Role::Main))]);
     scenario.begin();
     scenario.tick(60);
     assert_eq!(scenario.machine.health().unwrap().healthy, Some(false));
@@ -267,7 +268,7 @@ fn an_allocation_is_unhealthy_when_a_task_fails_or_the_deadline_passes() {
 
 #[test]
 fn migration_health_emits_no_task_events() {
-    let group = GroupRules { judge: HealthPurpose::Migration, ..judged(10, 60) };
+    let group = GroupRules { health_purpose: HealthPurpose::Migration, ..with_health_checks(10, 60) };
     let mut scenario = Scenario::new(group, &[("main", rules(Role::Main))]);
     scenario.begin();
     scenario.started("main");
@@ -285,9 +286,9 @@ fn a_restored_allocation_continues_where_it_was() {
     scenario.started("helper");
     scenario.stop();
     let bytes = rmp_serde::to_vec_named(&scenario.machine.stored()).unwrap();
-    let kept: StoredProgress = rmp_serde::from_slice(&bytes).unwrap();
+    let progress: StoredProgress = rmp_serde::from_slice(&bytes).unwrap();
     let rules = tasks.iter().map(|(name, rules)| (Text::from(*name), rules.clone())).collect();
-    let machine = AllocationMachine::restored(GroupRules::default(), rules, kept, at(5));
+    let machine = AllocationMachine::restored(GroupRules::default(), rules, progress, at(5));
     let mut scenario = Scenario { machine, now: at(5) };
     assert_eq!(scenario.input(AllocationInput::Task("boss".into(), Input::Adopted { at: at(0) })), ["stop boss"]);
     assert_eq!(scenario.machine.tasks["helper"].phase(), Phase::Running);
@@ -298,7 +299,7 @@ fn a_restored_allocation_continues_where_it_was() {
 fn an_adopted_task_whose_start_was_not_persisted_does_not_start_twice() {
     let mut scenario = Scenario::new(GroupRules::default(), &[("a", rules(Role::Main)), ("b", rules(Role::Main))]);
     let found = ["a", "b"].map(|task| (Text::from(task), Input::Adopted { at: at(0) }));
-    assert_eq!(scenario.input(AllocationInput::Found(found.into())), NOTHING);
+    assert_eq!(scenario.input(AllocationInput::AdoptedTasks(found.into())), NOTHING);
     assert_eq!(scenario.tick(1), NOTHING);
     assert_eq!(scenario.machine.status().0, ClientStatus::Running);
 }
@@ -353,7 +354,7 @@ fn max_run_duration_does_not_affect_a_stopping_allocation() {
     assert_eq!(scenario.machine.status(), (ClientStatus::Complete, "All tasks have completed"));
 }
 
-/// Simulates an agent restart: a new machine from the persisted state.
+/// Simulates an agent restart: a new state machine from the persisted state.
 fn restored(scenario: &Scenario, tasks: &[(&str, Rules)]) -> Scenario {
     let rules = tasks.iter().map(|(name, rules)| (Text::from(*name), rules.clone())).collect();
     let machine = AllocationMachine::restored(GroupRules::default(), rules, scenario.machine.stored(), scenario.now);
@@ -390,12 +391,12 @@ fn a_host_shutdown_stops_gracefully_and_resumes_only_after_confirmation() {
     assert!(scenario.machine.states().values().all(|state| !state.failed));
     assert_eq!(scenario.machine.deadline(scenario.now), None);
 
-    let mut again = restored(&scenario, &tasks);
-    assert_eq!((again.begin(), again.tick(1000)), (vec![], vec![]), "no server has said that it is wanted");
-    assert_eq!(again.input(AllocationInput::Resume), ["start init", "start side"]);
-    again.started("side");
-    again.started("init");
-    assert_eq!(again.exited("init", 0), ["start boss"], "what had done its work does not run again");
+    let mut restarted = restored(&scenario, &tasks);
+    assert_eq!((restarted.begin(), restarted.tick(1000)), (vec![], vec![]), "no server has confirmed the allocation");
+    assert_eq!(restarted.input(AllocationInput::Resume), ["start init", "start side"]);
+    restarted.started("side");
+    restarted.started("init");
+    assert_eq!(restarted.exited("init", 0), ["start boss"], "a completed main task does not run again");
 
     let mut unwanted = restored(&scenario, &tasks);
     assert_eq!(unwanted.stop(), NOTHING, "its poststop tasks ran when the host stopped");
@@ -426,11 +427,11 @@ fn an_allocation_stopped_during_a_host_shutdown_does_not_resume() {
     scenario.started("web");
     assert_eq!(scenario.input(AllocationInput::HostShutdown), ["stop web"]);
     // The host rebooted before the agent persisted the stop, and the servers have replaced the allocation.
-    let mut again = restored(&scenario, &tasks);
-    assert_eq!(again.stop(), NOTHING);
-    assert_eq!(again.exited("web", 0), NOTHING);
-    assert!(again.machine.is_done() && !again.machine.is_suspended());
-    assert_eq!(again.machine.status().0, ClientStatus::Complete);
+    let mut restarted = restored(&scenario, &tasks);
+    assert_eq!(restarted.stop(), NOTHING);
+    assert_eq!(restarted.exited("web", 0), NOTHING);
+    assert!(restarted.machine.is_done() && !restarted.machine.is_suspended());
+    assert_eq!(restarted.machine.status().0, ClientStatus::Complete);
 }
 
 #[test]
@@ -487,9 +488,9 @@ fn a_restart_pending_at_a_power_loss_waits_for_the_servers() {
     scenario.started("web");
     assert_eq!(scenario.exited("web", 1), NOTHING);
     (scenario.machine.suspended, scenario.now) = (true, at(3600));
-    let mut again = restored(&scenario, &tasks);
-    assert_eq!((again.machine.deadline(scenario.now), again.tick(3600)), (None, vec![]));
-    assert_eq!(again.input(AllocationInput::Resume), ["start web"]);
+    let mut restarted = restored(&scenario, &tasks);
+    assert_eq!((restarted.machine.deadline(scenario.now), restarted.tick(3600)), (None, vec![]));
+    assert_eq!(restarted.input(AllocationInput::Resume), ["start web"]);
 }
 
 #[test]
@@ -509,15 +510,15 @@ fn after_a_power_loss_tasks_restart_in_order_including_prestart_tasks() {
     scenario.started("web");
     scenario.exited("done", 0);
     scenario.machine.suspended = true;
-    let mut again = restored(&scenario, &tasks);
+    let mut restarted = restored(&scenario, &tasks);
     for task in ["side", "web"] {
-        let lost = Input::Vanished { message: "the host was rebooted".to_owned() };
-        assert_eq!(again.input(AllocationInput::Task(task.into(), lost)), NOTHING, "{task}");
+        let lost = Input::ProcessLost { message: "the host was rebooted".to_owned() };
+        assert_eq!(restarted.input(AllocationInput::Task(task.into(), lost)), NOTHING, "{task}");
     }
-    assert_eq!(again.input(AllocationInput::Resume), ["start init", "start side"]);
-    again.started("side");
-    again.started("init");
-    assert_eq!(again.exited("init", 0), ["start web"]);
+    assert_eq!(restarted.input(AllocationInput::Resume), ["start init", "start side"]);
+    restarted.started("side");
+    restarted.started("init");
+    assert_eq!(restarted.exited("init", 0), ["start web"]);
 }
 
 #[test]
@@ -532,18 +533,22 @@ fn a_host_whose_clock_is_behind_after_a_boot_delays_no_restart() {
     assert_eq!(scenario.exited("web", 1), NOTHING);
     let now = at(-900);
     (scenario.machine.suspended, scenario.now) = (true, now);
-    let mut again = restored(&scenario, &tasks);
-    assert_eq!(again.input(AllocationInput::Resume), ["start web"]);
-    again.started("web");
-    assert_eq!(again.exited("web", 1), NOTHING);
+    let mut restarted = restored(&scenario, &tasks);
+    assert_eq!(restarted.input(AllocationInput::Resume), ["start web"]);
+    restarted.started("web");
+    assert_eq!(restarted.exited("web", 1), NOTHING);
     let interval = Duration::from_secs(600);
-    assert_eq!(again.machine.deadline(now), Some(now.plus(interval)), "nor is the interval of its restarts longer");
+    assert_eq!(
+        restarted.machine.deadline(now),
+        Some(now.plus(interval)),
+        "the restart interval is not extended either"
+    );
 }
 
 #[test]
 fn a_clock_step_changes_no_duration() {
     for hour in [-3600, 3600] {
-        let group = GroupRules { max_run: Some(Duration::from_secs(600)), ..judged(10, 300) };
+        let group = GroupRules { max_run: Some(Duration::from_secs(600)), ..with_health_checks(10, 300) };
         let mut side = rules(Role::PrestartSidecar);
         (side.restart.attempts, side.restart.interval) = (3, Duration::from_secs(600));
         side.restart.delay = Duration::from_secs(15);
@@ -553,15 +558,15 @@ fn a_clock_step_changes_no_duration() {
         scenario.started("web");
         scenario.tick(5);
         scenario.exited("side", 1);
-        let waits = scenario.machine.deadline(scenario.now).unwrap().since(scenario.now);
+        let remaining = scenario.machine.deadline(scenario.now).unwrap().since(scenario.now);
         scenario.machine.adjust_for_clock_step(Duration::from_secs(hour));
         scenario.now = at(5 + hour);
-        assert_eq!(scenario.machine.deadline(scenario.now).unwrap().since(scenario.now), waits);
+        assert_eq!(scenario.machine.deadline(scenario.now).unwrap().since(scenario.now), remaining);
         assert_eq!(scenario.tick(6 + hour), NOTHING);
         assert!(scenario.machine.health().is_none() && !scenario.machine.is_stopping());
         assert_eq!(scenario.machine.tasks()["web"].state().started_at, at(hour));
         scenario.tick(601 + hour);
-        assert!(scenario.machine.is_stopping(), "its time is over");
+        assert!(scenario.machine.is_stopping(), "max_run_duration has passed");
     }
 }
 

@@ -13,28 +13,30 @@ use crate::context::Context;
 use crate::fingerprint;
 
 /// The allocation's resources, with its ports at the host's current addresses.
-pub fn present(context: &Context, assigned: &AssignedAllocation) -> Arc<AllocatedResources> {
-    let (noted, node) = (&assigned.allocation.allocated_resources, context.node());
-    let shared = noted.shared.ports.iter().map(|port| port.host_ip.as_str());
-    let own = noted.tasks.values().flat_map(|task| &task.networks).map(|network| network.ip.as_str());
-    if shared.chain(own).all(|ip| ip.is_empty() || is_offered(&node, ip)) {
-        return Arc::clone(noted);
+pub fn current_resources(context: &Context, assigned: &AssignedAllocation) -> Arc<AllocatedResources> {
+    let (stored, node) = (&assigned.allocation.allocated_resources, context.node());
+    let shared = stored.shared.ports.iter().map(|port| port.host_ip.as_str());
+    let task_ips = stored.tasks.values().flat_map(|task| &task.networks).map(|network| network.ip.as_str());
+    if shared.chain(task_ips).all(|ip| ip.is_empty() || is_offered(&node, ip)) {
+        return Arc::clone(stored);
     }
     // The last fingerprint may predate the DHCP lease.
     match fingerprint::fingerprint_again(context) {
-        Some((node, held)) => Arc::new(moved(noted, &node, &held)),
-        None => Arc::clone(noted),
+        Some((node, host_addresses)) => Arc::new(with_current_addresses(stored, &node, &host_addresses)),
+        None => Arc::clone(stored),
     }
 }
 
 /// Whether an existing container network maps a port from the wrong address, such as a former one. It is not outdated
 /// if the node lacks the wanted address, or if it has other ports: after a job version reorders its tasks, it belongs
 /// to another, running task.
-pub fn is_outdated(kept: &[PortMapping], wanted: &[PortMapping], node: &Node) -> bool {
-    let has_moved = |(kept, wanted): (&PortMapping, &PortMapping)| {
-        kept.host_port == wanted.host_port && kept.host_ip != wanted.host_ip && is_offered(node, &wanted.host_ip)
+pub fn is_outdated(existing: &[PortMapping], wanted: &[PortMapping], node: &Node) -> bool {
+    let has_moved = |(existing, wanted): (&PortMapping, &PortMapping)| {
+        existing.host_port == wanted.host_port
+            && existing.host_ip != wanted.host_ip
+            && is_offered(node, &wanted.host_ip)
     };
-    kept.iter().zip(wanted).any(has_moved)
+    existing.iter().zip(wanted).any(has_moved)
 }
 
 /// The node's addresses on which ports are assigned.
@@ -46,22 +48,23 @@ fn is_offered(node: &Node, ip: &str) -> bool {
     offered(node).any(|offer| offer.address == ip)
 }
 
-/// Replaces addresses that the host has lost with the node's current ones. `held` lists all addresses of the host.
-fn moved(noted: &AllocatedResources, node: &Node, held: &[IpAddr]) -> AllocatedResources {
-    let mut resources = noted.clone();
-    let asked = noted.shared.networks.iter();
-    let asked: Vec<_> = asked.flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports)).collect();
+/// Replaces addresses that the host has lost with the node's current ones. `host_addresses` has all of the host's.
+fn with_current_addresses(stored: &AllocatedResources, node: &Node, host_addresses: &[IpAddr]) -> AllocatedResources {
+    let mut resources = stored.clone();
+    let requested = stored.shared.networks.iter();
+    let requested: Vec<_> =
+        requested.flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports)).collect();
     for port in &mut resources.shared.ports {
-        let of_port = asked.iter().find(|asked| *asked.label == *port.label);
-        let host_network = of_port.map_or("", |asked| asked.host_network.as_str());
-        if let Some(ip) = successor(&port.host_ip, host_network, node, held) {
+        let request = requested.iter().find(|requested| *requested.label == *port.label);
+        let host_network = request.map_or("", |requested| requested.host_network.as_str());
+        if let Some(ip) = replacement_address(&port.host_ip, host_network, node, host_addresses) {
             port.host_ip = ip.into();
         }
     }
     for network in resources.tasks.values_mut().flat_map(|task| &mut task.networks) {
         let first = network.reserved_ports.iter().chain(&network.dynamic_ports).next();
         let host_network = first.map_or("", |port| port.host_network.as_str());
-        if let Some(ip) = successor(&network.ip, host_network, node, held) {
+        if let Some(ip) = replacement_address(&network.ip, host_network, node, host_addresses) {
             network.ip = ip.to_owned();
         }
     }
@@ -70,9 +73,14 @@ fn moved(noted: &AllocatedResources, node: &Node, held: &[IpAddr]) -> AllocatedR
 
 /// The replacement for a lost address: same host network and family, and never a public address for a private one, so
 /// that the port is not exposed more widely.
-fn successor<'a>(noted: &str, host_network: &str, node: &'a Node, held: &[IpAddr]) -> Option<&'a str> {
-    let noted: IpAddr = noted.parse().ok()?;
-    if held.contains(&noted) {
+fn replacement_address<'a>(
+    stored: &str,
+    host_network: &str,
+    node: &'a Node,
+    host_addresses: &[IpAddr],
+) -> Option<&'a str> {
+    let stored: IpAddr = stored.parse().ok()?;
+    if host_addresses.contains(&stored) {
         return None;
     }
     let alias = if host_network.is_empty() { DEFAULT_ALIAS } else { host_network };
@@ -80,15 +88,17 @@ fn successor<'a>(noted: &str, host_network: &str, node: &'a Node, held: &[IpAddr
         IpAddr::V4(ip) => ip.is_private(),
         IpAddr::V6(ip) => ip.is_unique_local(),
     };
-    let fits = |ip: IpAddr| ip.is_ipv4() == noted.is_ipv4() && (is_private(ip) || !is_private(noted));
-    let is_alike = |ip: &str| ip.parse::<IpAddr>().is_ok_and(fits);
-    let found = offered(node).find(|offer| offer.alias == alias && is_alike(&offer.address))?;
+    let fits = |ip: IpAddr| ip.is_ipv4() == stored.is_ipv4() && (is_private(ip) || !is_private(stored));
+    let is_compatible = |ip: &str| ip.parse::<IpAddr>().is_ok_and(fits);
+    let found = offered(node).find(|offer| offer.alias == alias && is_compatible(&offer.address))?;
     Some(&found.address)
 }
 
 #[cfg(test)]
 mod tests {
-    use nomadd_model::{AllocatedTaskResources, NetworkResource, NodeNetworkResource, Port, PortMapping as Given};
+    use nomadd_model::{
+        AllocatedTaskResources, NetworkResource, NodeNetworkResource, Port, PortMapping as AllocatedPort,
+    };
 
     use super::*;
 
@@ -106,7 +116,7 @@ mod tests {
 
     #[test]
     fn ports_move_to_the_hosts_new_address_in_the_same_network_or_stay() {
-        let mut noted = AllocatedResources::default();
+        let mut stored = AllocatedResources::default();
         let (mut dynamic_ports, mut expected) = (Vec::new(), Vec::new());
         for (label, host_network, ip, now) in [
             ("http", "", "10.0.0.1", "10.0.0.2"),
@@ -121,16 +131,22 @@ mod tests {
             ("local", "", "127.0.0.1", "127.0.0.1"),
         ] {
             let (label, host_network) = (label.to_owned(), host_network.to_owned());
-            noted.shared.ports.push(Given { host_ip: ip.into(), label: label.as_str().into(), to: 8080, value: 80 });
+            stored.shared.ports.push(AllocatedPort {
+                host_ip: ip.into(),
+                label: label.as_str().into(),
+                to: 8080,
+                value: 80,
+            });
             dynamic_ports.push(Port { label, host_network, ..Port::default() });
             expected.push(now);
         }
-        noted.shared.networks = vec![NetworkResource { dynamic_ports, ..NetworkResource::default() }];
+        stored.shared.networks = vec![NetworkResource { dynamic_ports, ..NetworkResource::default() }];
         let networks = vec![NetworkResource { ip: "10.0.0.1".to_owned(), ..NetworkResource::default() }];
-        noted.tasks.insert("t".into(), AllocatedTaskResources { networks, ..AllocatedTaskResources::default() });
+        stored.tasks.insert("t".into(), AllocatedTaskResources { networks, ..AllocatedTaskResources::default() });
         let node = node_with(&[("private", "192.168.0.2"), ("default", "10.0.0.2"), ("uplink", "203.0.113.2")]);
-        let held = ["127.0.0.1", "192.168.0.2", "10.0.0.2", "203.0.113.2"].map(|ip| ip.parse::<IpAddr>().unwrap());
-        let resources = moved(&noted, &node, &held);
+        let host_addresses =
+            ["127.0.0.1", "192.168.0.2", "10.0.0.2", "203.0.113.2"].map(|ip| ip.parse::<IpAddr>().unwrap());
+        let resources = with_current_addresses(&stored, &node, &host_addresses);
         let now: Vec<&str> = resources.shared.ports.iter().map(|port| port.host_ip.as_str()).collect();
         assert_eq!(now, expected);
         assert_eq!(resources.tasks["t"].networks[0].ip, "10.0.0.2");
@@ -143,10 +159,10 @@ mod tests {
             [PortMapping { host_port, container_port: 8080, protocol, host_ip }]
         };
         let node = node_with(&[("default", "10.0.0.2")]);
-        for (kept, wanted, expected) in
+        for (existing, wanted, expected) in
             [("10.0.0.1", "10.0.0.2", true), ("10.0.0.2", "10.0.0.2", false), ("10.0.0.2", "10.0.0.1", false)]
         {
-            assert_eq!(is_outdated(&port(80, kept), &port(80, wanted), &node), expected, "{kept} {wanted}");
+            assert_eq!(is_outdated(&port(80, existing), &port(80, wanted), &node), expected, "{existing} {wanted}");
         }
         let wanted = port(80, "10.0.0.2");
         assert!(!is_outdated(&port(81, "10.0.0.1"), &wanted, &node), "the network of another task");

@@ -1,4 +1,7 @@
-//! Reattaches to the tasks that an earlier agent started, and reports their state to the machine.
+//! Reattaches to the tasks that an earlier agent started, and feeds the results to the allocation's state machine.
+//!
+//! A *suspended* allocation was interrupted by a host shutdown or reboot. Its tasks start again only after a server
+//! has confirmed that it should still run.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -34,7 +37,7 @@ impl Runner {
         }
         let mut inputs = Vec::new();
         for (name, stored, adopted) in found {
-            self.adopted(name.clone(), stored, adopted, &mut inputs);
+            self.queue_adoption_inputs(name.clone(), stored, adopted, &mut inputs);
         }
         self.apply_adopted(inputs);
     }
@@ -42,11 +45,11 @@ impl Runner {
     /// Looks up each task that may be running.
     async fn find_all<'a>(&mut self, progress: &'a StoredProgress) -> Vec<(&'a Text, &'a StoredTask, Adopted)> {
         let (store, allocation) = (self.context.store.clone(), self.shared.id);
-        let begun = self.context.pool.run(move || store.executors(allocation)).await.unwrap_or_default();
+        let executor_tasks = self.context.pool.run(move || store.executors(allocation)).await.unwrap_or_default();
         let mut found = Vec::new();
         for (name, stored) in &progress.tasks {
-            let has_executor = begun.iter().any(|task| task == name.as_str());
-            if !may_run(stored.phase, has_executor) || !self.machine.tasks().contains_key(name) {
+            let has_executor = executor_tasks.iter().any(|task| task == name.as_str());
+            if !may_have_process(stored.phase, has_executor) || !self.machine.tasks().contains_key(name) {
                 continue;
             }
             let adopted = if driver::is_in_process(&self.assigned, name) {
@@ -61,7 +64,7 @@ impl Runner {
 
     /// Resumes a task that ran inside the earlier agent's process.
     async fn resume_in_process(&mut self, name: &Text, stored: &StoredTask) -> Adopted {
-        if self.machine.is_suspended() || matches!(stored.phase, Phase::Starting | Phase::Delaying) {
+        if self.machine.is_suspended() || matches!(stored.phase, Phase::Starting | Phase::RestartDelay) {
             return Adopted::Lost(LossReason::NeverStarted);
         }
         let attempt = Attempt { restarts: self.restarts(name), resumed_from: Some(stored.state.started_at) };
@@ -87,8 +90,8 @@ impl Runner {
                 tracing::error!(task = %id, error = message, "cannot reattach to a task; killing its remaining processes");
                 self.context.supervisor.remove_leftovers(&id, &directory).await;
                 // A waiting task starts by itself, and must not start twice.
-                if !matches!(stored.phase, Phase::Waiting | Phase::Delaying) {
-                    self.held.push((name.clone(), Input::Vanished { message }));
+                if !matches!(stored.phase, Phase::Waiting | Phase::RestartDelay) {
+                    self.unconfirmed_inputs.push((name.clone(), Input::ProcessLost { message }));
                 }
                 None
             }
@@ -106,7 +109,7 @@ impl Runner {
     ) -> Result<Adopted, String> {
         let supervisor = Arc::clone(&self.context.supervisor);
         let mut found = supervisor.adopt(id, directory);
-        let found = match self.unless(Self::is_cancelled, &mut found).await {
+        let found = match self.await_unless(Self::is_cancelled, &mut found).await {
             Some(found) => Ok(found),
             None => tokio::time::timeout(STOP_ADOPTION_TIMEOUT, found).await,
         };
@@ -117,12 +120,18 @@ impl Runner {
         // A stopping task already got its signal from the earlier agent, unless the executor hung even then. Some
         // programs, such as redis, exit without saving on a second signal.
         let signal = (stored.phase != Phase::Stopping).then_some(signal);
-        self.unless(|_| false, supervisor.stop_without_executor(directory, signal, timeout)).await;
+        self.await_unless(|_| false, supervisor.stop_without_executor(directory, signal, timeout)).await;
         Err("its executor does not respond".to_owned())
     }
 
-    /// Converts an adoption result into inputs for the task's machine.
-    fn adopted(&mut self, name: Text, stored: &StoredTask, adopted: Adopted, inputs: &mut Vec<(Text, Input)>) {
+    /// Converts an adoption result into inputs for the task's state machine.
+    fn queue_adoption_inputs(
+        &mut self,
+        name: Text,
+        stored: &StoredTask,
+        adopted: Adopted,
+        inputs: &mut Vec<(Text, Input)>,
+    ) {
         match adopted {
             Adopted::Running(handle) => {
                 let at = handle.started_at();
@@ -133,38 +142,38 @@ impl Runner {
             }
             // This exit was already handled, and the next run has not started.
             Adopted::Exited(status) if status.finished_at == stored.last_exit => match stored.phase {
-                Phase::Starting => self.held.push((name, Input::NotStarted)),
-                Phase::Waiting | Phase::Delaying => {}
+                Phase::Starting => self.unconfirmed_inputs.push((name, Input::NotStarted)),
+                Phase::Waiting | Phase::RestartDelay => {}
                 _ => inputs.push((name, Input::Exited(process::exit(status)))),
             },
-            // It may have exited with the host, and waits for its lifecycle turn again.
+            // It may have exited at the host shutdown. It starts again in lifecycle order.
             Adopted::Exited(_) if stored.phase == Phase::Waiting && self.machine.is_suspended() => {}
             Adopted::Exited(status) => {
-                if matches!(stored.phase, Phase::Waiting | Phase::Starting | Phase::Delaying) {
+                if matches!(stored.phase, Phase::Waiting | Phase::Starting | Phase::RestartDelay) {
                     inputs.push((name.clone(), Input::Adopted { at: status.finished_at }));
                 }
                 inputs.push((name, Input::Exited(process::exit(status))));
             }
             Adopted::Lost(LossReason::NeverStarted) if stored.phase == Phase::Starting => {
-                self.held.push((name, Input::NotStarted));
+                self.unconfirmed_inputs.push((name, Input::NotStarted));
             }
-            Adopted::Lost(_) if matches!(stored.phase, Phase::Waiting | Phase::Delaying) => {}
+            Adopted::Lost(_) if matches!(stored.phase, Phase::Waiting | Phase::RestartDelay) => {}
             Adopted::Lost(reason) => {
                 let message = format!("failed to restore task: {reason}");
-                self.held.push((name, Input::Vanished { message }));
+                self.unconfirmed_inputs.push((name, Input::ProcessLost { message }));
             }
         }
     }
 
-    /// Feeds the adoption results to the machine. For a suspended allocation they wait until the servers confirm it.
+    /// Feeds the results to the state machine. For a suspended allocation they wait until the servers confirm it.
     fn apply_adopted(&mut self, inputs: Vec<(Text, Input)>) {
         if self.machine.is_suspended() {
-            self.held.extend(inputs);
+            self.unconfirmed_inputs.extend(inputs);
             return;
         }
         let (found, ended): (Vec<_>, Vec<_>) =
             inputs.into_iter().partition(|(_, input)| matches!(input, Input::Adopted { .. }));
-        self.input(AllocationInput::Found(found));
+        self.input(AllocationInput::AdoptedTasks(found));
         for (name, input) in ended {
             self.input(AllocationInput::Task(name, input));
         }
@@ -172,7 +181,7 @@ impl Runner {
 }
 
 /// Whether a task that was persisted in this phase may have a process.
-fn may_run(phase: Phase, has_executor: bool) -> bool {
+fn may_have_process(phase: Phase, has_executor: bool) -> bool {
     match phase {
         Phase::Dead => false,
         // The agent may have exited before it persisted the start.

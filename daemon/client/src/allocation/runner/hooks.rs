@@ -102,11 +102,12 @@ impl Runner {
     async fn set_up<T>(&mut self, origin: AllocOrigin, step: impl Future<Output = T>) -> Option<T> {
         tokio::pin!(step);
         if origin == AllocOrigin::Restored
-            && let Some(Ok(outcome)) = self.unless(|_| false, tokio::time::timeout(RESTORE_GRACE, &mut step)).await
+            && let Some(Ok(outcome)) =
+                self.await_unless(|_| false, tokio::time::timeout(RESTORE_GRACE, &mut step)).await
         {
             return Some(outcome);
         }
-        self.unless(Self::is_cancelled, step).await
+        self.await_unless(Self::is_cancelled, step).await
     }
 
     /// Runs `pre_kill` once when the allocation begins to stop, and until then the calls for restarts and updates.
@@ -149,15 +150,15 @@ impl Runner {
     /// Waits for a step of clean-up. A slow one holds back neither the report to servers nor a shutdown.
     async fn clean_up(&mut self, step: impl Future<Output = ()>) {
         tokio::pin!(step);
-        if matches!(self.unless(|_| false, tokio::time::timeout(REPORT_DELAY, &mut step)).await, Some(Ok(()))) {
+        if matches!(self.await_unless(|_| false, tokio::time::timeout(REPORT_DELAY, &mut step)).await, Some(Ok(()))) {
             return;
         }
         self.publish_state();
         self.report();
         let is_shutting_down =
             |runner: &Self| runner.host == Host::ShuttingDown || runner.agent_exits || runner.is_agent_stopping();
-        if self.unless(is_shutting_down, &mut step).await.is_none() {
-            self.unless(|_| false, tokio::time::timeout(SHUTDOWN_GRACE, step)).await;
+        if self.await_unless(is_shutting_down, &mut step).await.is_none() {
+            self.await_unless(|_| false, tokio::time::timeout(SHUTDOWN_GRACE, step)).await;
         }
     }
 }

@@ -26,7 +26,7 @@ impl Runner {
     pub(super) fn host_shutdown(&mut self) {
         self.host = Host::ShuttingDown;
         self.input(AllocationInput::HostShutdown);
-        self.cancel_held();
+        self.cancel_unconfirmed_inputs();
     }
 
     /// Whether the allocation is ready for the host to shut down.
@@ -47,7 +47,7 @@ impl Runner {
         while self.host == Host::Up && self.machine.is_suspended() {
             self.ensure_directories().await;
             if self.prerun(AllocOrigin::Rebooted).await.is_continue() {
-                self.release_held();
+                self.apply_unconfirmed_inputs();
                 self.input(AllocationInput::Resume);
             }
             self.handle_deferred();
@@ -62,7 +62,7 @@ impl Runner {
                 tracing::warn!(id = %shared.id, "the directories of an allocation are missing; recreating them");
                 shared.directory.build(access)?;
                 // A successor looks for the files here again.
-                shared.lock().built = true;
+                shared.lock().has_directories = true;
             }
             Ok::<_, DirectoryError>(())
         });

@@ -22,15 +22,17 @@ pub struct MemoryGate {
 
 impl MemoryGate {
     /// Returns `None` if there is enough memory for all.
-    pub fn around<'a>(
+    pub fn if_needed<'a>(
         node: &Node,
         new: &AllocatedResources,
         others: impl Iterator<Item = &'a Arc<SharedAlloc>>,
     ) -> Option<Self> {
-        let (has, keeps) = (node.node_resources.memory.memory_mb, node.reserved_resources.memory.memory_mb);
-        let available_mb = has.saturating_sub(i64::try_from(keeps).unwrap_or(i64::MAX)).saturating_sub(memory(new));
-        let here = others.filter(|one| !one.runner.is_closed());
-        let others = here.map(|one| (Arc::clone(one), memory(&one.lock().assigned.allocation.allocated_resources)));
+        let (total_mb, reserved_mb) = (node.node_resources.memory.memory_mb, node.reserved_resources.memory.memory_mb);
+        let available_mb =
+            total_mb.saturating_sub(i64::try_from(reserved_mb).unwrap_or(i64::MAX)).saturating_sub(memory(new));
+        let active_allocs = others.filter(|alloc| !alloc.runner.is_closed());
+        let others = active_allocs
+            .map(|alloc| (Arc::clone(alloc), memory(&alloc.lock().assigned.allocation.allocated_resources)));
         let gate = Self { others: others.collect(), available_mb };
         (!gate.fits()).then_some(gate)
     }
@@ -41,62 +43,66 @@ impl MemoryGate {
         if self.fits() {
             return Vec::new();
         }
-        self.active().map(|(one, _)| &**one).filter(|one| is_stopping(one)).collect()
+        self.active().map(|(alloc, _)| &**alloc).filter(|alloc| is_stopping(alloc)).collect()
     }
 
     fn fits(&self) -> bool {
-        let here: BTreeMap<AllocationId, i64> = self.active().map(|(one, held)| (one.id, *held)).collect();
-        self.active().fold(0i64, |sum, (one, held)| sum.saturating_add(needs(one, *held, &here))) <= self.available_mb
+        let active_allocs: BTreeMap<AllocationId, i64> =
+            self.active().map(|(alloc, memory_mb)| (alloc.id, *memory_mb)).collect();
+        self.active().fold(0i64, |sum, (alloc, memory_mb)| {
+            sum.saturating_add(additional_memory(alloc, *memory_mb, &active_allocs))
+        }) <= self.available_mb
     }
 
     /// The allocations that are not terminal.
     fn active(&self) -> impl Iterator<Item = &(Arc<SharedAlloc>, i64)> {
-        self.others.iter().filter(|(one, _)| !one.runner.is_closed())
+        self.others.iter().filter(|(alloc, _)| !alloc.runner.is_closed())
     }
 }
 
-/// The memory that an allocation needs in addition to those in `here`. One that has not started reuses the memory of
+/// The memory that an allocation needs in addition to those in `active_allocs`. One that has not started reuses the memory of
 /// its predecessors, and needs none if it was stopped.
-fn needs(one: &SharedAlloc, held: i64, here: &BTreeMap<AllocationId, i64>) -> i64 {
-    let view = one.lock();
-    let own = &view.assigned.allocation;
-    if view.built {
-        return held;
+fn additional_memory(alloc: &SharedAlloc, memory_mb: i64, active_allocs: &BTreeMap<AllocationId, i64>) -> i64 {
+    let view = alloc.lock();
+    let assignment = &view.assigned.allocation;
+    if view.has_directories {
+        return memory_mb;
     }
-    if own.desired_status.is_terminal() {
+    if assignment.desired_status.is_terminal() {
         return 0;
     }
-    let places = own.preempted_allocations.iter().chain([&own.previous_allocation]);
-    let given = places.filter_map(|id| here.get(id)).fold(0i64, |sum, held| sum.saturating_add(*held));
-    held.saturating_sub(given).max(0)
+    let replaced_ids = assignment.preempted_allocations.iter().chain([&assignment.previous_allocation]);
+    let freed_mb =
+        replaced_ids.filter_map(|id| active_allocs.get(id)).fold(0i64, |sum, memory_mb| sum.saturating_add(*memory_mb));
+    memory_mb.saturating_sub(freed_mb).max(0)
 }
 
 /// Whether an allocation is stopping and may still use memory: the servers stopped it, or know that it failed while
 /// other tasks still run.
-fn is_stopping(one: &SharedAlloc) -> bool {
-    let view = one.lock();
-    view.built
+fn is_stopping(alloc: &SharedAlloc) -> bool {
+    let view = alloc.lock();
+    view.has_directories
         && (view.assigned.allocation.desired_status.is_terminal() || view.client_state.client_status.is_terminal())
 }
 
 /// The memory of an allocation in MB, as the servers count it: tasks that never run together share it.
 fn memory(resources: &AllocatedResources) -> i64 {
-    let [mut sidecars, mut before, mut main, mut after] = [0i64; 4];
+    let [mut sidecars, mut prestart, mut main, mut poststop] = [0i64; 4];
     for (name, task) in &resources.tasks {
         let phase = match resources.task_lifecycles.get(name).and_then(Option::as_ref) {
             Some(hook) if hook.hook == "prestart" && hook.sidecar => &mut sidecars,
-            Some(hook) if hook.hook == "prestart" => &mut before,
-            Some(hook) if hook.hook == "poststop" => &mut after,
+            Some(hook) if hook.hook == "prestart" => &mut prestart,
+            Some(hook) if hook.hook == "poststop" => &mut poststop,
             _ => &mut main,
         };
         *phase = phase.saturating_add(task.memory.memory_mb.max(0));
     }
-    before.max(main).max(after).saturating_add(sidecars)
+    prestart.max(main).max(poststop).saturating_add(sidecars)
 }
 
 /// Waits until one of the allocations is terminal.
 pub async fn wait_for_any(all: &[&SharedAlloc]) {
-    let mut ends: Vec<_> = all.iter().map(|one| Box::pin(one.runner.closed())).collect();
+    let mut ends: Vec<_> = all.iter().map(|alloc| Box::pin(alloc.runner.closed())).collect();
     poll_fn(|context| match ends.iter_mut().any(|end| end.as_mut().poll(context).is_ready()) {
         true => Poll::Ready(()),
         false => Poll::Pending,
@@ -118,13 +124,13 @@ mod tests {
     use crate::directory::AllocationDirectory;
 
     fn resources(tasks: &[(&str, i64)]) -> AllocatedResources {
-        let mut held = AllocatedResources::default();
+        let mut allocated = AllocatedResources::default();
         for (name, memory_mb) in tasks {
             let mut task = AllocatedTaskResources::default();
             task.memory.memory_mb = *memory_mb;
-            held.tasks.insert((*name).into(), task);
+            allocated.tasks.insert((*name).into(), task);
         }
-        held
+        allocated
     }
 
     /// An allocation that becomes terminal when the returned receiver is dropped.
@@ -135,7 +141,7 @@ mod tests {
         let (runner, inbox) = mpsc::channel(1);
         let directory = AllocationDirectory::new(Path::new("/nowhere"), id);
         let shared = SharedAlloc::new(directory, Arc::new(AssignedAllocation { allocation, job: None }), runner);
-        shared.lock().built = true;
+        shared.lock().has_directories = true;
         (Arc::new(shared), inbox)
     }
 
@@ -147,22 +153,26 @@ mod tests {
             node.reserved_resources.memory.memory_mb = 100;
             node
         };
-        let (cancel_suspension, _inbox) = on_node(1, 300, DesiredStatus::Run);
+        let (running, _inbox) = on_node(1, 300, DesiredStatus::Run);
         let (evicted, evicted_inbox) = on_node(2, 400, DesiredStatus::Evict);
         let (failed, failed_inbox) = on_node(3, 300, DesiredStatus::Run);
         failed.lock().client_state.client_status = ClientStatus::Failed;
-        let others = [cancel_suspension, evicted, failed];
+        let others = [running, evicted, failed];
         let new = resources(&[("t", 200)]);
-        assert!(MemoryGate::around(&node(1300), &new, others.iter()).is_none(), "there is memory for all");
+        assert!(MemoryGate::if_needed(&node(1300), &new, others.iter()).is_none(), "there is memory for all");
 
-        let gate = MemoryGate::around(&node(1000), &new, others.iter()).unwrap();
-        let small = MemoryGate::around(&node(500), &new, others.iter()).unwrap();
-        let stopping = |gate: &MemoryGate| gate.stopping().iter().map(|one| one.id.0[0]).collect::<Vec<_>>();
+        let gate = MemoryGate::if_needed(&node(1000), &new, others.iter()).unwrap();
+        let small = MemoryGate::if_needed(&node(500), &new, others.iter()).unwrap();
+        let stopping = |gate: &MemoryGate| gate.stopping().iter().map(|alloc| alloc.id.0[0]).collect::<Vec<_>>();
         assert_eq!(stopping(&gate), [2, 3]);
         drop(failed_inbox);
-        assert_eq!((stopping(&gate), stopping(&small)), (vec![], vec![2]), "one is enough where there is memory then");
+        assert_eq!(
+            (stopping(&gate), stopping(&small)),
+            (vec![], vec![2]),
+            "one exit frees enough memory on the larger node"
+        );
         drop(evicted_inbox);
-        assert_eq!(stopping(&small), [0u8; 0], "it does not wait for one that goes on");
+        assert_eq!(stopping(&small), [0u8; 0], "it does not wait for a running allocation");
     }
 
     #[test]
@@ -173,26 +183,26 @@ mod tests {
         let (next, _next_inbox) = on_node(2, 400, DesiredStatus::Run);
         let others = [old, Arc::clone(&next)];
         let new = resources(&[("t", 300)]);
-        assert!(MemoryGate::around(&node, &new, others.iter()).is_some(), "both run");
+        assert!(MemoryGate::if_needed(&node, &new, others.iter()).is_some(), "both run");
         {
             let mut view = next.lock();
-            view.built = false;
+            view.has_directories = false;
             Arc::make_mut(&mut view.assigned).allocation.previous_allocation = AllocationId([1; 16]);
         }
-        assert!(MemoryGate::around(&node, &new, others.iter()).is_none());
+        assert!(MemoryGate::if_needed(&node, &new, others.iter()).is_none());
     }
 
     #[test]
     fn memory_is_counted_as_servers_do() {
-        let mut held = resources(&[("init", 300), ("proxy", 50), ("web", 150), ("log", 100), ("last", 200)]);
+        let mut allocated = resources(&[("init", 300), ("proxy", 50), ("web", 150), ("log", 100), ("last", 200)]);
         for (name, hook, sidecar) in [
             ("init", "prestart", false),
             ("proxy", "prestart", true),
             ("log", "poststart", true),
             ("last", "poststop", false),
         ] {
-            held.task_lifecycles.insert(name.into(), Some(TaskLifecycle { hook: hook.to_owned(), sidecar }));
+            allocated.task_lifecycles.insert(name.into(), Some(TaskLifecycle { hook: hook.to_owned(), sidecar }));
         }
-        assert_eq!(memory(&held), 350);
+        assert_eq!(memory(&allocated), 350);
     }
 }

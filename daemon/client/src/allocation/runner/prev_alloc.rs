@@ -41,7 +41,7 @@ pub struct StartBarrier {
     /// Set if the node has too little memory for the existing allocations and the new one.
     pub gate: Option<MemoryGate>,
     /// The predecessor, if it is on another node and may still write to the volumes.
-    pub elsewhere: Option<AllocationId>,
+    pub remote_predecessor: Option<AllocationId>,
     /// The predecessor whose ephemeral disk is taken over.
     pub files: Option<Previous>,
 }
@@ -60,39 +60,40 @@ pub enum Previous {
 /// never run together. `share_volumes` means that both write to volumes, which stay on their node while allocation
 /// indexes do not, as when a job is run again.
 pub fn must_wait_for(old: &Allocation, new: &Allocation, share_volumes: bool) -> bool {
-    let of_its_job = (&old.namespace, &old.job_id) == (&new.namespace, &new.job_id);
-    let ends = old.desired_status.is_terminal();
+    let same_job = (&old.namespace, &old.job_id) == (&new.namespace, &new.job_id);
+    let is_stopped = old.desired_status.is_terminal();
     old.id != new.id
         && (old.id == new.previous_allocation
             || new.preempted_allocations.contains(&old.id)
-            || ends
-                && of_its_job
+            || is_stopped
+                && same_job
                 && (share_volumes || old.alloc_modify_index >= new.create_index || old.name == new.name)
-            || ends && share_ports_or_cores(&old.allocated_resources, &new.allocated_resources))
+            || is_stopped && share_ports_or_cores(&old.allocated_resources, &new.allocated_resources))
 }
 
 /// Whether two allocations share a port or a core. The servers release all resources of a stopping allocation, so a
 /// port that its successor does not need can go to another job at once.
 fn share_ports_or_cores(one: &AllocatedResources, other: &AllocatedResources) -> bool {
     let mut cores = one.tasks.values().flat_map(|task| &task.cpu.reserved_cores);
-    ports(one).any(|port| ports(other).any(|held| held == port))
+    ports(one).any(|port| ports(other).any(|other_port| other_port == port))
         || cores.any(|core| other.tasks.values().any(|task| task.cpu.reserved_cores.contains(core)))
 }
 
 /// The addresses and ports of an allocation: the group's, and those of legacy task-level networks.
 fn ports(resources: &AllocatedResources) -> impl Iterator<Item = (&str, i64)> {
     let shared = resources.shared.ports.iter().map(|port| (port.host_ip.as_str(), port.value));
-    let own = resources.tasks.values().flat_map(|task| &task.networks).flat_map(|network| {
+    let task_ports = resources.tasks.values().flat_map(|task| &task.networks).flat_map(|network| {
         let ports = network.reserved_ports.iter().chain(&network.dynamic_ports);
         ports.map(|port| (network.ip.as_str(), port.value))
     });
-    shared.chain(own)
+    shared.chain(task_ports)
 }
 
 /// Whether the tasks of a group write to volumes. Hosts may share these, as with NFS, and two writers must not overlap.
 pub fn has_volumes(group: &TaskGroup) -> bool {
-    let of_driver = |task: &Task| ["volumes", "mounts", "mount"].iter().any(|key| task.config.contains_key(*key));
-    group.volumes.values().any(|volume| !volume.read_only) || group.tasks.iter().any(of_driver)
+    let has_driver_mounts =
+        |task: &Task| ["volumes", "mounts", "mount"].iter().any(|key| task.config.contains_key(*key));
+    group.volumes.values().any(|volume| !volume.read_only) || group.tasks.iter().any(has_driver_mounts)
 }
 
 /// How the tasks of an allocation access their directories.
@@ -108,51 +109,54 @@ pub(super) fn dir_access(assigned: &AssignedAllocation) -> DirAccess {
 
 impl Runner {
     /// Waits until the allocation may start, and returns the directory whose files it takes over.
-    pub(super) async fn wait_for_predecessors(&mut self, before: &mut StartBarrier) -> Option<AllocationDirectory> {
+    pub(super) async fn wait_for_predecessors(&mut self, barrier: &mut StartBarrier) -> Option<AllocationDirectory> {
         // A stopped allocation waits too: once it is terminal, the servers reassign resources that these still use.
-        for one in &before.stopping {
+        for alloc in &barrier.stopping {
             let mut reported = String::new();
             while self
-                .unless(Self::is_host_stopping, tokio::time::timeout(WAIT_EVENT_DELAY, one.runner.closed()))
+                .await_unless(Self::is_host_stopping, tokio::time::timeout(WAIT_EVENT_DELAY, alloc.runner.closed()))
                 .await?
                 .is_err()
             {
-                let message = waiting_message(one);
+                let message = waiting_message(alloc);
                 if message != reported {
                     reported.clone_from(&message);
-                    self.note(message);
+                    self.emit_setup_message(message);
                 }
             }
         }
-        if let Some(gate) = before.gate.take() {
+        if let Some(gate) = barrier.gate.take() {
             self.wait_for_memory(&gate).await;
         }
-        if let Some(previous) = before.elsewhere {
+        if let Some(previous) = barrier.remote_predecessor {
             let context = Arc::clone(&self.context);
             // A stopped allocation waits too, because its successor waits only for it. An allocation that the servers
             // do not know, or whose node is lost, counts as stopped.
-            let mut ended = Box::pin(disk_migration::wait_for_end(&context, previous));
-            if self.unless(Self::is_agent_stopping, tokio::time::timeout(WAIT_EVENT_DELAY, &mut ended)).await?.is_err()
+            let mut ended = Box::pin(disk_migration::wait_until_stopped(&context, previous));
+            if self
+                .await_unless(Self::is_agent_stopping, tokio::time::timeout(WAIT_EVENT_DELAY, &mut ended))
+                .await?
+                .is_err()
             {
-                self.note(format!(
+                self.emit_setup_message(format!(
                     "Waiting for allocation {previous} to stop on its node, because it may write to the same volumes"
                 ));
-                drop(self.unless(Self::is_agent_stopping, ended).await?);
+                drop(self.await_unless(Self::is_agent_stopping, ended).await?);
             }
         }
-        let remote_previous = match before.files.as_mut()? {
-            Previous::Here(line) => {
+        let remote_previous = match barrier.files.as_mut()? {
+            Previous::Here(chain) => {
                 // A stopped allocation takes the files too, because its successor looks for them here.
-                if let Some(keeper) = line.iter().position(|(one, _)| one.lock().built) {
+                if let Some(owner_index) = chain.iter().position(|(alloc, _)| alloc.lock().has_directories) {
                     // Release the older predecessors for garbage collection; this one may need their disk space.
-                    line.truncate(keeper + 1);
+                    chain.truncate(owner_index + 1);
                     // Even if an earlier agent created directories, the predecessor has the files until `prepare` moves
                     // them.
-                    self.shared.lock().built = false;
-                    return line.last().map(|(previous, _)| previous.directory.clone());
+                    self.shared.lock().has_directories = false;
+                    return chain.last().map(|(previous, _)| previous.directory.clone());
                 }
                 // None of them started, so the files are still with the predecessor of the oldest.
-                line.last()?.0.lock().assigned.allocation.previous_allocation
+                chain.last()?.0.lock().assigned.allocation.previous_allocation
             }
             Previous::Elsewhere(previous) => *previous,
         };
@@ -168,18 +172,20 @@ impl Runner {
     async fn wait_for_memory(&mut self, gate: &MemoryGate) {
         let mut is_reported = false;
         loop {
-            let ending = gate.stopping();
-            if ending.is_empty() {
+            let stopping = gate.stopping();
+            if stopping.is_empty() {
                 return;
             }
             // The timeout also picks up allocations that begin to stop meanwhile.
-            let soon = tokio::time::timeout(WAIT_EVENT_DELAY, memory_gate::wait_for_any(&ending));
-            let Some(over) = self.unless(Self::is_cancelled, soon).await else { return };
-            if over.is_err() && !std::mem::replace(&mut is_reported, true) {
+            let any_stopped = tokio::time::timeout(WAIT_EVENT_DELAY, memory_gate::wait_for_any(&stopping));
+            let Some(result) = self.await_unless(Self::is_cancelled, any_stopped).await else { return };
+            if result.is_err() && !std::mem::replace(&mut is_reported, true) {
                 let ids: Vec<String> =
-                    ending.iter().take(MAX_NAMED_ALLOCATIONS).map(|one| one.id.to_string()).collect();
+                    stopping.iter().take(MAX_NAMED_ALLOCATIONS).map(|one| one.id.to_string()).collect();
                 let ids = ids.join(", ");
-                self.note(format!("Waiting for memory that is still used by stopping allocations: {ids}"));
+                self.emit_setup_message(format!(
+                    "Waiting for memory that is still used by stopping allocations: {ids}"
+                ));
             }
         }
     }
@@ -195,11 +201,11 @@ impl Runner {
             }
             if !std::mem::replace(&mut is_reported, true) {
                 tracing::warn!(id = %self.shared.id, reason, "an allocation is waiting for free disk space");
-                self.note(format!(
+                self.emit_setup_message(format!(
                     "Waiting for free disk space to take over the files of the previous allocation: {reason}"
                 ));
             }
-            if self.unless(Self::is_cancelled, tokio::time::sleep(DISK_FULL_RETRY_INTERVAL)).await.is_none() {
+            if self.await_unless(Self::is_cancelled, tokio::time::sleep(DISK_FULL_RETRY_INTERVAL)).await.is_none() {
                 return Err(reason);
             }
         }
@@ -207,8 +213,8 @@ impl Runner {
     }
 
     /// Emits and reports a task event before the start.
-    fn note(&mut self, text: String) {
-        self.input(AllocationInput::Note(text));
+    fn emit_setup_message(&mut self, text: String) {
+        self.input(AllocationInput::SetupMessage(text));
         self.publish_state();
         self.report();
     }
@@ -220,10 +226,10 @@ impl Runner {
         let access = dir_access(&assigned);
         // A stopped allocation without inherited files gets no directories, or its successor would look for the files
         // there.
-        let begins = inherited.is_some() || !self.is_cancelled();
-        let made = self.context.pool.run(move || -> Result<(), PrepareError> {
+        let needs_directories = inherited.is_some() || !self.is_cancelled();
+        let prepared = self.context.pool.run(move || -> Result<(), PrepareError> {
             let directory = &shared.directory;
-            if begins {
+            if needs_directories {
                 directory.build(access)?;
             }
             if let (Some(previous), Some((_, group))) = (&inherited, group_of(&assigned))
@@ -236,16 +242,16 @@ impl Runner {
                 tracing::error!(id = %assigned.allocation.id, error = error_chain(&error), "cannot migrate the files of the previous allocation");
             }
             // From now on a successor finds the files here.
-            shared.lock().built |= begins;
+            shared.lock().has_directories |= needs_directories;
             disk_migration::clear(directory);
             Ok(store.begin(&assigned, &progress)?)
         });
-        made.await?
+        prepared.await?
     }
 
     async fn migrate_from_other_node(&mut self, previous: AllocationId) -> Option<AllocationDirectory> {
-        if let Some(left) = orphaned_directory(&self.context, previous).await {
-            return Some(left);
+        if let Some(orphan) = orphaned_directory(&self.context, previous).await {
+            return Some(orphan);
         }
         let (_, group) = group_of(&self.assigned)?;
         let migrates = group.ephemeral_disk.migrate;
@@ -259,13 +265,13 @@ impl Runner {
         let fetched = if migrates {
             let context = self.context.clone();
             let mut fetched = Box::pin(disk_migration::fetch(&context, fetch));
-            match self.unless(Self::is_cancelled, tokio::time::timeout(WAIT_EVENT_DELAY, &mut fetched)).await? {
+            match self.await_unless(Self::is_cancelled, tokio::time::timeout(WAIT_EVENT_DELAY, &mut fetched)).await? {
                 Ok(fetched) => fetched,
                 Err(_) => {
-                    self.note(format!(
+                    self.emit_setup_message(format!(
                         "Waiting for allocation {previous} to stop and for its ephemeral disk to be migrated"
                     ));
-                    self.unless(Self::is_cancelled, fetched).await?
+                    self.await_unless(Self::is_cancelled, fetched).await?
                 }
             }
         } else {
@@ -281,12 +287,12 @@ impl Runner {
             "The files of the previous allocation {previous} could not be migrated, and the task starts without \
              them: {reason}"
         );
-        self.input(AllocationInput::Note(text));
+        self.input(AllocationInput::SetupMessage(text));
         None
     }
 
     /// Awaits a future unless `is_aborted` becomes true. Messages that arrive meanwhile are deferred.
-    pub(super) async fn unless<T>(
+    pub(super) async fn await_unless<T>(
         &mut self,
         is_aborted: fn(&Self) -> bool,
         awaited: impl Future<Output = T>,
@@ -311,7 +317,7 @@ impl Runner {
             }
             Message::Restart(_, reply) if self.machine.is_done() => drop(reply.send(Err(RequestError::ShouldNotRun))),
             // No task is running. The caller may have disconnected.
-            Message::Restart(_, reply) | Message::Signal(_, _, reply) if self.shared.is_settled() => {
+            Message::Restart(_, reply) | Message::Signal(_, _, reply) if self.shared.is_adoption_finished() => {
                 drop(reply.send(Err(RequestError::NotRunning)));
             }
             message => {
@@ -335,10 +341,10 @@ impl Runner {
 
     /// Whether the allocation was told to stop, for any reason.
     pub(super) fn is_cancelled(&self) -> bool {
-        let ends = |message: &Message| {
+        let is_stop = |message: &Message| {
             matches!(message, Message::OutOfContact | Message::End | Message::HostShutdown | Message::Remove)
         };
-        self.shared.lock().assigned.allocation.desired_status.is_terminal() || self.deferred.iter().any(ends)
+        self.shared.lock().assigned.allocation.desired_status.is_terminal() || self.deferred.iter().any(is_stop)
     }
 }
 
@@ -367,10 +373,10 @@ fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
 
 /// The directory of a local allocation whose state was corrupted by a power loss.
 async fn orphaned_directory(context: &Context, previous: AllocationId) -> Option<AllocationDirectory> {
-    let left = AllocationDirectory::new(&context.config.alloc_dir, previous);
-    let (store, shared) = (context.store.clone(), left.shared());
-    let is_left = context.pool.run(move || shared.is_dir() && !store.has(previous)).await;
-    is_left.unwrap_or(false).then_some(left)
+    let orphan = AllocationDirectory::new(&context.config.alloc_dir, previous);
+    let (store, shared) = (context.store.clone(), orphan.shared());
+    let is_orphaned = context.pool.run(move || shared.is_dir() && !store.has(previous)).await;
+    is_orphaned.unwrap_or(false).then_some(orphan)
 }
 
 #[cfg(test)]
@@ -384,9 +390,9 @@ mod tests {
         let id = |number| AllocationId::from_random([number; 16]);
         let of = |number, name: &str| Allocation { id: id(number), name: name.into(), ..Allocation::default() };
         let with_port = |one: Allocation| {
-            let mut held = AllocatedResources::default();
-            held.shared.ports = vec![PortMapping { value: 8080, ..PortMapping::default() }];
-            Allocation { allocated_resources: Arc::new(held), ..one }
+            let mut resources = AllocatedResources::default();
+            resources.shared.ports = vec![PortMapping { value: 8080, ..PortMapping::default() }];
+            Allocation { allocated_resources: Arc::new(resources), ..one }
         };
         let new = Allocation {
             create_index: 20,
@@ -427,9 +433,9 @@ mod tests {
     fn a_port_is_the_same_whether_a_group_has_it_or_a_task_alone() {
         let ip = "10.0.0.1";
         let of_group = |value| {
-            let mut held = AllocatedResources::default();
-            held.shared.ports = vec![PortMapping { host_ip: ip.into(), value, ..PortMapping::default() }];
-            held
+            let mut resources = AllocatedResources::default();
+            resources.shared.ports = vec![PortMapping { host_ip: ip.into(), value, ..PortMapping::default() }];
+            resources
         };
         let of_task = |reserved: &[i64], dynamic: &[i64]| {
             let ports = |values: &[i64]| values.iter().map(|value| Port { value: *value, ..Port::default() }).collect();
@@ -437,9 +443,9 @@ mod tests {
             let network =
                 NetworkResource { ip: ip.to_owned(), reserved_ports, dynamic_ports, ..NetworkResource::default() };
             let own = AllocatedTaskResources { networks: vec![network], ..AllocatedTaskResources::default() };
-            let mut held = AllocatedResources::default();
-            held.tasks.insert("t".into(), own);
-            held
+            let mut resources = AllocatedResources::default();
+            resources.tasks.insert("t".into(), own);
+            resources
         };
         for (one, other, expected) in [
             (of_task(&[8080], &[]), of_task(&[], &[8080]), true),

@@ -49,9 +49,9 @@ impl Runner {
 
     /// The status of the allocation's own network while it exists. In the host's network it is empty, as in Nomad.
     pub(super) fn network_status(&self) -> Option<AllocNetworkStatus> {
-        let own = network::current(&self.context, &self.assigned).as_deref().and_then(network::status);
+        let namespace_status = network::current(&self.context, &self.assigned).as_deref().and_then(network::status);
         let uses_host = group_of(&self.assigned).is_some_and(|(_, group)| !has_own_network(group));
-        own.or_else(|| uses_host.then(AllocNetworkStatus::default))
+        namespace_status.or_else(|| uses_host.then(AllocNetworkStatus::default))
     }
 
     /// The client status that the servers had when they last sent the allocation.

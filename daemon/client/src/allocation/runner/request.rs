@@ -45,7 +45,9 @@ impl Runner {
         let refused = match &which {
             Restart::Task(task) if !tasks.contains_key(task) => Some(RequestError::UnknownTask(task.to_string())),
             _ if self.machine.is_stopping() => Some(RequestError::ShouldNotRun),
-            Restart::Task(task) if tasks.get(task).is_none_or(|task| !is_up(task)) => Some(RequestError::NotRunning),
+            Restart::Task(task) if tasks.get(task).is_none_or(|task| !is_running_or_restarting(task)) => {
+                Some(RequestError::NotRunning)
+            }
             _ => None,
         };
         if let Some(refused) = refused {
@@ -108,10 +110,10 @@ impl Runner {
 }
 
 /// Whether a task is running or being restarted. In the latter case a restart request is already satisfied.
-fn is_up(task: &TaskMachine) -> bool {
+fn is_running_or_restarting(task: &TaskMachine) -> bool {
     match task.phase() {
-        Phase::Running | Phase::ShuttingDown | Phase::Stopping => true,
+        Phase::Running | Phase::ShutdownDelay | Phase::Stopping => true,
         Phase::Starting => task.state().restarts > 0,
-        Phase::Waiting | Phase::Delaying | Phase::Dead => false,
+        Phase::Waiting | Phase::RestartDelay | Phase::Dead => false,
     }
 }

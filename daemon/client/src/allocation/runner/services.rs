@@ -1,4 +1,4 @@
-//! Connects the allocation's service registry to the health machine, to servers and to the disk.
+//! Connects the allocation's service registry to the health evaluation, to servers and to the disk.
 
 use nomadd_model::ServiceInstance;
 use nomadd_text::error_chain;
@@ -93,7 +93,7 @@ impl Runner {
 
     /// The services whose checks keep the allocation from being healthy, including those that are yet to be registered.
     pub(super) fn unhealthy_services(&self) -> Vec<String> {
-        let counts = |owner: &Owner| {
+        let affects_health = |owner: &Owner| {
             let task = owner.as_ref().and_then(|task| self.machine.tasks().get(task));
             task.is_none_or(|task| !task.is_dead() && task.rules().role != Role::Poststop)
         };
@@ -105,6 +105,6 @@ impl Runner {
                 checked.map(|service| service.name.clone()).collect()
             })
         };
-        spec::owners(&self.assigned).into_iter().filter(counts).flat_map(unhealthy).collect()
+        spec::owners(&self.assigned).into_iter().filter(affects_health).flat_map(unhealthy).collect()
     }
 }

@@ -21,8 +21,8 @@ impl Runner {
         self.task_runners.insert(name.clone(), control);
     }
 
-    /// Brings the orders of all task runners up to date with the machine.
-    pub(super) fn order_tasks(&mut self, actions: &[TaskAction]) {
+    /// Brings the orders of all task runners up to date with the state machine.
+    pub(super) fn update_task_orders(&mut self, actions: &[TaskAction]) {
         for TaskAction { task, action } in actions {
             if *action == Action::Start && !self.task_runners.contains_key(task) {
                 self.spawn_task_runner(task, None);
@@ -41,8 +41,8 @@ impl Runner {
                 orders.dead = task.is_dead();
                 orders.killing = match task.phase() {
                     Phase::Starting => task.is_being_killed(),
-                    Phase::ShuttingDown | Phase::Stopping => true,
-                    Phase::Waiting | Phase::Running | Phase::Delaying | Phase::Dead => false,
+                    Phase::ShutdownDelay | Phase::Stopping => true,
+                    Phase::Waiting | Phase::Running | Phase::RestartDelay | Phase::Dead => false,
                 };
             });
         }

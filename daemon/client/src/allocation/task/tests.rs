@@ -44,7 +44,7 @@ fn messages(task: &TaskMachine) -> Vec<String> {
 fn a_task_that_fails_is_restarted_and_then_has_failed() {
     let mut task = running(rules());
     assert_eq!(task.handle(exit(7), at(1), 0), None);
-    assert_eq!((task.phase(), task.state().state), (Phase::Delaying, TaskStatus::Pending));
+    assert_eq!((task.phase(), task.state().state), (Phase::RestartDelay, TaskStatus::Pending));
     assert_eq!(task.handle(Input::Tick, at(1), 0), None);
     assert_eq!(task.handle(Input::Tick, at(2), 0), Some(Action::Start));
     task.handle(Input::Started { at: at(2), notes: vec![] }, at(2), 0);
@@ -157,7 +157,7 @@ fn after_a_restart_of_the_agent_a_task_is_where_it_was() {
     assert_eq!(task.handle(Input::Adopted { at: at(0) }, at(9), 0), None);
     assert_eq!(task.phase(), Phase::Running);
     let mut task = TaskMachine::restored(rules(), stored.clone());
-    let vanished = Input::Vanished { message: "the host was restarted".to_owned() };
+    let vanished = Input::ProcessLost { message: "the host was restarted".to_owned() };
     assert_eq!(task.handle(vanished.clone(), at(9), 0), Some(Action::Start));
     let mut task = TaskMachine::restored(rules(), stored);
     task.handle(kill(KillMode::Delayed), at(9), 0);
@@ -175,7 +175,7 @@ fn a_task_killed_for_memory_says_so() {
 }
 
 #[test]
-fn a_rerun_task_waits_for_its_lifecycle_turn() {
+fn a_rerun_task_waits_to_start_in_lifecycle_order() {
     let mut task = running(rules());
     let again = Input::Rerun { reason: "User requested all tasks to restart".to_owned() };
     assert_eq!(task.handle(again.clone(), at(1), 0), Some(Action::Stop));

@@ -122,7 +122,10 @@ fn task_context(
         volumes: mounts,
         network,
         image,
-        limits: resources.get(name).map(|own| limits(own, shares, &context.node())).unwrap_or_default(),
+        limits: resources
+            .get(name)
+            .map(|task_resources| limits(task_resources, shares, &context.node()))
+            .unwrap_or_default(),
         log: LogSpec {
             directory: shared.directory.logs(),
             task: name.to_string(),

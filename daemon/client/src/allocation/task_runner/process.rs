@@ -13,8 +13,8 @@ const KILL_GRACE: Duration = Duration::from_secs(15);
 
 /// Stops a process, and emits a task event if it has not exited after its kill timeout.
 pub async fn stop(handle: &Handle, signal: i32, timeout: Duration, emit: impl Fn(DriverEvent)) {
-    let left = request_stop(handle, signal, timeout).await;
-    if tokio::time::timeout(left + KILL_GRACE, handle.wait()).await.is_err() {
+    let remaining = request_stop(handle, signal, timeout).await;
+    if tokio::time::timeout(remaining + KILL_GRACE, handle.wait()).await.is_err() {
         // A hung executor does not enforce the timeout.
         drop(handle.kill().await);
         let process = handle.pid().map_or_else(|| "its process".to_owned(), |pid| format!("process {pid}"));
@@ -65,7 +65,7 @@ pub async fn wait_exit(handle: &Handle, emit: impl Fn(DriverEvent)) -> Exit {
             status = handle.wait() => return exit(status),
             Ok(()) = receiver.changed() => {
                 let conditions = *receiver.borrow_and_update();
-                let hangs = (conditions.has_stuck_processes && !before.has_stuck_processes).then(|| {
+                let stuck_message = (conditions.has_stuck_processes && !before.has_stuck_processes).then(|| {
                     "The main process has exited, but other processes are blocked in the kernel, for example on an \
                      unresponsive disk; the task stops when they exit or the host reboots"
                         .to_owned()
@@ -77,12 +77,12 @@ pub async fn wait_exit(handle: &Handle, emit: impl Fn(DriverEvent)) -> Exit {
                          log directory is missing"
                     )
                 });
-                let crowded = (conditions.pids_exhausted && !before.pids_exhausted).then(|| {
+                let pids_limit_message = (conditions.pids_exhausted && !before.pids_exhausted).then(|| {
                     "The task has reached its limit of processes and threads: see pids_limit in its config block"
                         .to_owned()
                 });
                 before = conditions;
-                hangs.into_iter().chain(crowded).chain(lost).for_each(|message| emit(DriverEvent { message, image: String::new() }));
+                stuck_message.into_iter().chain(pids_limit_message).chain(lost).for_each(|message| emit(DriverEvent { message, image: String::new() }));
             }
         }
     }
@@ -91,9 +91,9 @@ pub async fn wait_exit(handle: &Handle, emit: impl Fn(DriverEvent)) -> Exit {
 /// Converts an exit status for the state machine and the task event.
 pub fn exit(status: ExitStatus) -> Exit {
     let ExitStatus { exit_code, signal, oom_killed, finished_at, timed_out, error, log_loss, .. } = status;
-    let late = timed_out.then(|| "killed: it did not exit within its kill_timeout".to_owned());
+    let timeout_message = timed_out.then(|| "killed: it did not exit within its kill_timeout".to_owned());
     let lost = (log_loss.bytes > 0).then(|| format!("{log_loss} of output could not be written to the log files"));
-    let message = late.into_iter().chain(error).chain(lost).collect::<Vec<_>>().join("; ");
+    let message = timeout_message.into_iter().chain(error).chain(lost).collect::<Vec<_>>().join("; ");
     Exit { code: exit_code, signal, out_of_memory: oom_killed, message, at: finished_at }
 }
 
@@ -145,11 +145,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_task_whose_executor_hangs_is_killed_after_its_kill_timeout() {
         let (exit, ended) = watch::channel(None);
-        let (begun, timeout) = (tokio::time::Instant::now(), Duration::from_secs(5));
+        let (started, timeout) = (tokio::time::Instant::now(), Duration::from_secs(5));
         let hung = Handle::new(Hung(exit, Err(SignalError::NoAnswer)));
         stop(&hung, 15, timeout, |notice| panic!("{notice:?}")).await;
         assert!(ended.borrow().is_some());
-        assert!((timeout..timeout * 2).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+        assert!((timeout..timeout * 2).contains(&started.elapsed()), "{:?}", started.elapsed());
     }
 
     #[tokio::test(start_paused = true)]
@@ -158,9 +158,9 @@ mod tests {
         // The executor hangs after it has accepted the stop.
         let (exit, ended) = watch::channel(None);
         let hung = Handle::new(Hung(exit, Ok(())));
-        let (begun, timeout) = (tokio::time::Instant::now(), Duration::from_secs(100));
+        let (started, timeout) = (tokio::time::Instant::now(), Duration::from_secs(100));
         stop(&hung, 15, timeout, |notice| *reported.borrow_mut() = notice.message).await;
         assert!(reported.borrow().contains("SIGKILL: process 7 "), "{}", reported.borrow());
-        assert!(begun.elapsed() > timeout && ended.borrow().is_some());
+        assert!(started.elapsed() > timeout && ended.borrow().is_some());
     }
 }

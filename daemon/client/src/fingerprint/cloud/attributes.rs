@@ -69,20 +69,21 @@ const GCE: AttributePaths = &[
 /// The attributes of an instance. For AWS the input is an object of strings by path; for the others it is their
 /// metadata document.
 pub(super) fn of(cloud: Cloud, metadata: &Value) -> BTreeMap<String, String> {
-    let places = match cloud {
+    let paths = match cloud {
         Cloud::Aws => AWS,
         Cloud::Azure => AZURE,
         Cloud::DigitalOcean => DIGITAL_OCEAN,
         Cloud::Gce => GCE,
     };
-    let known = places.iter().filter_map(|&(name, place)| {
-        let value = if cloud == Cloud::Aws { metadata.get(place) } else { metadata.pointer(place) };
+    let known = paths.iter().filter_map(|&(name, path)| {
+        let value = if cloud == Cloud::Aws { metadata.get(path) } else { metadata.pointer(path) };
         Some((name.to_owned(), text(value?)?))
     });
-    let given = user_attributes(cloud, metadata).into_iter();
-    let given =
-        given.filter(|(_, value)| value.len() <= MAX_VALUE_BYTES && !value.contains('\n')).take(MAX_USER_ATTRIBUTES);
-    known.chain(given).filter(|(_, value)| !value.is_empty()).collect()
+    let user_defined = user_attributes(cloud, metadata).into_iter();
+    let user_defined = user_defined
+        .filter(|(_, value)| value.len() <= MAX_VALUE_BYTES && !value.contains('\n'))
+        .take(MAX_USER_ATTRIBUTES);
+    known.chain(user_defined).filter(|(_, value)| !value.is_empty()).collect()
 }
 
 /// The user-defined attributes: tags, metadata and networks.

@@ -55,10 +55,10 @@ async fn query_aws(service: SocketAddr) -> Result<Value, QueryError> {
     let token = value(service, Method::PUT, "/latest/api/token", lifetime).await.ok().flatten();
     let header = token.as_deref().map(|token| ("x-aws-ec2-metadata-token", token));
     let mut metadata = Map::new();
-    for &(_, place) in attributes::AWS {
-        let path = format!("/latest/meta-data/{place}");
+    for &(_, key) in attributes::AWS {
+        let path = format!("/latest/meta-data/{key}");
         if let Some(text) = value(service, Method::GET, &path, header).await? {
-            metadata.insert(place.to_owned(), Value::String(text));
+            metadata.insert(key.to_owned(), Value::String(text));
         }
     }
     Ok(Value::Object(metadata))

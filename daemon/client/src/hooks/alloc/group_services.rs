@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use crate::hooks::alloc::SetupError;
 use crate::hooks::{AllocEnd, AllocHandle, AllocHook, AllocOrigin};
 use crate::services::registration::Registration;
-use crate::services::registry::Continuity;
+use crate::services::registry::RegistrationOrigin;
 
 struct GroupServicesHook {
     registration: Registration,
@@ -32,15 +32,16 @@ impl AllocHook for GroupServicesHook {
         if origin == AllocOrigin::Fresh {
             self.registration.validate(alloc)?;
         }
-        let continuity = if origin == AllocOrigin::Restored { Continuity::Adopted } else { Continuity::Started };
-        self.registration.register(alloc, continuity);
+        let registration_origin =
+            if origin == AllocOrigin::Restored { RegistrationOrigin::Adopted } else { RegistrationOrigin::Started };
+        self.registration.register(alloc, registration_origin);
         self.is_active = true;
         Ok(())
     }
 
     async fn update(&mut self, alloc: &AllocHandle) {
         if self.is_active {
-            self.registration.register(alloc, Continuity::Started);
+            self.registration.register(alloc, RegistrationOrigin::Started);
         }
     }
 
@@ -50,7 +51,7 @@ impl AllocHook for GroupServicesHook {
 
     async fn post_restart(&mut self, alloc: &AllocHandle) {
         self.is_active = true;
-        self.registration.register(alloc, Continuity::Started);
+        self.registration.register(alloc, RegistrationOrigin::Started);
     }
 
     async fn pre_kill(&mut self, alloc: &AllocHandle) {

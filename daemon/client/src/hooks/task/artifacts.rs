@@ -36,7 +36,7 @@ impl TaskHook for ArtifactsHook {
         }
         let boot = std::fs::read_to_string(BOOT_ID).unwrap_or_default();
         let mut downloaded: Downloaded = task.load_state().await.ok().flatten().unwrap_or_default();
-        downloaded.retain(|_, during| during.as_ref().is_none_or(|during| *during == boot));
+        downloaded.retain(|_, boot_id| boot_id.as_ref().is_none_or(|boot_id| *boot_id == boot));
         let blocks = task.definition().artifacts.into_iter().enumerate();
         let missing: Vec<_> = blocks.filter(|(index, _)| !downloaded.contains_key(index)).collect();
         if missing.is_empty() {

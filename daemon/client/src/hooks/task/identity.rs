@@ -66,7 +66,9 @@ async fn prepare(task: &TaskHandle, block: &WorkloadIdentity, origin: TaskOrigin
                 Some(token) => token,
                 None => acquire(task, block).await,
             };
-            publish(task, block, &token).await.map_err(|error| StartFailure::recoverable(unwritten(block, &error)))?;
+            publish(task, block, &token)
+                .await
+                .map_err(|error| StartFailure::recoverable(write_error_message(block, &error)))?;
             token.renew_at
         }
     };
@@ -78,10 +80,10 @@ async fn renew(task: TaskHandle, block: WorkloadIdentity, mut renew_at: Option<T
         tokio::time::sleep(time.since(task.alloc().runtime().clock.now()).to_std()).await;
         let token = acquire(&task, &block).await;
         if let Err(error) = publish(&task, &block, &token).await {
-            task.emit(TaskEventKind::HookFailed, unwritten(&block, &error)).await;
+            task.emit(TaskEventKind::HookFailed, write_error_message(&block, &error)).await;
         }
         let reason = format!("Identity[{}]: new token acquired", block.name);
-        task.announce_change(&block.change_mode, &block.change_signal, reason).await;
+        task.apply_change_mode(&block.change_mode, &block.change_signal, reason).await;
         renew_at = token.renew_at;
     }
 }
@@ -132,6 +134,6 @@ fn private_name(block: &WorkloadIdentity) -> String {
     format!("identity-{}", block.name)
 }
 
-fn unwritten(block: &WorkloadIdentity, error: &io::Error) -> String {
+fn write_error_message(block: &WorkloadIdentity, error: &io::Error) -> String {
     format!("Identity[{}]: cannot write {}: {error}", block.name, path(block).display())
 }

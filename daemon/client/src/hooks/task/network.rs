@@ -36,13 +36,16 @@ impl TaskHook for NetworkHook {
         let mut attached = network::current(context, &assigned);
         if nomadd_driver::docker::NAMES.contains(&definition.driver.as_str()) {
             let dns = attached.as_ref().and_then(|attached| attached.dns.clone());
-            let own = network::of_container(context, &assigned, &definition, &task.driver_config(), dns).await;
-            attached = own.map_err(StartFailure::recoverable)?.or(attached);
+            let container_network =
+                network::of_container(context, &assigned, &definition, &task.driver_config(), dns).await;
+            attached = container_network.map_err(StartFailure::recoverable)?.or(attached);
         }
         start.network = attached.as_deref().map(network::of_task).unwrap_or_default();
         // An isolated task in the host's network resolves through the agent, unless the job has its own DNS settings.
-        let is_isolated =
-            context.drivers.capabilities(&definition.driver).is_some_and(|own| own.host_paths == Support::No);
+        let is_isolated = context
+            .drivers
+            .capabilities(&definition.driver)
+            .is_some_and(|container_network| container_network.host_paths == Support::No);
         let has_resolver = start.network.files.iter().any(|(_, inside)| inside == Path::new(RESOLV_CONF));
         if is_isolated
             && !has_resolver

@@ -38,12 +38,20 @@ impl TaskHook for PortsHook {
         if group_of(&assigned).is_some_and(|(_, group)| has_own_network(group)) {
             return Err(StartFailure::recoverable("the network of the allocation is not set up"));
         }
-        let (held, node, id) = (network::present(context, &assigned), context.node(), task.alloc().id().to_string());
-        network::release_agent_ports(context, &held).await;
-        let probe = move || (network::taken(&held, &id, &node, &[Protocol::Tcp]), network::held_for_udp(&held, &id));
+        let (resources, node, id) =
+            (network::current_resources(context, &assigned), context.node(), task.alloc().id().to_string());
+        network::release_agent_ports(context, &resources).await;
+        let probe = move || {
+            (
+                network::port_conflict(&resources, &id, &node, &[Protocol::Tcp]),
+                network::udp_port_conflict(&resources, &id),
+            )
+        };
         match context.start_pool.run(probe).await {
             // A sibling task may be the holder, since a process started through `su` or `docker run` does not show its allocation.
-            Ok((Some(taken), _)) if !task.alloc().has_running_tasks() => return Err(StartFailure::recoverable(taken)),
+            Ok((Some(port_conflict), _)) if !task.alloc().has_running_tasks() => {
+                return Err(StartFailure::recoverable(port_conflict));
+            }
             Ok((_, note)) => start.notes.extend(note),
             Err(_shutting_down) => {}
         }

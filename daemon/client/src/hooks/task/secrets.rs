@@ -72,8 +72,9 @@ impl SecretsHook {
         let failed = |problem: &str| format!("Secret {:?}: {problem}", block.name);
         match (block.provider.as_str(), &self.session) {
             ("nomad", _) => {
-                let own = task.alloc().assigned().allocation.namespace.clone();
-                let namespace = setting("namespace").filter(|name| !name.is_empty()).map_or(own, Into::into);
+                let alloc_namespace = task.alloc().assigned().allocation.namespace.clone();
+                let namespace =
+                    setting("namespace").filter(|name| !name.is_empty()).map_or(alloc_namespace, Into::into);
                 let missing = format!("waiting for the variable {path:?} in namespace {:?}", namespace.as_str());
                 let key = DataKey::Variable { namespace, path: path.into() };
                 Ok(self.read_variable(task, key, |denial| failed(denial.as_deref().unwrap_or(&missing))).await)

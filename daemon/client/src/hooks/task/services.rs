@@ -5,16 +5,19 @@ use nomadd_model::Task;
 
 use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 use crate::services::registration::Registration;
-use crate::services::registry::Continuity;
+use crate::services::registry::RegistrationOrigin;
 
 struct ServicesHook {
     registration: Registration,
-    continuity: Continuity,
+    registration_origin: RegistrationOrigin,
 }
 
 /// Every task has this hook, because an in-place update may add its first service.
 pub(super) fn hook(task: &Task) -> Box<dyn TaskHook> {
-    Box::new(ServicesHook { registration: Registration::new(Some(task.name.clone())), continuity: Continuity::Started })
+    Box::new(ServicesHook {
+        registration: Registration::new(Some(task.name.clone())),
+        registration_origin: RegistrationOrigin::Started,
+    })
 }
 
 #[async_trait]
@@ -25,19 +28,19 @@ impl TaskHook for ServicesHook {
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
         if start.origin == TaskOrigin::Adopted {
-            self.continuity = Continuity::Adopted;
+            self.registration_origin = RegistrationOrigin::Adopted;
             return Ok(());
         }
-        self.continuity = Continuity::Started;
+        self.registration_origin = RegistrationOrigin::Started;
         self.registration.validate(task.alloc()).map_err(StartFailure::fatal)
     }
 
     async fn poststart(&mut self, task: &TaskHandle) {
-        self.registration.register(task.alloc(), self.continuity);
+        self.registration.register(task.alloc(), self.registration_origin);
     }
 
     async fn update(&mut self, task: &TaskHandle) {
-        self.registration.register(task.alloc(), Continuity::Started);
+        self.registration.register(task.alloc(), RegistrationOrigin::Started);
     }
 
     async fn pre_kill(&mut self, task: &TaskHandle) {

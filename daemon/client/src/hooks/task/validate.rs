@@ -45,6 +45,8 @@ impl TaskHook for ValidateHook {
         }
         let assigned = task.alloc().assigned();
         let resources = assigned.allocation.allocated_resources.tasks.get(task.name());
-        resources.and_then(|own| lost_cores(own, &self.0.node())).map_or(Ok(()), |lost| Err(StartFailure::fatal(lost)))
+        resources
+            .and_then(|task_resources| lost_cores(task_resources, &self.0.node()))
+            .map_or(Ok(()), |lost| Err(StartFailure::fatal(lost)))
     }
 }

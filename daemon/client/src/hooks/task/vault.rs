@@ -71,7 +71,9 @@ impl TaskHook for VaultHook {
                 let now = task.alloc().runtime().clock.now();
                 let token = match saved.filter(|token| !token.lease.has_ended(now)) {
                     Some(token) => token,
-                    None => login.log_in().await.map_err(|error| StartFailure::recoverable(not_logged_in(&error)))?,
+                    None => {
+                        login.log_in().await.map_err(|error| StartFailure::recoverable(login_error_message(&error)))?
+                    }
                 };
                 login.publish(&token).await.map_err(StartFailure::recoverable)?;
                 Some(token)
@@ -99,7 +101,7 @@ impl Login {
                     let secret = Redacted(auth["client_token"].as_str().unwrap_or_default().to_owned());
                     return Ok(Token { secret, lease: Lease::granted(&auth, now) });
                 }
-                Err(error) if error.is_outage() => retry.pause(&self.task, not_logged_in(&error)).await,
+                Err(error) if error.is_outage() => retry.pause(&self.task, login_error_message(&error)).await,
                 Err(error) => return Err(error),
             }
         }
@@ -112,26 +114,26 @@ impl Login {
                 if !self.renews(&token) || token.lease.due() == Due::Never {
                     return;
                 }
-                self.renew_to_the_end(token).await;
+                self.renew_while_possible(token).await;
             }
             let mut retry = Retry::new();
             let new = loop {
                 match self.log_in().await {
                     Ok(token) => break token,
-                    Err(error) => retry.pause(&self.task, not_logged_in(&error)).await,
+                    Err(error) => retry.pause(&self.task, login_error_message(&error)).await,
                 }
             };
             if let Err(message) = self.publish(&new).await {
                 self.task.emit(TaskEventKind::HookFailed, message).await;
             }
             let reason = "Vault: new Vault token acquired".to_owned();
-            self.task.announce_change(&self.block.change_mode, &self.block.change_signal, reason).await;
+            self.task.apply_change_mode(&self.block.change_mode, &self.block.change_signal, reason).await;
             token = Some(new);
         }
     }
 
     /// Returns when the token is about to reach its maximum time to live, or Vault refuses it.
-    async fn renew_to_the_end(&self, mut token: Token) {
+    async fn renew_while_possible(&self, mut token: Token) {
         let (clock, vault) = (&self.task.alloc().runtime().clock, self.session.vault());
         while let Due::Renew(time) = token.lease.due() {
             tokio::time::sleep(time.since(clock.now()).to_std()).await;
@@ -175,6 +177,6 @@ impl Login {
     }
 }
 
-fn not_logged_in(error: &VaultError) -> String {
+fn login_error_message(error: &VaultError) -> String {
     format!("Vault: failed to derive vault token: {error}")
 }

@@ -71,9 +71,9 @@ fn of_task(
     let fatal = |message: String| StartFailure::fatal(message);
     let mount = |mount: &VolumeMount| {
         let VolumeMount { destination, propagation_mode, read_only, se_linux_label: _, volume } = mount;
-        let asked = group.volumes.get(volume).ok_or_else(|| fatal(format!("the group has no volume {volume:?}")))?;
-        let source = asked.source_for(alloc_index(allocation));
-        let found = if asked.is_csi() {
+        let request = group.volumes.get(volume).ok_or_else(|| fatal(format!("the group has no volume {volume:?}")))?;
+        let source = request.source_for(alloc_index(allocation));
+        let found = if request.is_csi() {
             let unmounted = || fatal(format!("volume {volume:?}: the CSI volume {source:?} is no longer mounted"));
             csi.get(volume).cloned().ok_or_else(unmounted)?
         } else {
@@ -88,10 +88,10 @@ fn of_task(
         let mode = environment.interpolate(propagation_mode);
         let propagation = Propagation::from_word(&mode)
             .ok_or_else(|| fatal(format!("volume {volume:?}: the propagation_mode {mode:?} is not known")))?;
-        if found.read_only && !asked.read_only && !read_only {
+        if found.read_only && !request.read_only && !read_only {
             return Err(fatal(format!("volume {volume:?}: the host_volume {source:?} is read-only on this node")));
         }
-        let read_only = *read_only || asked.read_only || found.read_only;
+        let read_only = *read_only || request.read_only || found.read_only;
         Ok(TaskVolume {
             name: volume.clone(),
             source: found.path,
@@ -113,12 +113,12 @@ mod tests {
     fn mounts(
         change: impl Fn(&mut VolumeRequest, &mut VolumeMount, &mut HostVolumeInfo),
     ) -> Result<Vec<TaskVolume>, StartFailure> {
-        let mut asked = VolumeRequest { kind: "host".into(), source: "data".into(), ..VolumeRequest::default() };
+        let mut request = VolumeRequest { kind: "host".into(), source: "data".into(), ..VolumeRequest::default() };
         let mut mount = VolumeMount { volume: "v".into(), destination: "/d".into(), ..VolumeMount::default() };
         let mut found = HostVolumeInfo { path: "/srv/data".into(), ..HostVolumeInfo::default() };
-        change(&mut asked, &mut mount, &mut found);
+        change(&mut request, &mut mount, &mut found);
         let mut group = TaskGroup::default();
-        group.volumes.insert("v".into(), asked);
+        group.volumes.insert("v".into(), request);
         let task = Task { volume_mounts: vec![mount], ..Task::default() };
         let host = BTreeMap::from([("data".to_owned(), found.clone()), ("data[7]".to_owned(), found)]);
         let csi = BTreeMap::from([("v".to_owned(), MountedVolume { path: "/csi/v".into(), read_only: false })]);
@@ -131,25 +131,28 @@ mod tests {
             mounts(change).map(|it| it[0].access)
         };
         assert_eq!(access(|_, _, _| ()), Ok(Access::ReadWrite));
-        assert_eq!(access(|asked, _, _| asked.read_only = true), Ok(Access::ReadOnly));
+        assert_eq!(access(|request, _, _| request.read_only = true), Ok(Access::ReadOnly));
         assert_eq!(access(|_, mount, _| mount.read_only = true), Ok(Access::ReadOnly));
-        assert_eq!(access(|asked, _, found| (asked.read_only, found.read_only) = (true, true)), Ok(Access::ReadOnly));
+        assert_eq!(
+            access(|request, _, found| (request.read_only, found.read_only) = (true, true)),
+            Ok(Access::ReadOnly)
+        );
         let error = access(|_, _, found| found.read_only = true).unwrap_err();
         assert!(error.message.contains("is read-only on this node"), "{error:?}");
     }
 
     #[test]
     fn a_volume_per_allocation_is_the_one_of_its_number() {
-        assert!(mounts(|asked, _, _| asked.per_alloc = true).is_ok());
-        let error = mounts(|asked, _, _| (asked.source, asked.per_alloc) = ("x".into(), true)).unwrap_err();
+        assert!(mounts(|request, _, _| request.per_alloc = true).is_ok());
+        let error = mounts(|request, _, _| (request.source, request.per_alloc) = ("x".into(), true)).unwrap_err();
         assert!(error.message.starts_with("volume \"v\": this node offers no host_volume \"x[7]\""), "{error:?}");
         assert_eq!(error.retry, Recoverability::Recoverable, "its file system may answer later");
     }
 
     #[test]
     fn the_index_is_interpolated_and_a_csi_volume_is_found_by_its_label() {
-        assert!(mounts(|asked, _, _| asked.source = "data[${NOMAD_ALLOC_INDEX}]".into()).is_ok());
-        assert_eq!(mounts(|asked, _, _| asked.kind = "csi".into()).unwrap()[0].source.to_str(), Some("/csi/v"));
+        assert!(mounts(|request, _, _| request.source = "data[${NOMAD_ALLOC_INDEX}]".into()).is_ok());
+        assert_eq!(mounts(|request, _, _| request.kind = "csi".into()).unwrap()[0].source.to_str(), Some("/csi/v"));
     }
 
     #[test]

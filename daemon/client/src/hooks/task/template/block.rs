@@ -30,11 +30,11 @@ pub(super) struct Wait {
 
 impl Wait {
     pub fn of(template: &Template, settings: &TemplateSettings) -> Self {
-        let Some(own) = template.wait.as_ref().filter(|wait| wait.min.is_some() || wait.max.is_some()) else {
+        let Some(configured) = template.wait.as_ref().filter(|wait| wait.min.is_some() || wait.max.is_some()) else {
             return Self { min: settings.wait.0.to_std(), max: settings.wait.1.to_std() };
         };
-        let min = own.min.unwrap_or(settings.wait.0).to_std();
-        let max = own.max.map_or(min.saturating_mul(4), |max| max.to_std());
+        let min = configured.min.unwrap_or(settings.wait.0).to_std();
+        let max = configured.max.map_or(min.saturating_mul(4), |max| max.to_std());
         let (lowest, highest) =
             settings.wait_bounds.map_or((Duration::ZERO, Duration::MAX), |(l, h)| (l.to_std(), h.to_std()));
         let clamp = |wait: Duration| wait.min(highest).max(lowest);

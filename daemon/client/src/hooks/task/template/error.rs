@@ -37,7 +37,7 @@ pub(super) enum Problem {
     #[error(transparent)]
     Render(#[from] TemplateError),
     #[error("the template asks for new data in each of {0} passes; the names that it looks up must settle")]
-    NeverSettles(usize),
+    TooManyPasses(usize),
     #[error(transparent)]
     EnvFile(#[from] EnvFileError),
     #[error("cannot write the file: {0}")]

@@ -59,7 +59,7 @@ pub(super) struct Instance {
     /// When the oldest change that is not rendered yet arrived.
     changed_at: Option<Instant>,
     /// Passes that asked for new data since the last complete one.
-    discoveries: usize,
+    incomplete_passes: usize,
     /// A hash of the last output. While that stays the same, the file is left alone even if the task has edited it.
     written: Option<u64>,
 }
@@ -88,7 +88,7 @@ impl Instance {
             secrets: BTreeMap::new(),
             files: Files::new(),
             changed_at: None,
-            discoveries: 0,
+            incomplete_passes: 0,
             written: None,
             block,
         })
@@ -184,7 +184,7 @@ impl Instance {
                 .extend(denied.into_iter().filter(|(key, _)| rendered.used.contains(key)).map(|(_, text)| text));
             self.files.retain(|path, _| rendered.files.contains(path));
             if let Some(Redacted(Bytes(content))) = output {
-                self.discoveries = 0;
+                self.incomplete_passes = 0;
                 return Ok(Some(content));
             }
 
@@ -192,10 +192,11 @@ impl Instance {
             let new_files: Vec<_> = rendered.files.into_iter().filter(|path| !self.files.contains_key(path)).collect();
             let new_secrets: Vec<_> =
                 rendered.secrets.into_iter().filter(|query| !self.secrets.contains_key(query)).collect();
-            self.discoveries += usize::from(!new_keys.is_empty() || !new_files.is_empty() || !new_secrets.is_empty());
-            if self.discoveries > MAX_PASSES {
-                self.discoveries = 0;
-                return Err(Problem::NeverSettles(MAX_PASSES));
+            self.incomplete_passes +=
+                usize::from(!new_keys.is_empty() || !new_files.is_empty() || !new_secrets.is_empty());
+            if self.incomplete_passes > MAX_PASSES {
+                self.incomplete_passes = 0;
+                return Err(Problem::TooManyPasses(MAX_PASSES));
             }
             let mut has_more = !new_files.is_empty();
             for key in new_keys {

@@ -66,7 +66,7 @@ pub(super) async fn render(runtime: &Runtime, request: &Request, inputs: Inputs)
 /// Runs one pass in a worker. Cancelling this kills the worker.
 async fn exchange(runtime: &Runtime, frame: &[u8]) -> io::Result<Rendered> {
     let mut child = take_idle().map_or_else(spawn, Ok)?;
-    match converse(&mut child, frame).await {
+    match send_and_receive(&mut child, frame).await {
         Ok(rendered) => {
             put_idle(runtime, child);
             Ok(rendered)
@@ -81,7 +81,7 @@ async fn exchange(runtime: &Runtime, frame: &[u8]) -> io::Result<Rendered> {
     }
 }
 
-async fn converse(child: &mut Child, frame: &[u8]) -> io::Result<Rendered> {
+async fn send_and_receive(child: &mut Child, frame: &[u8]) -> io::Result<Rendered> {
     let (input, output) = child.stdin.as_mut().zip(child.stdout.as_mut()).ok_or(io::ErrorKind::NotConnected)?;
     input.write_all(frame).await?;
     let length = output.read_u32().await? as usize;

@@ -40,8 +40,8 @@ pub(super) struct Watcher {
     templates: Vec<Instance>,
     phase: Phase,
     /// The templates whose file has changed and whose `change_mode` has not acted. It is persisted for the next agent.
-    unannounced: BTreeSet<usize>,
-    announce_at: Option<Instant>,
+    pending_changes: BTreeSet<usize>,
+    change_mode_at: Option<Instant>,
     missing: BTreeSet<String>,
     report_missing_at: Option<Instant>,
     poll_files_at: Instant,
@@ -59,11 +59,11 @@ impl Watcher {
         }
         let saved: BTreeSet<usize> = task.load_state().await.ok().flatten().unwrap_or_default();
         Ok(Self {
-            unannounced: saved.into_iter().filter(|index| *index < templates.len()).collect(),
+            pending_changes: saved.into_iter().filter(|index| *index < templates.len()).collect(),
             scope,
             templates,
             phase: Phase::FirstRender,
-            announce_at: None,
+            change_mode_at: None,
             missing: BTreeSet::new(),
             report_missing_at: None,
             poll_files_at: Instant::now() + FILE_POLL_INTERVAL,
@@ -82,7 +82,7 @@ impl Watcher {
             self.collect_changes();
             self.refresh(|_| true).await;
         }
-        self.forget_unannounced().await;
+        self.clear_pending_changes().await;
         Ok(())
     }
 
@@ -112,7 +112,7 @@ impl Watcher {
             }
         }
         self.publish_environment();
-        self.schedule_announcement();
+        self.schedule_change_mode();
     }
 
     /// Follows the data until it is cancelled.
@@ -128,26 +128,26 @@ impl Watcher {
             self.wait().await;
             let now = Instant::now();
             let changed = self.refresh(|due| due <= now).await;
-            let before = self.unannounced.len();
-            self.unannounced
+            let before = self.pending_changes.len();
+            self.pending_changes
                 .extend(changed.into_iter().filter(|index| self.templates[*index].block.change_mode != "noop"));
-            if self.unannounced.len() > before {
-                self.schedule_announcement();
-                self.save_unannounced(self.unannounced.clone()).await;
+            if self.pending_changes.len() > before {
+                self.schedule_change_mode();
+                self.save_pending_changes(self.pending_changes.clone()).await;
             }
-            if self.announce_at.is_some_and(|at| at <= Instant::now()) {
-                let blocks: Vec<_> = self.unannounced.iter().map(|index| &self.templates[*index].block).collect();
+            if self.change_mode_at.is_some_and(|at| at <= Instant::now()) {
+                let blocks: Vec<_> = self.pending_changes.iter().map(|index| &self.templates[*index].block).collect();
                 change_mode::apply(&self.scope.task, &blocks).await;
-                self.forget_unannounced().await;
+                self.clear_pending_changes().await;
             }
         }
     }
 
     /// Renders the templates whose time has come, and returns those whose file changed.
-    async fn refresh(&mut self, has_come: impl Fn(Instant) -> bool) -> Vec<usize> {
+    async fn refresh(&mut self, is_due: impl Fn(Instant) -> bool) -> Vec<usize> {
         let mut changed = Vec::new();
         for index in 0..self.templates.len() {
-            if !self.templates[index].due.is_some_and(&has_come) {
+            if !self.templates[index].due.is_some_and(&is_due) {
                 continue;
             }
             match self.templates[index].refresh(&self.scope).await {
@@ -166,8 +166,11 @@ impl Watcher {
     /// Waits for a change of data or for the next timer, and handles the timers that need no render.
     async fn wait(&mut self) {
         let polls = self.templates.iter().any(Instance::reads_files).then_some(self.poll_files_at);
-        let timers =
-            self.templates.iter().map(|template| template.due).chain([self.announce_at, self.report_missing_at, polls]);
+        let timers = self.templates.iter().map(|template| template.due).chain([
+            self.change_mode_at,
+            self.report_missing_at,
+            polls,
+        ]);
         let next = timers.flatten().min();
         if next.is_none_or(|next| next > Instant::now()) {
             tokio::select! {
@@ -219,22 +222,22 @@ impl Watcher {
             .set_environment(self.templates.iter().flat_map(|template| template.variables.clone()).collect());
     }
 
-    fn schedule_announcement(&mut self) {
-        let splay = self.unannounced.iter().map(|index| self.templates[*index].block.splay.to_std()).max();
+    fn schedule_change_mode(&mut self) {
+        let splay = self.pending_changes.iter().map(|index| self.templates[*index].block.splay.to_std()).max();
         let seeds = &self.scope.task.alloc().runtime().seeds;
-        self.announce_at = self.announce_at.or(splay.map(|splay| Instant::now() + seeds.jitter(splay)));
+        self.change_mode_at = self.change_mode_at.or(splay.map(|splay| Instant::now() + seeds.jitter(splay)));
     }
 
-    async fn forget_unannounced(&mut self) {
-        self.announce_at = None;
-        if !self.unannounced.is_empty() {
+    async fn clear_pending_changes(&mut self) {
+        self.change_mode_at = None;
+        if !self.pending_changes.is_empty() {
             // The restart that was just requested may cancel this, so the set is cleared only once that is saved.
-            self.save_unannounced(BTreeSet::new()).await;
-            self.unannounced.clear();
+            self.save_pending_changes(BTreeSet::new()).await;
+            self.pending_changes.clear();
         }
     }
 
-    async fn save_unannounced(&self, indexes: BTreeSet<usize>) {
+    async fn save_pending_changes(&self, indexes: BTreeSet<usize>) {
         if let Err(error) = self.scope.task.save_state(indexes).await {
             tracing::warn!(%error, task = %self.scope.task.name(), "cannot record which templates have changed");
         }

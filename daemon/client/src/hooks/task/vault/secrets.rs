@@ -38,7 +38,7 @@ struct Secret {
     token: Redacted<String>,
 }
 
-struct Work {
+struct Renewer {
     task: TaskHandle,
     vault: Vault,
     token: watch::Receiver<Redacted<String>>,
@@ -54,7 +54,7 @@ impl Follower {
         query: SecretQuery,
     ) -> Arc<Self> {
         let (sender, receiver) = watch::channel(None);
-        let work = Work { task: task.clone(), vault, token, query, sender };
+        let work = Renewer { task: task.clone(), vault, token, query, sender };
         Arc::new(Self { receiver, _work: task.alloc().spawn(work.run()) })
     }
 }
@@ -97,7 +97,7 @@ impl Secret {
     }
 }
 
-impl Work {
+impl Renewer {
     async fn run(mut self) {
         if self.token.wait_for(|token| !token.is_empty()).await.is_err() {
             return;
@@ -110,7 +110,7 @@ impl Work {
         };
         self.publish(&secret);
         loop {
-            self.renew_to_the_end(&mut secret).await;
+            self.renew_while_possible(&mut secret).await;
             let new = self.fetch().await;
             if new.differs_from(&secret) {
                 self.publish(&new);
@@ -137,7 +137,7 @@ impl Work {
     }
 
     /// Returns when the secret has to be fetched again.
-    async fn renew_to_the_end(&self, secret: &mut Secret) {
+    async fn renew_while_possible(&self, secret: &mut Secret) {
         let (clock, mut token) = (&self.task.alloc().runtime().clock, self.token.clone());
         loop {
             let due = secret.lease.due();
