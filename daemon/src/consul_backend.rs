@@ -169,7 +169,7 @@ impl Backend for ConsulBackend {
             }
         }
         let KvReadResponse { index, entries, error } = latest.ok_or_else(|| unavailable(&RpcError::Unreachable))?;
-        error.map_or(Ok(KvListing { index, entries }), refused)
+        error.map_or(Ok(KvListing { index, entries }), call_failure)
     }
 
     async fn write_kv(&self, token: &str, write: KvWrite) -> Result<bool, BackendError> {
@@ -186,7 +186,7 @@ impl Backend for ConsulBackend {
         let response =
             response.map_err(|_| failure(503, "no server responded in time; the write may still take effect"))?;
         let KvWriteResponse { applied, error, index: _ } = response.map_err(|error| unavailable(&error))?;
-        error.map_or(Ok(applied), refused)
+        error.map_or(Ok(applied), call_failure)
     }
 }
 

@@ -15,7 +15,7 @@ pub struct Clock(Option<Arc<Manual>>);
 /// The state of a manual clock, in nanoseconds.
 #[derive(Debug)]
 struct Manual {
-    steady: AtomicI64,
+    monotonic: AtomicI64,
     /// The offset of the wall clock from `steady`.
     wall_offset: AtomicI64,
 }
@@ -27,13 +27,13 @@ impl Clock {
     }
     /// A clock that moves only by `set` and `advance`; it starts at 1 s after 1970.
     pub fn manual() -> Self {
-        Self(Some(Arc::new(Manual { steady: AtomicI64::new(1_000_000_000), wall_offset: AtomicI64::new(0) })))
+        Self(Some(Arc::new(Manual { monotonic: AtomicI64::new(1_000_000_000), wall_offset: AtomicI64::new(0) })))
     }
     /// The current wall-clock time.
     pub fn now(&self) -> Time {
         match &self.0 {
             Some(manual) => {
-                Time(manual.steady.load(Ordering::SeqCst).saturating_add(manual.wall_offset.load(Ordering::SeqCst)))
+                Time(manual.monotonic.load(Ordering::SeqCst).saturating_add(manual.wall_offset.load(Ordering::SeqCst)))
             }
             None => {
                 let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -42,23 +42,23 @@ impl Clock {
         }
     }
     /// The current monotonic time, for deadlines that a change of the wall clock must not move.
-    pub fn steady(&self) -> Time {
+    pub fn monotonic_now(&self) -> Time {
         static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
         match &self.0 {
-            Some(manual) => Time(manual.steady.load(Ordering::SeqCst)),
+            Some(manual) => Time(manual.monotonic.load(Ordering::SeqCst)),
             None => Time(i64::try_from(STARTED.elapsed().as_nanos()).unwrap_or(i64::MAX)),
         }
     }
     /// Steps the wall time of a manual clock without advancing its monotonic time. Does nothing on the system clock.
     pub fn set(&self, time: Time) {
         if let Some(manual) = &self.0 {
-            manual.wall_offset.store(time.0.saturating_sub(manual.steady.load(Ordering::SeqCst)), Ordering::SeqCst);
+            manual.wall_offset.store(time.0.saturating_sub(manual.monotonic.load(Ordering::SeqCst)), Ordering::SeqCst);
         }
     }
     /// Advances a manual clock. Does nothing on the system clock.
     pub fn advance(&self, span: Duration) {
         if let Some(manual) = &self.0 {
-            manual.steady.fetch_add(span.0, Ordering::SeqCst);
+            manual.monotonic.fetch_add(span.0, Ordering::SeqCst);
         }
     }
 }

@@ -11,7 +11,7 @@ pub struct Pool(Option<Arc<Semaphore>>);
 /// The work panicked, or the process is shutting down.
 #[derive(Debug, thiserror::Error)]
 #[error("the blocking operation did not finish: it panicked, or the agent is shutting down")]
-pub struct Unfinished;
+pub struct WorkAborted;
 
 impl Pool {
     /// A pool that runs at most `max` operations at a time.
@@ -27,14 +27,14 @@ impl Pool {
         self.0.is_none()
     }
     /// Waits for a free slot, runs `work` and returns its result.
-    pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Unfinished> {
+    pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, WorkAborted> {
         let Some(semaphore) = &self.0 else { return Ok(work()) };
-        let permit = Arc::clone(semaphore).acquire_owned().await.map_err(|_| Unfinished)?;
+        let permit = Arc::clone(semaphore).acquire_owned().await.map_err(|_| WorkAborted)?;
         let joined = tokio::task::spawn_blocking(move || {
             let output = work();
             drop(permit);
             output
         });
-        joined.await.map_err(|_| Unfinished)
+        joined.await.map_err(|_| WorkAborted)
     }
 }

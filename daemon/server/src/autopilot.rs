@@ -87,7 +87,7 @@ pub struct ServerStatus {
     /// Its name and address from gossip, or else from the Raft configuration.
     pub server: Server,
     /// Its gossip status; `None` if gossip does not know it.
-    pub presence: Option<GossipStatus>,
+    pub gossip_status: Option<GossipStatus>,
     /// Its entry in the Raft configuration, if it has one.
     pub raft_member: Option<RaftMember>,
 }
@@ -132,7 +132,7 @@ pub struct HealthHistory {
 /// Whether a server is alive and keeps up with the leader.
 pub fn healthy(status: &ServerStatus, settings: &Settings) -> bool {
     let Some(raft_member) = &status.raft_member else { return false };
-    if matches!(status.presence, Some(GossipStatus::Failed | GossipStatus::Left)) {
+    if matches!(status.gossip_status, Some(GossipStatus::Failed | GossipStatus::Left)) {
         return false;
     }
     let has_recent_contact = raft_member.leader
@@ -156,10 +156,10 @@ pub fn decide(
     now: Time,
 ) -> Vec<Action> {
     track_since(&mut history.healthy, known, now, |known| healthy(known, settings));
-    track_since(&mut history.missing, known, now, |known| known.presence != Some(GossipStatus::Alive));
+    track_since(&mut history.missing, known, now, |known| known.gossip_status != Some(GossipStatus::Alive));
     let mut actions = Vec::new();
     for (id, server) in known {
-        match (&server.raft_member, server.presence) {
+        match (&server.raft_member, server.gossip_status) {
             (None, Some(GossipStatus::Alive)) => actions.push(Action::Add(*id, server.server.clone())),
             (Some(raft_member), Some(GossipStatus::Alive)) if raft_member.server != server.server => {
                 // A new server contacts the leader at its address in the Raft configuration, so that address is
@@ -203,7 +203,7 @@ fn decide_voter_change(
     let voter_count = members().filter(|(_, _, raft_member)| raft_member.voter).count();
     // A server that announced its leave is removed at once.
     for (id, server, raft_member) in members().filter(|(_, _, raft_member)| !raft_member.leader) {
-        let left = server.presence == Some(GossipStatus::Left);
+        let left = server.gossip_status == Some(GossipStatus::Left);
         if left && (!raft_member.voter || voter_count > 1) {
             return Some(Action::Remove(id, "it left the cluster"));
         }
@@ -211,7 +211,7 @@ fn decide_voter_change(
     let promoted = members().find(|(id, server, raft_member)| {
         let since = history.healthy.get(id).map(|since| now.since(*since));
         !raft_member.voter
-            && server.presence == Some(GossipStatus::Alive)
+            && server.gossip_status == Some(GossipStatus::Alive)
             && since.is_some_and(|since| since >= settings.server_stabilization_time)
     });
     if let Some((id, ..)) = promoted {
@@ -223,7 +223,7 @@ fn decide_voter_change(
     let stabilization_time = settings.server_stabilization_time;
     let dead = |id: ServerId, server: &ServerStatus, raft_member: &RaftMember| {
         // Wait before removing a failed server, because it may only be restarting.
-        let timeout = match server.presence {
+        let timeout = match server.gossip_status {
             Some(GossipStatus::Alive | GossipStatus::Left) => return false,
             Some(GossipStatus::Failed) => stabilization_time,
             None => stabilization_time.max(UNKNOWN_SERVER_TIMEOUT),
@@ -261,7 +261,11 @@ mod tests {
     fn raft_peer(number: u8, voter: bool) -> ServerStatus {
         let raft_member =
             RaftMember { server: server(number), voter, leader: number == 1, last_contact: JUST_NOW, lag: 0 };
-        ServerStatus { server: server(number), presence: Some(GossipStatus::Alive), raft_member: Some(raft_member) }
+        ServerStatus {
+            server: server(number),
+            gossip_status: Some(GossipStatus::Alive),
+            raft_member: Some(raft_member),
+        }
     }
     fn at(seconds: i64) -> Time {
         Time(seconds * 1_000_000_000)
@@ -273,11 +277,11 @@ mod tests {
     fn set_status(
         known: &mut BTreeMap<ServerId, ServerStatus>,
         number: u8,
-        presence: Option<GossipStatus>,
+        gossip_status: Option<GossipStatus>,
         last_contact: Option<std::time::Duration>,
     ) {
         if let Some(known) = known.get_mut(&id(number)) {
-            known.presence = presence;
+            known.gossip_status = gossip_status;
             known.raft_member = known.raft_member.take().map(|raft_member| RaftMember { last_contact, ..raft_member });
         }
     }
@@ -287,7 +291,10 @@ mod tests {
     #[test]
     fn a_new_server_is_added_and_promoted_after_the_stabilization_time() {
         let mut known = BTreeMap::from([(id(1), raft_peer(1, true))]);
-        known.insert(id(2), ServerStatus { server: server(2), presence: Some(GossipStatus::Alive), raft_member: None });
+        known.insert(
+            id(2),
+            ServerStatus { server: server(2), gossip_status: Some(GossipStatus::Alive), raft_member: None },
+        );
         let mut history = HealthHistory::default();
         assert_eq!(decide_at(&known, &mut history, 0), [Action::Add(id(2), server(2))]);
         known.insert(id(2), raft_peer(2, false));
@@ -324,9 +331,11 @@ mod tests {
     fn the_removal_delay_restarts_when_a_dead_server_returns() {
         let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
         let mut history = HealthHistory::default();
-        for (seconds, presence) in [(0, GossipStatus::Failed), (9, GossipStatus::Alive), (10, GossipStatus::Failed)] {
-            set_status(&mut known, 3, Some(presence), LONG_AGO);
-            assert_eq!(decide_at(&known, &mut history, seconds), [], "{presence:?} at {seconds}");
+        for (seconds, gossip_status) in
+            [(0, GossipStatus::Failed), (9, GossipStatus::Alive), (10, GossipStatus::Failed)]
+        {
+            set_status(&mut known, 3, Some(gossip_status), LONG_AGO);
+            assert_eq!(decide_at(&known, &mut history, seconds), [], "{gossip_status:?} at {seconds}");
         }
         assert_eq!(decide_at(&known, &mut history, 19), []);
         assert!(matches!(decide_at(&known, &mut history, 20)[..], [Action::Remove(gone, _)] if gone == id(3)));
@@ -353,7 +362,10 @@ mod tests {
     #[test]
     fn the_leader_updates_its_own_address_before_it_adds_servers() {
         let mut known = BTreeMap::from([(id(1), raft_peer(1, true))]);
-        known.insert(id(0), ServerStatus { server: server(0), presence: Some(GossipStatus::Alive), raft_member: None });
+        known.insert(
+            id(0),
+            ServerStatus { server: server(0), gossip_status: Some(GossipStatus::Alive), raft_member: None },
+        );
         if let Some(raft_member) = known.get_mut(&id(1)).and_then(|known| known.raft_member.as_mut()) {
             raft_member.server.address = "127.0.0.1:4647".into();
         }
@@ -365,12 +377,15 @@ mod tests {
     fn a_server_that_left_is_removed_first_and_a_changed_address_is_updated() {
         let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
         if let Some(known) = known.get_mut(&id(2)) {
-            known.presence = Some(GossipStatus::Left);
+            known.gossip_status = Some(GossipStatus::Left);
         }
         if let Some(known) = known.get_mut(&id(3)) {
             known.server.address = "10.0.0.9:4647".into();
         }
-        known.insert(id(4), ServerStatus { server: server(4), presence: Some(GossipStatus::Alive), raft_member: None });
+        known.insert(
+            id(4),
+            ServerStatus { server: server(4), gossip_status: Some(GossipStatus::Alive), raft_member: None },
+        );
         let actions = decide_at(&known, &mut HealthHistory::default(), 5);
         let moved = Server { address: "10.0.0.9:4647".into(), ..server(3) };
         let expected =

@@ -113,7 +113,7 @@ impl Cluster {
             return Some(last.clone()).filter(|last| !last.is_empty());
         }
         let is_unavailable =
-            |known: &&&ServerStatus| matches!(known.presence, Some(GossipStatus::Failed | GossipStatus::Left));
+            |known: &&&ServerStatus| matches!(known.gossip_status, Some(GossipStatus::Failed | GossipStatus::Left));
         let unavailable: Vec<&str> =
             voters.iter().filter(is_unavailable).map(|known| known.server.name.as_str()).collect();
         (unavailable.len() * 2 >= voters.len()).then(|| {
@@ -168,11 +168,11 @@ impl Cluster {
             };
             known.insert(
                 member.id,
-                ServerStatus { server: member.server, presence: None, raft_member: Some(raft_member) },
+                ServerStatus { server: member.server, gossip_status: None, raft_member: Some(raft_member) },
             );
         }
         for peer in self.servers().into_iter().filter(|peer| peer.region == server.config().region) {
-            let presence = match peer.status {
+            let gossip_status = match peer.status {
                 Status::Alive => GossipStatus::Alive,
                 Status::Failed => GossipStatus::Failed,
                 Status::Leaving | Status::Left => GossipStatus::Left,
@@ -180,13 +180,13 @@ impl Cluster {
             let gossip_server = nomadd_raft::Server { name: peer.name.to_string(), address: peer.rpc };
             let entry = known.entry(peer.id).or_insert(ServerStatus {
                 server: gossip_server.clone(),
-                presence: None,
+                gossip_status: None,
                 raft_member: None,
             });
             // A renamed server leaves its old name in gossip as failed or left.
-            if entry.presence != Some(GossipStatus::Alive) {
+            if entry.gossip_status != Some(GossipStatus::Alive) {
                 entry.server = gossip_server;
-                entry.presence = Some(presence);
+                entry.gossip_status = Some(gossip_status);
             }
         }
         // Use this server's own name and address, because gossip may show a clone with the same ID.
@@ -227,8 +227,8 @@ impl Cluster {
     /// servers have moved at once, they cannot elect one until they reach each other.
     async fn find_moved_servers(&self) {
         let raft = self.0.server.raft();
-        for (id, ServerStatus { server, presence, raft_member }) in self.server_statuses() {
-            let is_alive_peer = raft_member.is_some() && presence == Some(GossipStatus::Alive) && id != raft.id();
+        for (id, ServerStatus { server, gossip_status, raft_member }) in self.server_statuses() {
+            let is_alive_peer = raft_member.is_some() && gossip_status == Some(GossipStatus::Alive) && id != raft.id();
             // `Unknown` means that the server became a member just now, as during bootstrap.
             if is_alive_peer
                 && let Err(error) = raft.use_discovered_address(id, server).await

@@ -190,7 +190,7 @@ pub fn health(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ServerHea
         Some(ServerHealth {
             id: id.to_string(),
             server: raft_member.server.clone(),
-            status: match known.presence {
+            status: match known.gossip_status {
                 Some(GossipStatus::Alive) => "alive",
                 Some(GossipStatus::Failed) => "failed",
                 Some(GossipStatus::Left) => "left",

@@ -103,7 +103,7 @@ impl Queue {
         inner.remote_deliveries.clear();
         for (node, class, index) in schedulable_nodes {
             // Nothing is blocked yet. The change is recorded for the evaluations that are added below.
-            inner.blocked.unblock(*node, class, *index, self.clock.steady());
+            inner.blocked.unblock(*node, class, *index, self.clock.monotonic_now());
         }
         // Keep the original order, as if the leader had not changed.
         let mut open: Vec<_> = open.collect();
@@ -153,14 +153,14 @@ impl Queue {
     /// Unblocks evaluations after a node joined, became ready or gained capacity.
     pub fn unblock(&self, node: NodeId, class: &Text, index: u64) {
         let mut inner = self.lock();
-        let actions = inner.blocked.unblock(node, class, index, self.clock.steady());
+        let actions = inner.blocked.unblock(node, class, index, self.clock.monotonic_now());
         self.perform_blocked(&mut inner, actions);
     }
 
     /// Retries the evaluations whose plans were rejected too often, once their backoff has elapsed.
     pub fn unblock_conflicts(&self) {
         let mut inner = self.lock();
-        let actions = inner.blocked.unblock_conflicts(self.clock.steady());
+        let actions = inner.blocked.unblock_conflicts(self.clock.monotonic_now());
         self.perform_blocked(&mut inner, actions);
     }
 
@@ -310,7 +310,7 @@ impl Queue {
                 inner.blocked.forget(&[evaluation.id])
             }
             EvaluationStatus::Blocked => {
-                let actions = inner.blocked.block(evaluation, self.clock.steady());
+                let actions = inner.blocked.block(evaluation, self.clock.monotonic_now());
                 self.perform_blocked(inner, actions);
             }
             EvaluationStatus::Complete | EvaluationStatus::Failed | EvaluationStatus::Canceled => {
@@ -369,7 +369,7 @@ impl Queue {
     }
 
     fn now(&self) -> Now {
-        Now { wall: self.clock.now(), monotonic: self.clock.steady() }
+        Now { wall: self.clock.now(), monotonic: self.clock.monotonic_now() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

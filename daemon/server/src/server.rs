@@ -216,7 +216,7 @@ impl Server {
 
     /// The monotonic time, for timers.
     pub(crate) fn monotonic_now(&self) -> Time {
-        self.0.runtime.clock.steady()
+        self.0.runtime.clock.monotonic_now()
     }
 
     /// Commits a command. A rejection by `apply` becomes an error with Nomad's message.

@@ -347,7 +347,7 @@ async fn schedule(
         (outcome, owned_scheduler)
     };
     let computed = match idle {
-        true => std::panic::catch_unwind(AssertUnwindSafe(compute)).map_err(|_| nomadd_runtime::pool::Unfinished),
+        true => std::panic::catch_unwind(AssertUnwindSafe(compute)).map_err(|_| nomadd_runtime::pool::WorkAborted),
         false => server.runtime().pool.run(compute).await,
     };
     let (mut outcome, owned_scheduler) =

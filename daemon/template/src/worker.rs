@@ -20,7 +20,7 @@ use crate::request::{Inputs, Rendered, Request, Sockaddr};
 /// The `argv[0]` that makes the agent's binary run as a worker.
 pub const PROGRAM_NAME: &str = "nomadd-template";
 /// The maximum size of a worker's response.
-pub const MAX_ANSWER_BYTES: usize = 2 * MAX_OUTPUT_BYTES;
+pub const MAX_RESPONSE_BYTES: usize = 2 * MAX_OUTPUT_BYTES;
 const MAX_CPU_SECONDS: u64 = 5;
 const MAX_MEMORY_BYTES: u64 = 512 << 20;
 
@@ -42,7 +42,7 @@ pub fn encode_request(request: &Request, inputs: &Inputs) -> io::Result<Vec<u8>>
 }
 
 /// Decodes a response without its length prefix.
-pub fn decode_answer(bytes: &[u8]) -> io::Result<Rendered> {
+pub fn decode_response(bytes: &[u8]) -> io::Result<Rendered> {
     rmp_serde::from_slice(bytes).map_err(io::Error::other)
 }
 
@@ -84,7 +84,7 @@ fn serve(sockaddr: Sockaddr) -> io::Result<()> {
         let failed = |kind, message| Rendered::failed(TemplateError::new(kind, message));
         let mut response =
             encode(&rendered.unwrap_or_else(|_| failed(ErrorKind::Execution, "the template engine failed")))?;
-        if response.len() > MAX_ANSWER_BYTES {
+        if response.len() > MAX_RESPONSE_BYTES {
             response = encode(&failed(ErrorKind::Limit, "the names of the data that the template reads are too long"))?;
         }
         output.write_all(&response)?;

@@ -29,13 +29,13 @@ impl Gossip {
         self.0.retain(|id, _| pool.contains_key(id));
         for (other, server) in pool {
             let is_reachable = other == id || net.is_reachable(address, &server.address) && !net.random.chance(5);
-            let before = self.0.get(&other).map(|(_, presence)| *presence);
-            let presence = match before {
+            let before = self.0.get(&other).map(|(_, gossip_status)| *gossip_status);
+            let gossip_status = match before {
                 Some(before) if other != id && net.random.chance(500) => before,
                 _ if is_reachable => GossipStatus::Alive,
                 _ => GossipStatus::Failed,
             };
-            self.0.insert(other, (server, presence));
+            self.0.insert(other, (server, gossip_status));
         }
     }
 
@@ -44,12 +44,13 @@ impl Gossip {
         let to_status = |peer: PeerHealth| {
             let PeerHealth { id, server, voter, leader, last_contact, matched: _, lag } = peer;
             let raft_member = RaftMember { server: server.clone(), voter, leader, last_contact, lag };
-            (id, ServerStatus { server, presence: None, raft_member: Some(raft_member) })
+            (id, ServerStatus { server, gossip_status: None, raft_member: Some(raft_member) })
         };
         let mut known: BTreeMap<_, _> = raft.health().into_iter().map(to_status).collect();
-        for (id, (server, presence)) in &self.0 {
+        for (id, (server, gossip_status)) in &self.0 {
             let raft_member = known.remove(id).and_then(|known| known.raft_member);
-            known.insert(*id, ServerStatus { server: server.clone(), presence: Some(*presence), raft_member });
+            known
+                .insert(*id, ServerStatus { server: server.clone(), gossip_status: Some(*gossip_status), raft_member });
         }
         known
     }
@@ -65,7 +66,7 @@ pub async fn autopilot(server: Server, net: Arc<Net>) {
             history = HealthHistory::default();
             continue;
         }
-        let (known, now) = (gossip.server_statuses(server.raft()), server.runtime().clock.steady());
+        let (known, now) = (gossip.server_statuses(server.raft()), server.runtime().clock.monotonic_now());
         let actions = decide(&known, &server.autopilot(), &mut history, now);
         for action in actions {
             let description = format!("{action:?}");

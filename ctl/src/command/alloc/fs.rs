@@ -58,7 +58,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         _ => return Err(Failure::usage("This command takes one or two arguments: <allocation> <path>", "alloc fs")),
     };
     let extent = stream::extent(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc fs"))?;
-    let selector = Selector { prefix: prefix, by_job: args.job, group: &args.group, task: "", wait: args.follow };
+    let selector = Selector { prefix, by_job: args.job, group: &args.group, task: "", wait: args.follow };
     let selected = choose::select(&context, selector, IdLength::of(args.verbose)).await?;
     let file = file_info(&selected, path, args.follow).await?;
     if args.stat {

@@ -62,8 +62,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         stream::extent(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc logs"))?;
     let task = args.task.clone().or(task);
     let requested = task.as_deref().unwrap_or_default();
-    let selector =
-        Selector { prefix: prefix, by_job: args.job, group: &args.group, task: requested, wait: args.follow };
+    let selector = Selector { prefix, by_job: args.job, group: &args.group, task: requested, wait: args.follow };
     let selected = choose::select(&context, selector, IdLength::of(args.verbose)).await?;
     let task = match task {
         Some(task) => task,

@@ -104,7 +104,7 @@ const MAX_SLEEP: std::time::Duration = std::time::Duration::from_secs(60);
 const PERSIST_RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 
 fn epoch(clock: &Clock) -> Time {
-    Time(clock.now().0.saturating_sub(clock.steady().0))
+    Time(clock.now().0.saturating_sub(clock.monotonic_now().0))
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use nomadd_runtime::pool::Unfinished;
+use nomadd_runtime::pool::WorkAborted;
 use nomadd_supervisor::users;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -108,6 +108,6 @@ fn private_path(name: &str) -> PathBuf {
     Path::new("private").join(format!("{name}.json"))
 }
 
-fn shutting_down(_: Unfinished) -> io::Error {
+fn shutting_down(_: WorkAborted) -> io::Error {
     io::Error::other("the agent is shutting down")
 }

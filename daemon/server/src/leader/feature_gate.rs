@@ -80,7 +80,7 @@ async fn outdated_servers(server: &Server, set: CommandSet) -> Vec<String> {
 
 /// Whether a server is down and no longer in the Raft configuration.
 fn is_removed_and_down(status: &ServerStatus) -> bool {
-    status.raft_member.is_none() && status.presence == Some(GossipStatus::Failed)
+    status.raft_member.is_none() && status.gossip_status == Some(GossipStatus::Failed)
 }
 
 async fn supported_command_set(server: &Server, address: &str) -> Result<CommandSet, RpcError> {

@@ -44,7 +44,7 @@ impl Applier<'_> {
             count: if changed { count } else { event.count },
             create_index: self.index,
             eval_id: evaluation.as_ref().map(|evaluation| evaluation.id).or(event.eval_id),
-            previous_count: previous_count,
+            previous_count,
             time: if event.time == 0 { self.now.unix_nanos() } else { event.time },
             ..event
         };

@@ -114,5 +114,5 @@ fn a_request_and_its_inputs_survive_the_way_to_the_worker() {
     let frame = nomadd_template::worker::encode_request(&crate::request(Go, text), &cluster()).unwrap();
     let (request, inputs) = rmp_serde::from_slice(&frame[4..]).unwrap();
     let answer = rmp_serde::to_vec_named(&nomadd_template::render(request, inputs, None)).unwrap();
-    assert_eq!(nomadd_template::worker::decode_answer(&answer).unwrap().output.unwrap().unwrap().0.0, b"admin 2");
+    assert_eq!(nomadd_template::worker::decode_response(&answer).unwrap().output.unwrap().unwrap().0.0, b"admin 2");
 }

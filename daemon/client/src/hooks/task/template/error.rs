@@ -2,7 +2,7 @@
 
 use std::io;
 
-use nomadd_runtime::pool::Unfinished;
+use nomadd_runtime::pool::WorkAborted;
 use nomadd_template::{EnvFileError, TemplateError, UnknownEngine};
 
 use crate::hooks::StartFailure;
@@ -55,8 +55,8 @@ impl Problem {
     }
 }
 
-impl From<Unfinished> for Problem {
-    fn from(_: Unfinished) -> Self {
+impl From<WorkAborted> for Problem {
+    fn from(_: WorkAborted) -> Self {
         Self::ShuttingDown
     }
 }

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nomadd_runtime::{Runtime, TaskKind};
-use nomadd_template::worker::{self, MAX_ANSWER_BYTES, PROGRAM_NAME};
+use nomadd_template::worker::{self, MAX_RESPONSE_BYTES, PROGRAM_NAME};
 use nomadd_template::{Inputs, Rendered, Request};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
@@ -85,12 +85,12 @@ async fn send_and_receive(child: &mut Child, frame: &[u8]) -> io::Result<Rendere
     let (input, output) = child.stdin.as_mut().zip(child.stdout.as_mut()).ok_or(io::ErrorKind::NotConnected)?;
     input.write_all(frame).await?;
     let length = output.read_u32().await? as usize;
-    if length > MAX_ANSWER_BYTES {
+    if length > MAX_RESPONSE_BYTES {
         return Err(io::ErrorKind::InvalidData.into());
     }
     let mut answer = vec![0; length];
     output.read_exact(&mut answer).await?;
-    worker::decode_answer(&answer)
+    worker::decode_response(&answer)
 }
 
 fn spawn() -> io::Result<Child> {
