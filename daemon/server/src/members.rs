@@ -69,7 +69,11 @@ fn to_api(member: &Member) -> AgentMember {
 /// Joins the servers at these gossip addresses, each `HOST` or `HOST:PORT`. Returns how many responded, and the errors
 /// of the others.
 pub async fn join(server: &Server, _caller: &Caller, addresses: &[String]) -> EndpointResult<(usize, Vec<String>)> {
-    let report = gossip(server)?.join(addresses).await;
+    let report = match gossip(server) {
+        Ok(gossip) => gossip.join(addresses).await,
+        // As in Nomad, a join that fails is reported in the response, not as a failed request.
+        Err(error) => return Ok((0, vec![error.to_string()])),
+    };
     let errors: Vec<String> = report.errors.into_iter().map(|(_, error)| error.to_string()).collect();
     if let Some(cluster) = server.cluster() {
         cluster.note_join_failure(errors.first().cloned());
