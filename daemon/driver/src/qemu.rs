@@ -432,7 +432,7 @@ mod tests {
         assert!(prepare(agent.clone(), json!({"args": ["--smp", "2"]})).is_ok());
         for before in ["", "-smp 2", "-usb", "-smp -smp"] {
             let args: Vec<&str> = before.split_whitespace().chain(["/dev/sda"]).collect();
-            check(agent.clone(), json!({"args": args}), "has \"/dev/sda\", which the agent's args_allowlist");
+            check(agent.clone(), json!({"args": args}), "contains \"/dev/sda\", which the agent's args_allowlist");
         }
         check(
             agent,

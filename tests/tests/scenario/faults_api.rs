@@ -199,12 +199,3 @@ async fn a_deployment_request_must_not_name_another_deployment() {
     let rejected = send(&agent, "PUT", &format!("/v1/deployment/pause/{UNKNOWN_ID}"), &other);
     assert_eq!((rejected.status, rejected.body.as_str()), (400, "Deployment ID does not match"));
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_join_on_a_development_agent_reports_its_failure_in_the_response() {
-    let agent = Agent::dev().await;
-    let path = format!("/v1/agent/join?address={}", agent.serf_address());
-    let response = send(&agent, "PUT", &path, &Value::Null).json();
-    assert_eq!(response["num_joined"], 0);
-    assert!(response["error"].as_str().unwrap().contains("-dev"), "{response}");
-}

@@ -81,5 +81,5 @@ fn a_server_that_finds_none_of_those_that_it_has_to_join_is_refused() {
     let unreachable = format!("127.0.0.1:{}", free_port());
     let agent = server("alone", 1, &format!("  start_join = [\"{unreachable}\"]\n"));
     let output = start(&[&format!("-config={}", agent.path().join("agent.hcl").display())]);
-    refused(&output, &["joined none of the servers of start_join", &unreachable]);
+    refused(&output, &["cannot join any server in start_join", &unreachable]);
 }

@@ -53,7 +53,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("image", &["oci", "taskconfig"]),
     ("driver", &["model", "runtime", "supervisor", "oci", "taskconfig"]),
     ("network", &["model", "runtime"]),
-    ("discovery", &["model", "runtime"]),
+    ("discovery", &["model", "runtime", "filter"]),
     ("volume", &["model", "runtime"]),
     (
         "client",
@@ -151,7 +151,9 @@ fn pure_crates_have_no_io_dependencies() {
     let crates = dependencies();
     for member in PURE {
         for used in &crates[&format!("nomadd-{member}")] {
-            assert!(!IMPURE.contains(&used.as_str()), "{member} is pure and must not use {used}");
+            // The module `files` of config reads the configuration files; the rest of that crate takes their text.
+            let is_exempt = (*member, used.as_str()) == ("config", "nomadd-fs");
+            assert!(is_exempt || !IMPURE.contains(&used.as_str()), "{member} is pure and must not use {used}");
         }
     }
 }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use nomadd_filter::Filter;
 use serde::Serialize;
-use serde_json::Value;
 
 use super::ApiError;
 use crate::catalog::Blocking;
@@ -87,8 +86,7 @@ impl Query {
     /// Whether an entry of a response passes `filter`. Selectors are the field names of the entry's JSON.
     pub(super) fn matches(&self, entry: &impl Serialize) -> Result<bool, ApiError> {
         let Some(filter) = &self.filter else { return Ok(true) };
-        let fields = filter.fields_of(entry).map_err(filter_error)?;
-        filter.matches(&Value::Object(fields)).map_err(filter_error)
+        filter.matches(&serde_json::to_value(entry).map_err(filter_error)?).map_err(filter_error)
     }
 
     /// The entries that pass `filter`.

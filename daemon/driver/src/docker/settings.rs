@@ -388,7 +388,7 @@ mod tests {
             (json!({"gc": {"dangling_containers": {"dry_run": true}}}), "\"gc.dangling_containers\""),
             (json!({"allow_runtimes": ["kata"]}), "contains \"kata\""),
             (json!({"allow_caps": ["net_rwa"]}), "contains \"net_rwa\", which is not a capability"),
-            (json!({"logging": {"type": "syslog"}}), "is \"syslog\"; json-file"),
+            (json!({"logging": {"type": "syslog"}}), "is \"syslog\"; use json-file"),
             (json!({"allow_priviliged": true}), "did you mean \"allow_privileged\""),
             (json!({"registry_mirrors": ["mirror.example"]}), "must contain URLs like"),
         ] {

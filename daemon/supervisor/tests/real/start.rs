@@ -66,7 +66,7 @@ async fn each_failing_step_of_a_start_has_its_own_message() {
     check(with(&|spec| spec.program = garbage.clone()), text).await;
     let text = "cannot run as the task's user: user \"nobody-at-all\" does not exist on this host";
     check(with(&|spec| spec.user = Some("nobody-at-all".into())), text.into()).await;
-    let text = "cannot enter the working directory /no/such: No such file or directory ";
+    let text = "cannot enter the working directory /no/such: No such file or directory";
     check(with(&|spec| spec.working_directory = "/no/such".into()), text.into()).await;
     let text = "the executor rejected the task: the command or its environment contains a NUL byte";
     check(with(&|spec| spec.argv.push("a\0b".into())), text.into()).await;
@@ -83,7 +83,7 @@ async fn a_missing_log_directory_is_recoverable() {
     let mut spec = host.spec("web", "true");
     spec.log.directory = "/no/such".into();
     let error = host.start_error(spec).await;
-    assert_eq!(error.chain(), "cannot open the log files in /no/such: No such file or directory ");
+    assert_eq!(error.chain(), "cannot open the log files in /no/such: No such file or directory");
     assert!(error.is_recoverable());
 }
 

@@ -96,6 +96,10 @@ impl Recording {
     fn compare(&self, got: &Finished, keys: &[&str]) -> Result<(), String> {
         let last =
             self.err.lines().rfind(|line| !line.trim().is_empty() && !line.starts_with("==> View")).unwrap_or_default();
+        // nomadctl omits this wrapper around validation errors.
+        let last = ["400", "500"]
+            .iter()
+            .fold(last.to_owned(), |line, code| line.replace(&format!("Unexpected response code: {code} ("), ""));
         let cause = normalize(last.trim_start_matches("\t* ").trim_end_matches(')'));
         let has_cause =
             keys == ["-"] || got.err.lines().any(|line| normalize(line).contains(&cause)) || cause.is_empty();
