@@ -27,7 +27,10 @@ async fn shell(agent: &Agent, allocation: &Value, script: &str) -> String {
 async fn mount_points_below_host_directories_exist_only_in_the_task() {
     let volume = tempfile::tempdir().unwrap();
     std::fs::write(volume.path().join("file"), "content\n").unwrap();
-    let config = format!("client {{\n  host_volume \"conf\" {{\n    path = {:?}\n  }}\n}}\n", volume.path());
+    // The task runs as root, so that only the read-only mounts keep it from writing.
+    let options = "options = {\n    \"user.denylist\" = \"\"\n  }";
+    let config =
+        format!("client {{\n  {options}\n  host_volume \"conf\" {{\n    path = {:?}\n  }}\n}}\n", volume.path());
     let agent = Agent::start(&["-dev"], &config).await;
     agent.node_ready().await;
     if isolated::skip(&agent).await {

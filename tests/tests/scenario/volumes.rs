@@ -132,9 +132,9 @@ async fn volumes_come_and_go_with_the_configuration_while_tasks_run() {
     let text = text.replace("client {", "client {\n  node_class = \"other\"");
     std::fs::write(&file, text).unwrap();
     agent.reload();
-    until("a volume with a missing directory is rejected", || async {
+    until("a volume with a missing directory is withheld", || async {
         let log = agent.log();
-        let reported = log.contains("the host volumes were not changed") && log.contains(&fresh.display().to_string());
+        let reported = log.contains("is not offered to jobs") && log.contains(&fresh.display().to_string());
         if reported { Ok(()) } else { Err(log) }
     })
     .await;
@@ -143,7 +143,11 @@ async fn volumes_come_and_go_with_the_configuration_while_tasks_run() {
         let node = agent.get(&format!("/v1/node/{node}")).await;
         node["HostVolumes"].as_object().unwrap().keys().cloned().collect::<Vec<_>>()
     };
-    assert_eq!(names().await, ["data", "fixed"]);
+    until("the node offers only the volume that exists", || async {
+        let names = names().await;
+        if names == ["fixed"] { Ok(()) } else { Err(names) }
+    })
+    .await;
 
     std::fs::create_dir(&fresh).unwrap();
     agent.reload();
