@@ -1,4 +1,4 @@
-//! The node's volumes and storage plugins: what it advertises of them, and the operations that servers order.
+//! The node's volumes and storage plugins: what it advertises of them, and the operations that servers request.
 
 mod host;
 mod plugins;
@@ -23,11 +23,12 @@ pub struct Storage {
     pub(crate) node: NodeHandle,
     pub(crate) publisher: Arc<Publisher>,
     runtime: Runtime,
-    /// Holds the sockets of CSI plugins and their mounts. It contains no links, like the kernel's list of mounts.
+    /// Holds the sockets of CSI plugins and their mounts. It contains no symlinks, like the kernel's list of mounts.
     csi_dir: PathBuf,
     plugins: Arc<Registry>,
+    /// The generation number of the next plugin registration.
     generations: AtomicU64,
-    /// Held while a plugin's base directory is made a mount, or that is undone.
+    /// Held while a plugin's base directory is mounted or unmounted.
     base_dirs: tokio::sync::Mutex<()>,
     host: HostVolumes,
     /// Whether each recorded host volume has been tried since the agent started.

@@ -1,4 +1,7 @@
-//! Probes a suspect node: connects to its host, and asks the other servers whether they hear from it or can reach it.
+//! Probes a suspect node: connects to its host, and asks the other servers whether they have a stream from it or can reach it.
+//!
+//! A probe is a TCP connection attempt: `Answers` if it is accepted, `Refuses` if it is reset, which shows that the host is up
+//! but not that the agent is, and `Silent` if it times out.
 
 use std::time::Duration;
 
@@ -85,7 +88,9 @@ fn shares_address(state: &State, id: NodeId) -> bool {
     })
 }
 
-/// Handles another server's `NodeHere` request.
+/// Handles another server's `NodeHere` request, which asks whether this server has a stream from a node.
+///
+/// With `all`, the response lists every node with a live stream instead (`heard`), and `told_all` marks that list as complete.
 pub(crate) async fn serve(server: &Server, request: NodeHereRequest) -> Result<NodeHereResponse, RpcError> {
     let NodeHereRequest { node_id, probe, all, awaited: grace_index } = request;
     if all {
