@@ -128,6 +128,7 @@ pub struct Machine {
 impl Machine {
     /// Powers the machine on. Its serial console is appended to a file.
     pub fn boot(hardware: &Hardware, console: &Path) -> Self {
+        let rate = tsc_parameter();
         let Hardware { kernel, initrd, append, memory, disks, images, processors, reboot, forwards } = hardware;
         let threads = if *processors > 1 { "multi" } else { "single" };
         let mut qemu = Command::new("setpriv");
@@ -141,8 +142,8 @@ impl Machine {
             .arg(kernel)
             .arg("-initrd")
             .arg(initrd)
-            // Emulated clocks cannot be calibrated on a busy host, and the kernel would try for seconds.
-            .args(["-append", &format!("console=ttyS0 quiet panic=-1 tsc=reliable no_timer_check {append}")]);
+            // The kernel cannot calibrate its clock on a busy host, so it is given the rate and told to trust it.
+            .args(["-append", &format!("console=ttyS0 quiet panic=-1 tsc=reliable {rate} no_timer_check {append}")]);
         for (number, socket) in disks.iter().enumerate() {
             let socket = socket.display();
             qemu.args([
@@ -215,4 +216,22 @@ impl Drop for Machine {
         let _gone = self.qemu.kill();
         let _ended = self.qemu.wait();
     }
+}
+
+/// The kernel parameter with the rate of the guest's time stamp counter, which in emulation is the host's.
+///
+/// A guest that calibrates it while starved of CPU can get a clock that runs many times too fast, so that its timeouts expire.
+#[cfg(target_arch = "x86_64")]
+fn tsc_parameter() -> String {
+    // SAFETY: every x86-64 processor has RDTSC, and it accesses no memory.
+    let sample = || (std::time::Instant::now(), unsafe { std::arch::x86_64::_rdtsc() });
+    let (start, first) = sample();
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    let (end, last) = sample();
+    format!("tsc_early_khz={}", u128::from(last - first) * 1000 / (end - start).as_micros())
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+fn tsc_parameter() -> String {
+    String::new()
 }
