@@ -42,6 +42,19 @@ async fn refusal(agent: &Agent, token: &Token, method: &str, path: &str, body: V
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_caller_without_a_variables_rule_lists_no_variables() {
+    let agent = Agent::start(&["-dev"], ENABLED).await;
+    let root = Token::bootstrap(&agent).await;
+    root.put(&agent, "/v1/var/app", &json!({"Items": {"a": "b"}})).await;
+    assert_eq!(root.get(&agent, "/v1/vars").await[0]["Path"], "app");
+    let reader = root.create(&agent, "reader", &["node { policy = \"read\" }"]).await;
+    for token in [reader, Token::default()] {
+        assert_eq!(token.get(&agent, "/v1/vars").await, json!([]));
+        refusal(&agent, &token, "GET", "/v1/var/app", Value::Null).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_token_finds_nothing_of_another_namespace() {
     let agent = Agent::start(&["-dev"], ENABLED).await;
     let root = Token::bootstrap(&agent).await;
