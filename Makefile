@@ -52,6 +52,7 @@ test:
 
 test-all: deps
 	@packaging/install-clients "$(TARGET)/tools"
+	@packaging/install-elasticsearch --download
 	@NOMADD_PREVIOUS_RELEASE="$$(packaging/build-previous-release "$(TARGET)/previous-release")" \
 	  PATH="$(abspath $(TARGET))/tools/bin:$$PATH" packaging/run-tests --all
 

@@ -32,8 +32,11 @@ async fn allocation(agent: &Agent, job: &str, status: &str) -> String {
 }
 
 async fn events(agent: &Agent, id: &str, expected: &[&str]) {
-    let status = agent.ctl(&["alloc", "status", id]).await.ok();
-    assert!(expected.iter().all(|event| status.contains(event)), "{expected:?} in:\n{status}");
+    until(&format!("the allocation has the events {expected:?}"), || async {
+        let status = agent.ctl(&["alloc", "status", id]).await.ok();
+        if expected.iter().all(|event| status.contains(event)) { Ok(()) } else { Err(status) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
