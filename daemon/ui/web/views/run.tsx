@@ -76,11 +76,7 @@ async function parse({ source, variables }: Draft, namespace: string, signal?: A
       throw new ApiError(400, `${line ? `${SOURCE_FILE}:${line},${column ?? 1}: ` : ""}${messageOf(error)}`);
     }
   } else {
-    job = await put(
-      url("/v1/jobs/parse", { namespace }),
-      { JobHCL: source, Variables: variables },
-      signal,
-    );
+    job = await put(url("/v1/jobs/parse", { namespace }), { JobHCL: source, Variables: variables }, signal);
   }
   if (typeof job.ID !== "string" || !job.ID) throw new ApiError(400, "The job has no ID.");
   return { ...job, ID: job.ID, Namespace: job.Namespace || namespace };
