@@ -22,7 +22,7 @@ use crate::error::io_reason;
 pub struct TlsSettings {
     /// PEM file of the CA (`-ca-cert`, `NOMAD_CACERT`).
     pub ca_cert: Option<PathBuf>,
-    /// Folder of PEM files of CAs (`-ca-path`, `NOMAD_CAPATH`); `ca_cert` comes first.
+    /// Directory of PEM files of CAs (`-ca-path`, `NOMAD_CAPATH`). `ca_cert` takes precedence.
     pub ca_path: Option<PathBuf>,
     /// PEM file of the certificate to present (`-client-cert`, `NOMAD_CLIENT_CERT`).
     pub client_cert: Option<PathBuf>,

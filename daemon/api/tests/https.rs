@@ -207,7 +207,7 @@ async fn plain_and_encrypted_ports_are_told_apart() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
-        // The first caller speaks TLS to a plain port, the second plain HTTP to an encrypted one.
+        // The first client uses TLS on a plaintext port, and the second plain HTTP on a TLS port.
         let replies = [
             "HTTP/1.1 400 Bad Request\r\n\r\n",
             "HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n",
