@@ -23,7 +23,7 @@ pub use nomadd_state::reschedule;
 pub mod reason {
     /// The count was lowered, or the group or job was removed.
     pub const NOT_NEEDED: &str = "alloc not needed due to job update";
-    /// After a reconnect, this allocation lost against its original or its replacement.
+    /// After a reconnect, this allocation's original or replacement was kept instead of it.
     pub const RECONNECTED: &str = "alloc not needed due to disconnected client reconnect";
     /// The node is drained.
     pub const MIGRATING: &str = "alloc is being migrated";

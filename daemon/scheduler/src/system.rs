@@ -338,8 +338,8 @@ impl SystemGroup<'_, '_, '_> {
         let (mut update, misplaced): (Vec<_>, Vec<_>) = std::mem::take(&mut partitioned.destructive)
             .into_iter()
             .partition(|allocation| self.placer.fleet.find(allocation.node_id).is_some_and(|row| run.is_suitable(row)));
-        // An update on a node that no longer fits is a plain stop, unless the node itself changed. What it lacks may
-        // return soon, such as a VPN's network, or the plugins that an agent reports shortly after it starts.
+        // An update on a node that no longer fits just stops the allocation, unless the node itself changed. What it
+        // lacks may return soon, such as a VPN's network, or the plugins that an agent reports shortly after it starts.
         let (state, ask) = (self.placer.state, self.ask);
         let (excluded, temporarily_unfit): (Vec<_>, Vec<_>) =
             misplaced.into_iter().partition(|allocation| is_excluded(ask, state, allocation));
@@ -456,7 +456,7 @@ impl SystemGroup<'_, '_, '_> {
         changed == 0 && !(nothing_runs && exhausted > 0)
     }
 
-    /// Whether an allocation's node would fit the new version in its place.
+    /// Whether an allocation's node would fit the new version once the allocation is stopped.
     fn fits_replacement(&mut self, run: &mut Run<'_, '_>, allocation: &Allocation) -> bool {
         let Some(row) = self.placer.fleet.find(allocation.node_id) else { return false };
         run.stop(self.placer, allocation);

@@ -4,7 +4,7 @@
 //! Run `cargo bench -p nomadd-server --bench server -- [JOBS COUNT NODES]`. Without arguments it runs 20 × 1,000 and
 //! 500 × 1,000 on 5,000 nodes. It prints one line of JSON per load.
 
-#![expect(clippy::unwrap_used, reason = "a measurement that cannot go on ends")]
+#![expect(clippy::unwrap_used, reason = "a benchmark may panic")]
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -39,7 +39,7 @@ impl Batched for Plans {
         1 + placements + item.plan.stops.len() + item.plan.in_place.len()
     }
 
-    /// `apply` would drop the whole of a plan for an outdated job version.
+    /// Rejects a plan for an outdated job version, which `apply` would drop entirely.
     fn reject_early(&mut self, item: &Submission) -> Option<PlanResult> {
         let (plan, state) = (&item.plan, self.raft.state());
         let job = state.job(&plan.namespace, &plan.job_id)?;
@@ -171,6 +171,6 @@ mod tests {
         };
         assert_eq!(counts(&plan), [Plans::MAX_WEIGHT, Plans::MAX_WEIGHT, Plans::MAX_WEIGHT + 1]);
         assert_eq!((counts(&rest), &*rest.job_id), ([10, 10, 9], "web"));
-        assert_eq!(split(&mut plan), None, "now it fits");
+        assert_eq!(split(&mut plan), None, "the remainder fits in one entry");
     }
 }

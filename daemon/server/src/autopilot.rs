@@ -318,13 +318,13 @@ mod tests {
         assert_eq!(decide_at(&known, &mut history, 100), []);
         assert_eq!(decide_at(&known, &mut history, 109), [], "it may be restarting");
         set_status(&mut known, 3, Some(GossipStatus::Failed), JUST_NOW);
-        assert_eq!(decide_at(&known, &mut history, 110), [], "gossip lost it, but it answers the leader");
+        assert_eq!(decide_at(&known, &mut history, 110), [], "gossip marks it failed, but it responds to the leader");
         set_status(&mut known, 3, Some(GossipStatus::Failed), LONG_AGO);
         assert!(matches!(decide_at(&known, &mut history, 110)[..], [Action::Remove(gone, _)] if gone == id(3)));
         let careful = Settings { min_quorum: 3, ..Settings::default() };
         assert_eq!(decide(&known, &careful, &mut history, at(110)), []);
         set_status(&mut known, 2, Some(GossipStatus::Failed), JUST_NOW);
-        assert_eq!(decide_at(&known, &mut history, 200), [], "two of three are gone: nothing is removed");
+        assert_eq!(decide_at(&known, &mut history, 200), [], "two of three are down: nothing is removed");
     }
 
     #[test]
@@ -347,7 +347,7 @@ mod tests {
         let mut history = HealthHistory::default();
         set_status(&mut known, 3, None, JUST_NOW);
         assert_eq!(decide_at(&known, &mut history, 0), []);
-        assert_eq!(decide_at(&known, &mut history, 70), [], "gossip does not know it, but it answers the leader");
+        assert_eq!(decide_at(&known, &mut history, 70), [], "gossip does not know it, but it responds to the leader");
         set_status(&mut known, 3, None, None);
         assert_eq!(
             decide_at(&known, &mut HealthHistory::default(), 70),
@@ -356,7 +356,7 @@ mod tests {
         );
         assert!(matches!(decide_at(&known, &mut history, 70)[..], [Action::Remove(gone, _)] if gone == id(3)));
         set_status(&mut known, 2, None, None);
-        assert_eq!(decide_at(&known, &mut history, 200), [], "two of three are gone: nothing is removed");
+        assert_eq!(decide_at(&known, &mut history, 200), [], "two of three are down: nothing is removed");
     }
 
     #[test]

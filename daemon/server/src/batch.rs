@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::error::{EndpointError, EndpointResult};
 
-/// A kind of item that is written in batches.
+/// Turns the items of one kind into batched Raft commands.
 pub(crate) trait Batched: Send + 'static {
     /// One item.
     type Item: Send + 'static;
@@ -47,7 +47,7 @@ pub(crate) trait Batched: Send + 'static {
 
 type Responder<A> = oneshot::Sender<EndpointResult<A>>;
 
-/// The sending end.
+/// The sending end of the queue of items to write.
 pub(crate) struct Batch<B: Batched>(mpsc::Sender<(B::Item, Responder<B::Output>)>);
 
 impl<B: Batched> Clone for Batch<B> {

@@ -460,8 +460,8 @@ fn pop_due(waiting: &mut BTreeSet<(Time, EvaluationId)>, now: Time) -> Option<Ev
 pub fn key_of(evaluation: &Evaluation) -> JobKey {
     JobKey::new(&evaluation.namespace, &evaluation.job_id)
 }
-/// Whether an evaluation was blocked before. All blocked evaluations are woken whenever capacity frees up, mostly in
-/// vain. If thousands of them were queued ahead of new evaluations, a busy cluster would never process those.
+/// Whether an evaluation was blocked before. All blocked evaluations are woken whenever capacity frees up, and most
+/// block again. If thousands of them were queued ahead of new evaluations, a busy cluster would never process those.
 fn is_unblocked(evaluation: &Evaluation) -> bool {
     evaluation.status == EvaluationStatus::Blocked
 }

@@ -50,7 +50,7 @@ pub struct Config {
     pub broker: crate::broker::Limits,
     /// The highest priority of a job.
     pub job_max_priority: i64,
-    /// The priority of a job that names none.
+    /// The priority of a job that specifies none.
     pub job_default_priority: i64,
     /// The largest sum of a job's group counts; 0 for no limit.
     pub job_max_count: i64,

@@ -70,7 +70,8 @@ pub fn of_node(state: &State, node: &Node, seeds: &Seeds) -> Vec<Evaluation> {
     evaluations
 }
 
-/// A child of a sysbatch job that has ended is one run in the past, which a node that joins later does not repeat.
+/// Whether a job is placed on nodes that join later. A finished child of a sysbatch job is a past run, which such nodes
+/// do not repeat.
 fn runs_on_new_nodes(job: &Job) -> bool {
     job.kind.is_system() && !job.stop && !is_parent(job) && (job.parent_id.is_empty() || !job_is_finished(job))
 }

@@ -68,7 +68,7 @@ struct Buffer {
 #[derive(Clone, Debug)]
 pub struct Events {
     buffer: Arc<Mutex<Buffer>>,
-    /// The number of the next batch.
+    /// The sequence number of the next batch.
     next: Arc<watch::Sender<u64>>,
 }
 

@@ -41,7 +41,7 @@ const INACTIVE: &str = "inactive";
 /// The state of a key whose data is being re-encrypted.
 const REKEYING: &str = "rekeying";
 
-/// The private part of a root key. Its Debug prints nothing.
+/// The private part of a root key. Its `Debug` output is redacted.
 #[derive(Clone)]
 pub(crate) struct PrivateKey {
     parts: PrivateParts,
@@ -173,7 +173,8 @@ fn generate(server: &Server) -> EndpointResult<RootKey> {
     with_own_wrapping(server, key, &PrivateKey { parts })
 }
 
-/// Adds this server's wrapping to a key, in place of one that it cannot open.
+/// Adds this server's wrapping (the private part, encrypted with its keystore) to a key, replacing one that it cannot
+/// decrypt.
 fn with_own_wrapping(server: &Server, mut key: RootKey, private: &PrivateKey) -> EndpointResult<RootKey> {
     let keystore = server.keystore();
     let wrapping = keystore.wrap(&key.meta.key_id, private.encode()?);
@@ -193,7 +194,7 @@ fn ciphertext_counts(state: &State) -> BTreeMap<KeyId, usize> {
     counts
 }
 
-/// The secret bytes of the active key; only for the test that looks for them where they must not be.
+/// The secret bytes of the root keys; only for the test that checks that they never leak.
 #[doc(hidden)]
 pub fn secrets_for_test(server: &Server) -> Vec<Vec<u8>> {
     let state = server.state();

@@ -23,7 +23,7 @@ struct Block {
     values: HashMap<String, u32>,
     /// The target count of each value, or `None` if no target covers it.
     desired: Vec<Option<f64>>,
-    /// All values that the implicit target covers share one count.
+    /// For each value, the index of its count in `used`. All values that the implicit target covers share one count.
     pool: Vec<u32>,
     used: Vec<i64>,
     implicit_target: Option<f64>,

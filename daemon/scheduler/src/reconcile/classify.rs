@@ -128,8 +128,8 @@ pub fn mark_terminal(cx: &ReconcileContext<'_>, allocations: &mut [Arc<Allocatio
     stops
 }
 
-/// Whether an allocation with these rules must be treated as lost: its node is down or removed, or is disconnected only
-/// for the sake of other allocations.
+/// Whether an allocation with these rules must be treated as lost: its node is down or removed, or is `disconnected`
+/// only because other allocations on it set `lost_after`.
 pub fn is_node_gone(node: Option<&Node>, rules: DisconnectRules) -> bool {
     node.is_none_or(|node| match node.status {
         NodeStatus::Down => true,

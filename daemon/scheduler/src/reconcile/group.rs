@@ -166,7 +166,7 @@ impl Reconciler<'_, '_> {
         let mut rescheduled = Rescheduled::default();
         let mut untainted = self.partition_failed(untainted, false, &mut rescheduled);
         reconnect::reconcile(self.cx, reconnecting, &mut untainted, self.result);
-        // A replacement that lost against its original may itself have been due for rescheduling.
+        // A replacement that is stopped in favour of its original may itself have been due for rescheduling.
         self.disconnect(disconnecting, &mut untainted, &mut rescheduled);
         self.schedule_delayed_reschedules(&rescheduled.later);
         let delayed = self.stop_lost(&lost);

@@ -21,7 +21,7 @@ pub fn await_nodes(cx: &ReconcileContext<'_>, allocations: &mut [Arc<Allocation>
     }
 }
 
-/// Whether an unknown allocation's node is still away, without the allocation being lost.
+/// Whether an unknown allocation's node is still disconnected, without the allocation being lost.
 fn is_still_disconnected(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool {
     let Some(node) = (cx.node)(allocation.node_id) else { return false };
     let rules = cx.disconnect_rules(allocation);

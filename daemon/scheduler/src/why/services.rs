@@ -21,7 +21,7 @@ pub(super) fn failing_checks(state: &State, allocation: &Allocation) -> Vec<(Str
     failing
 }
 
-/// What a task's templates are waiting for, if its last event says that they do.
+/// What a task's templates are waiting for, if its last event reports missing data.
 pub(super) fn template_wait(namespace: &str, name: &str, task: &TaskState) -> Option<(String, Option<String>)> {
     let message = task.events.last().filter(|event| event.kind == TaskEventKind::Template)?.display_message();
     let keys = message.strip_prefix("Missing: ")?;

@@ -10,14 +10,14 @@ use crate::ask::Ask;
 use crate::feasible::volumes::{Needs, Obstacle, Planned, plugin_of};
 use crate::placer::is_live;
 
-/// How many unplaced allocations with volumes of their own are examined.
+/// How many unplaced allocations with per-allocation volumes are examined.
 const MAX_EXAMINED: usize = 8;
 
 /// A reason and a remedy, which may be empty.
 pub(super) enum Finding {
-    /// It holds for every node, and is a sentence of its own.
+    /// Applies to every node; the reason is a complete sentence.
     General(String, String),
-    /// It continues "N of M nodes".
+    /// Applies to some nodes; the reason follows "N of M nodes".
     PerNode(String, String),
 }
 
@@ -58,7 +58,7 @@ impl<'a> Unplaced<'a> {
             }
             all.extend(obstacles);
         }
-        // The nodes without a plain host volume are reported with the other obstacles of their class.
+        // Nodes that lack an ordinary host volume are reported with the other obstacles of their class.
         let is_reported = crate::feasible::missing_volumes(ask, node).next().is_some();
         all.retain(|obstacle| !(is_reported && matches!(obstacle, Obstacle::HostMissing { .. })));
         all.into_iter().map(|obstacle| finding(state, &ask.job.namespace, node, obstacle)).collect()

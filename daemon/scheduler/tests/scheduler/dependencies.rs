@@ -44,8 +44,8 @@ fn cluster() -> World {
     world
 }
 
-/// Processes the evaluations that apply has unblocked, on a state restored from a snapshot as on a new leader. Returns
-/// their number.
+/// Processes the evaluations that the state machine has unblocked, on a state restored from a snapshot as on a new
+/// leader. Returns their number.
 fn process_unblocked(world: &mut World) -> usize {
     let mut bytes = Vec::new();
     snapshot::write(&world.state, &mut bytes).unwrap();

@@ -117,7 +117,7 @@ fn an_update_continues_where_a_new_allocation_is_disconnected_and_replaced() {
 
 #[test]
 fn an_update_waits_for_a_disconnected_allocation_that_may_reconnect() {
-    // The update may also be the first to see it.
+    // The update's evaluation may also be the first to see the disconnect.
     for marked_unknown in [true, false] {
         let mut world = World::new();
         // Each node fits one allocation.
@@ -148,7 +148,7 @@ fn an_update_waits_for_a_disconnected_allocation_that_may_reconnect() {
         assert_eq!(desired_status_of(&world, second.id), DesiredStatus::Run, "marked unknown: {marked_unknown}");
         assert!(world.evaluate("web").plan.is_none(), "marked unknown: {marked_unknown}");
 
-        // Its host has booted, and it restarts.
+        // Its host has booted, and the allocation restarts.
         world.set_node_status(updated.node_id, NodeStatus::Ready);
         world.set_client_status(updated.id, ClientStatus::Pending);
         world.evaluate("web");

@@ -187,7 +187,7 @@ fn an_unreplaced_allocation_that_failed_while_disconnected_is_rescheduled_with_i
     world.set_node_status(original.node_id, NodeStatus::Ready);
     world.set_client_status(original.id, ClientStatus::Failed);
     let outcome = world.evaluate("web");
-    assert!(world.live("web").is_empty(), "its policy delays the next one");
+    assert!(world.live("web").is_empty(), "the reschedule policy delays the replacement");
     world.advance_clock(30);
     world.process(&outcome.created[0]);
     assert_eq!(world.live("web")[0].previous_allocation, original.id);
@@ -220,7 +220,7 @@ fn never_replaced(value: &str) -> Job {
 
 #[test]
 fn without_replace_an_early_report_is_marked_unknown_once_per_disconnect() {
-    // `disconnected` because of another job.
+    // The node can be `disconnected` because of another job.
     for status in [NodeStatus::Disconnected, NodeStatus::Down] {
         let mut world = World::new();
         world.add_nodes(1, |_, _| {});
@@ -257,7 +257,7 @@ fn a_stopped_allocation_on_a_node_disconnected_for_others_is_lost_at_once() {
 
 #[test]
 fn without_replace_nothing_starts_elsewhere_whatever_status_the_node_has() {
-    // `disconnected` because of another job.
+    // The node can be `disconnected` because of another job.
     for status in [NodeStatus::Disconnected, NodeStatus::Down] {
         let mut world = World::new();
         world.add_nodes(2, |_, _| {});
@@ -329,7 +329,7 @@ fn of_an_original_and_its_replacement_that_were_both_away_the_right_one_continue
         world.set_client_status(replacement, ClientStatus::Running);
         if !together {
             world.evaluate("web");
-            assert_eq!(world.live("web").len(), 2, "{reconcile}: one runs, and the other may still come back");
+            assert_eq!(world.live("web").len(), 2, "{reconcile}: one runs, and the other may still reconnect");
         }
         world.set_node_status(original.node_id, NodeStatus::Ready);
         world.set_client_status(original.id, ClientStatus::Running);
@@ -531,7 +531,7 @@ fn an_unknown_allocation_is_lost_after_its_timeout() {
     // The plan is applied slightly later, which is when the allocation is marked unknown.
     world.advance_clock(2);
     world.apply_outcome(&outcome);
-    assert_eq!(world.live("web").len(), 1, "no replacement while it may come back");
+    assert_eq!(world.live("web").len(), 1, "no replacement while it may reconnect");
     world.now = outcome.created[0].wait_until;
     world.process(&outcome.created[0]);
     let live = world.live("web");

@@ -148,7 +148,7 @@ fn an_env_change_replaces_and_a_count_change_does_not() {
 #[test]
 fn each_allocation_goes_where_its_own_volume_is() {
     let mut world = World::new();
-    // The second node is filled better, so it is tried first; the fourth allocation has no volume.
+    // The second node has the better bin-packing score, so it is tried first; the fourth allocation has no volume.
     let nodes = world.add_nodes(3, |index, node| {
         node.host_volumes.insert(format!("data[{index}]"), Default::default());
         node.node_resources.cpu.cpu_shares = [4_000, 1_200, 2_000][index];

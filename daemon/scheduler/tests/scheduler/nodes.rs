@@ -1,4 +1,4 @@
-//! Nodes that temporarily lack something, as when a VPN is down or an agent is starting, or that are down themselves.
+//! System jobs on nodes that are down or temporarily lack an attribute, as when a VPN is down or an agent is starting.
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ fn an_update_waits_for_nodes_that_lack_what_the_old_version_needs_too() {
     assert_eq!((versions(&world), outcome.evaluation.queued_allocations["g"]), (vec![0, 0], 2));
     assert!(world.evaluate("proxy").plan.is_none());
     let deployment = world.state.latest_deployment("default", "proxy").unwrap();
-    assert_eq!(deployment.status, DeploymentStatus::Running, "it has reached no node");
+    assert_eq!(deployment.status, DeploymentStatus::Running, "the new version is on no node");
     register(&mut world, &nodes, true);
     world.evaluate("proxy");
     assert_eq!(versions(&world), [0, 1]);
@@ -94,7 +94,7 @@ fn an_update_leaves_nodes_that_operators_have_excluded_whatever_else_they_lack()
     let (mut world, nodes) = healthy_cluster(2);
     register(&mut world, &nodes, false);
     world.run(with(proxy("1"), |job| job.constraints.push(constraint("${attr.kernel.name}", "=", "plan9"))));
-    assert!(world.live("proxy").is_empty(), "by a new constraint");
+    assert!(world.live("proxy").is_empty(), "excluded by a new constraint");
 
     let mut world = World::new();
     let node = world.add_node(|node| drop(node.meta.insert("role".into(), "proxy".into())));
@@ -104,7 +104,7 @@ fn an_update_leaves_nodes_that_operators_have_excluded_whatever_else_they_lack()
     assert_eq!(versions(&world), [0]);
     change(&mut world, node, |node| drop(node.meta.insert("role".into(), "db".into())));
     world.run(limited("1"));
-    assert!(world.live("proxy").is_empty(), "by a change of the node's metadata");
+    assert!(world.live("proxy").is_empty(), "excluded by a change of the node's metadata");
 }
 
 #[test]

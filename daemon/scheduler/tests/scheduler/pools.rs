@@ -24,7 +24,7 @@ fn two_pools(scheduler: Option<NodePoolSchedulerConfiguration>) -> World {
     world
 }
 
-/// How many nodes three jobs of one allocation each are put on, and the most memory that they may use.
+/// Runs three jobs of one allocation each. Returns the number of nodes used and the allocations' `memory_max_mb`.
 fn placed(world: &mut World, pool: &str) -> (usize, i64) {
     let mut nodes = BTreeSet::new();
     let mut memory_max = 0;

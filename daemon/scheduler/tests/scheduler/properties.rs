@@ -163,7 +163,7 @@ fn check_no_overcommit(world: &World) {
         assert!(node.node_max_allocs == 0 || i64::from(usage.allocations) <= node.node_max_allocs);
         for address in usage.addresses() {
             for port in usage.ports_of(address) {
-                assert_eq!(usage.port_holders(address, port), 1, "port {port} twice");
+                assert_eq!(usage.port_holders(address, port), 1, "port {port} is assigned twice");
             }
         }
     }
@@ -181,18 +181,18 @@ fn check_allowed(world: &World, job: &Job, outcome: &Outcome) {
     let current: Vec<_> = live.iter().filter(|alloc| alloc.job_version == job.version).collect();
     let hosts: BTreeSet<_> = current.iter().map(|alloc| alloc.node_id).collect();
     if job.constraints.iter().any(|rule| rule.operand == "distinct_hosts") && !plan.placements.is_empty() {
-        assert_eq!(hosts.len(), current.len(), "two on one host");
+        assert_eq!(hosts.len(), current.len(), "two allocations on one host");
     }
     if job.kind == JobType::System {
         let all: BTreeSet<_> = live.iter().map(|alloc| alloc.node_id).collect();
-        assert_eq!(all.len(), live.len(), "two of a system job on one node");
+        assert_eq!(all.len(), live.len(), "two allocations of a system job on one node");
     } else {
         // A disconnected allocation may return alongside its replacement, and report before its node does.
         let is_unreachable = |id| world.state.node(id).is_some_and(|node| node.status != NodeStatus::Ready);
         let reachable =
             live.iter().filter(|alloc| alloc.client_status != ClientStatus::Unknown && !is_unreachable(alloc.node_id));
         let reachable = reachable.count();
-        assert!(reachable as i64 <= job.task_groups[0].count.max(0), "more than wanted: {reachable}");
+        assert!(reachable as i64 <= job.task_groups[0].count.max(0), "more allocations than the count: {reachable}");
     }
 }
 

@@ -15,7 +15,7 @@ fn upgraded() -> World {
     world
 }
 
-/// Makes a node one of this release, with `mkdir` and a healthy monolith CSI plugin `p`.
+/// Gives a node this release's features, the `mkdir` host volume plugin and a healthy monolith CSI plugin `p`.
 fn add_plugins(node: &mut Node) {
     node.attributes.insert(FEATURES_ATTRIBUTE.into(), Feature::advertised().into());
     node.attributes.insert("plugins.host_volume.mkdir.version".into(), "0.0.1".into());

@@ -30,7 +30,7 @@ pub async fn put_policy(server: &Server, mut policy: AclPolicy) -> EndpointResul
     upsert(server, AclUpsert { policies: vec![policy], ..AclUpsert::default() }).await
 }
 
-/// Deletes a policy; one that does not exist is no error. Tokens and roles that name it lose what it granted.
+/// Deletes a policy; it is not an error if it does not exist. Tokens and roles that name it lose what it granted.
 pub async fn delete_policy(server: &Server, name: &str) -> EndpointResult<u64> {
     require_authority(server)?;
     delete(server, AclDelete { policies: vec![name.into()], ..AclDelete::default() }).await

@@ -167,6 +167,6 @@ mod tests {
         }
         assert_eq!(state.acl_tokens().map(|token| &*token.accessor_id).collect::<Vec<_>>(), ["added", "ours"]);
         assert_eq!(state.acl_policy("p").unwrap().rules, "new");
-        assert_eq!(difference(&state, &remote), [], "indexes of the other region are no difference");
+        assert_eq!(difference(&state, &remote), [], "the other region's indexes are ignored");
     }
 }

@@ -48,7 +48,8 @@ pub(crate) fn grant_for_secret(server: &Server, state: &State, secret: &str) -> 
     grant.refusal_at(server.now()).map_or(grant, Grant::refused)
 }
 
-/// The grant of a task. It lasts until the client reports the allocation's end, so that poststop tasks still have it.
+/// The grant of a task. It lasts until the client reports the allocation as terminal, so that poststop tasks still have
+/// it.
 pub(crate) fn grant_for_workload(state: &State, allocation: AllocationId, task: &str) -> Grant {
     let live = state.allocation(allocation).filter(|found| !found.client_status.is_terminal());
     match live.and_then(|allocation| workload(state, allocation, task)) {

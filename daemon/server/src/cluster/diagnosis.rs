@@ -61,7 +61,7 @@ pub(super) fn not_added(servers: &[GossipServer], region: &str, join_failure: Op
     format!("this server has no bootstrap_expect and waits for the leader of region {region:?} to add it; {cause}")
 }
 
-/// Why a server that gossip reports alive does not answer an RPC.
+/// Why a server that gossip reports alive does not respond to an RPC.
 pub(super) fn unreachable_rpc(server: &GossipServer, error: &impl std::fmt::Display) -> String {
     format!(
         "{} is alive in gossip, but RPC to {} fails ({error}); check that both servers have the same `tls` settings and CA, and check its advertise.rpc and the firewall",

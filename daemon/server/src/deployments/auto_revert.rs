@@ -42,7 +42,7 @@ impl Rollback {
         }
     }
 
-    /// The deployment's status description, in Nomad's words.
+    /// The deployment's status description, with Nomad's wording.
     pub(crate) fn describe(&self, reason: &str) -> Text {
         match self {
             Self::NotWanted => reason.into(),

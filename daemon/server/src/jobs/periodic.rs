@@ -38,8 +38,8 @@ pub async fn force_periodic(
     }
 }
 
-/// The warnings about a job's `periodic` block, or the error if it has no launch left. An unchanged block that has run out is only
-/// a warning, so that a job file which once was valid can be registered again.
+/// The warnings about a job's `periodic` block, or the error if it has no future launch. For an unchanged block that is
+/// only a warning, so that a job file which once was valid can be registered again.
 pub(super) fn check_schedule(job: &Job, existing: Option<&Job>, now: Time) -> Result<Vec<String>, String> {
     let Some(config) = job.periodic.as_ref().filter(|config| config.enabled) else { return Ok(Vec::new()) };
     let mut warnings = nomadd_cron::warnings(config);

@@ -89,7 +89,7 @@ pub async fn plan(
     ))
 }
 
-/// The zero time if the schedule has no launch left.
+/// The next launch time, or the zero time if the schedule has no future launch.
 fn next_launch(periodic: &PeriodicConfig, now: Time) -> EndpointResult<Time> {
     let next = nomadd_cron::next_time(periodic, now).map_err(|error| EndpointError::refused(error.to_string()))?;
     Ok(next.unwrap_or_default())

@@ -71,7 +71,7 @@ pub(crate) async fn encrypt_bytes(server: &Server, owner: Owner<'_>, bytes: Vec<
         }
     };
     let (key_id, key) = tokio::time::timeout(REPLICATION_TIMEOUT, wait).await.map_err(|_| {
-        EndpointError::new(503, "the active root key has not reached a majority of the servers yet: try again")
+        EndpointError::new(503, "the active root key has not reached a quorum of the servers yet: try again")
     })?;
     let data = seal(&key, owner, bytes).ok_or_else(|| EndpointError::refused(format!("cannot encrypt {owner}")))?;
     Ok(Sealed { key_id, data: Bytes(data) })

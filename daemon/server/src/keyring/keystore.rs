@@ -56,7 +56,7 @@ pub enum KeystoreError {
     },
 }
 
-/// The key of this server. Its Debug prints nothing.
+/// The key of this server. Its `Debug` output is redacted.
 pub struct Keystore {
     server_id: Text,
     key: LessSafeKey,

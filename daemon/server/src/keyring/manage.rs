@@ -63,7 +63,7 @@ pub async fn delete(server: &Server, _caller: &Caller, id: KeyId) -> EndpointRes
     Ok(server.commit(Command::RootKeyDelete(RootKeyDelete { id })).await?.index)
 }
 
-/// Every key that this server can open, in the clear. It is an error if a key that encrypts data would be left out.
+/// Every key that this server can decrypt, in plaintext. It is an error if a key that encrypts data would be left out.
 pub fn export(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ExportedRootKey>> {
     let state = server.state();
     let in_use = ciphertext_counts(&state);

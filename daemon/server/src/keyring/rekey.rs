@@ -29,7 +29,7 @@ pub(crate) async fn run(server: Server) {
     }
 }
 
-/// The keys to retire. One that this server cannot open waits for its import, unless it encrypts nothing.
+/// The keys to retire. One that this server cannot decrypt waits for its import, unless it encrypts nothing.
 fn pending(server: &Server, state: &State) -> BTreeSet<KeyId> {
     let can_retire =
         |key: &RootKey| open(server.keystore(), key).is_ok() || !state.root_keys_in_use().contains(&key.meta.key_id);

@@ -1,5 +1,5 @@
-//! Root keys across a snapshot restore. A snapshot holds its keys only as wrapped by the servers that made it, so the keys that
-//! this cluster had before the restore, imported ones included, are written into the restored state.
+//! Root keys across a snapshot restore. A snapshot holds its keys only as wrapped by the servers that took it, so the
+//! keys that this cluster had before the restore, imported ones included, are written into the restored state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::{INACTIVE, PrivateKey, active, ciphertext_counts, manage, open, with_
 use crate::error::EndpointResult;
 use crate::server::Server;
 
-/// The keys that this server could open before a restore.
+/// The keys that this server could decrypt before a restore.
 pub(crate) struct SavedKeys(BTreeMap<KeyId, (Arc<RootKey>, PrivateKey)>);
 
 impl SavedKeys {

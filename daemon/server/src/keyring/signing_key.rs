@@ -50,7 +50,7 @@ pub(crate) fn id(key: &RootKey) -> String {
     format!("{}-rs256", key.meta.key_id)
 }
 
-/// The newest key that this server can open, with its `kid`.
+/// The newest key that this server can decrypt, with its `kid`.
 pub(crate) async fn get(server: &Server) -> EndpointResult<(String, Vec<u8>)> {
     wait_for(server, |state| {
         let opened = |key: &Arc<RootKey>| {
@@ -75,7 +75,7 @@ async fn wait_for<T>(server: &Server, find: impl Fn(&State) -> Option<T>) -> End
                 return Ok(found);
             }
             demand(server).await?;
-            // The leader may change before it has made the key, so it is asked again.
+            // The leader may change before it has generated the key, so the request is repeated.
             let _elapsed = tokio::time::timeout(RETRY_INTERVAL, watcher.changed()).await;
         }
     };

@@ -7,7 +7,7 @@ use nomadd_model::{Job, JobDispatchRequest};
 /// The largest payload of a dispatch.
 pub const MAX_PAYLOAD_BYTES: usize = 16 << 10;
 
-/// Meta becomes environment variables, and Linux starts no program with a variable of 128 KiB.
+/// Meta becomes environment variables, and Linux refuses to execute a process with a variable of 128 KiB.
 const MAX_META_BYTES: usize = 120 << 10;
 const MAX_PREFIX_BYTES: usize = 128;
 const MAX_TOKEN_BYTES: usize = 1024;

@@ -150,7 +150,7 @@ fn each_newly_healthy_allocation_triggers_one_evaluation() {
     assert_eq!((decisions, seen, next), (vec![], 0, Some(at(160))));
     fixture.report(110, 1, ClientStatus::Running, true);
     let (decisions, seen, next) = decide(&fixture, seen, 110);
-    assert_eq!((decisions, next), (vec![Decision::Evaluate], Some(at(170))), "progress moves the deadline on");
+    assert_eq!((decisions, next), (vec![Decision::Evaluate], Some(at(170))), "progress extends the deadline");
     assert_eq!(decide(&fixture, seen, 111).0, []);
     fixture.report(120, 2, ClientStatus::Running, true);
     assert_eq!(decide(&fixture, seen, 120).0, [Decision::Evaluate]);

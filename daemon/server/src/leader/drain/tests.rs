@@ -331,7 +331,7 @@ fn a_drain_without_a_deadline_waits_and_ends_when_the_node_is_empty_or_lost() {
     assert_eq!(
         decision,
         Decision { completed: vec![(node(2), Completion::Empty)], ..Decision::default() },
-        "one is empty"
+        "one node is empty"
     );
     world.write(&decision);
     let down = NodeStatusSet { id: node(1), status: NodeStatus::Down, ..NodeStatusSet::default() };
@@ -366,7 +366,7 @@ fn a_drain_waits_for_ephemeral_disk_migration() {
         previous = id;
     }
     world.report(previous, ClientStatus::Unknown, None);
-    assert_eq!(world.decide(101).completed, [], "its node is out of contact");
+    assert_eq!(world.decide(101).completed, [], "the successor's node is disconnected");
     assert_eq!(world.decide(160).completed, [(node(1), Completion::Deadline)]);
     world.report(previous, ClientStatus::Running, None);
     assert_eq!(world.decide(101).completed, [(node(1), Completion::Empty)]);
@@ -404,7 +404,7 @@ fn the_loop_tracks_only_draining_nodes_and_wakes_on_relevant_events() {
     watched.due = None;
     let event = |subject| Event { kind: nomadd_state::EventKind::NodeEvent, subject, payload: None };
     watched.apply_events(&world.state, &[event(Subject::Allocation(AllocationId([1; 16])))], at(2));
-    assert_eq!(watched.due, None, "no node is drained");
+    assert_eq!(watched.due, None, "no node is draining");
     world.drain(2, with_deadline(60));
     watched.apply_events(&world.state, &[event(Subject::Node(node(2))), event(Subject::Node(node(1)))], at(2));
     assert_eq!((watched.drained.clone(), watched.due), ([node(2)].into(), Some(at(2))));
@@ -509,6 +509,6 @@ proptest! {
             }
             prop_assert!(world.healthy("web") >= least, "{} of {count} are healthy", world.healthy("web"));
         }
-        prop_assert!(world.state.nodes().all(|node| !node.drain), "every drain ends");
+        prop_assert!(world.state.nodes().all(|node| !node.drain), "every drain completes");
     }
 }
