@@ -155,7 +155,7 @@ impl Decoder<'_, '_> {
         };
         if let Some(previous) = seen.get(&(argument.hcl, None)) {
             if self.dialect == Dialect::Hcl1 && schema.block(argument.hcl).is_none() {
-                // HCL1 takes the last of several.
+                // In HCL1 the last definition wins.
             } else {
                 let problem = self.duplicate_argument(argument.hcl, attribute.name_span, *previous);
                 return self.report(problem);

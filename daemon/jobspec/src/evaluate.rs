@@ -27,7 +27,7 @@ const MAX_ALLOCATED_BYTES: u64 = 192 << 20;
 /// The maximum depth of evaluation, including locals that refer to other locals.
 const MAX_RECURSION: u32 = 200;
 
-/// Names in scope.
+/// The variables in scope, by name.
 pub(crate) struct Scope<'s> {
     names: &'s [(Arc<str>, Value)],
     parent: Option<&'s Scope<'s>>,

@@ -36,7 +36,7 @@ pub(crate) struct Function {
     pub run: fn(&Arguments<'_>) -> FunctionResult,
 }
 
-/// A result, or which argument is wrong and why.
+/// The result of a function. An error may name the argument at fault.
 pub(crate) type FunctionResult = Result<Value, FunctionError>;
 
 #[derive(Debug)]
@@ -75,7 +75,7 @@ static TABLE: LazyLock<BTreeMap<&'static str, &'static Function>> = LazyLock::ne
 /// Functions that receive their arguments unevaluated.
 const LAZY: [&str; 3] = ["can", "convert", "try"];
 
-/// The name of every function, in order.
+/// Returns the names of all functions, sorted.
 pub fn names() -> Vec<&'static str> {
     let mut names: Vec<_> = TABLE.keys().copied().chain(LAZY).collect();
     names.sort_unstable();

@@ -50,7 +50,7 @@ impl Node {
     }
 }
 
-/// Reads one JSON text.
+/// Parses one JSON document.
 pub(crate) fn read(source: &str) -> ParseResult<Node> {
     let mut reader = Reader { source, text: source.as_bytes(), at: 0 };
     let node = reader.node(0).map_err(|problem| problem.with_invisible_cause(source))?;

@@ -15,7 +15,7 @@ pub(crate) fn is_json(source: &str) -> bool {
     source.trim_start().starts_with('{')
 }
 
-/// Reads a whole job file.
+/// Parses a job file.
 pub(crate) fn parse_body(source: &str) -> ParseResult<Body> {
     let node = read(source)?;
     body(&node, Content::Schema(&FILE))
@@ -104,7 +104,7 @@ fn blocks(
     }
 }
 
-/// `"dynamic": {"port": {"for_each": …, "labels": …, "content": {…}}}`
+/// Converts `"dynamic": {"port": {"for_each": …, "labels": …, "content": {…}}}`.
 fn dynamic(schema: &Schema, node: &Node, items: &mut Vec<Item>) -> ParseResult<()> {
     match &node.kind {
         NodeKind::Array(nodes) => nodes.iter().try_for_each(|node| dynamic(schema, node, items)),

@@ -79,7 +79,7 @@ pub enum Dialect {
     Hcl1,
 }
 
-/// Why a file could not be read.
+/// An error from reading a file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FileError {
     /// The file does not exist.
@@ -92,7 +92,7 @@ pub enum FileError {
 
 /// File access for `file`, `fileset` and related functions. The implementation chooses the base of relative paths.
 pub trait Files {
-    /// The content of a file.
+    /// Returns the contents of a file.
     fn read(&self, path: &str) -> Result<Vec<u8>, FileError>;
     /// Returns whether `path` is a regular file.
     fn exists(&self, path: &str) -> Result<bool, FileError>;
@@ -276,7 +276,7 @@ fn decode_job(body: &Body, decoder: &mut Decoder<'_, '_>) -> Result<Node, Errors
     Ok(job)
 }
 
-/// Why a job in the API's JSON could not be read.
+/// An error from parsing a job in the API's JSON.
 #[derive(Debug, thiserror::Error)]
 pub enum JsonJobError {
     /// Invalid JSON or a value of the wrong type. The message has the position.

@@ -19,8 +19,8 @@ pub struct Fault<'a> {
     pub text: &'a str,
 }
 
-/// Returns the faults as diagnostics in a file that `parse` has accepted. A missing or ambiguous key gets the position
-/// of its enclosing block. A fault whose task cannot be identified is omitted.
+/// Returns the errors as diagnostics in a file that `parse` has accepted. A missing or ambiguous key gets the position
+/// of its enclosing block. An error whose task cannot be identified is omitted.
 pub fn locate(source: Source<'_>, faults: &[Fault<'_>]) -> Errors {
     let text = &*nomadd_text::normalize(source.text);
     let body = match json_body::is_json(text) {

@@ -116,7 +116,7 @@ impl Node {
         }
     }
 
-    /// The blocks of a list.
+    /// Returns the blocks of a repeatable field.
     pub fn many_mut(&mut self, name: &str) -> &mut [Node] {
         match self.fields.iter_mut().find(|(known, _)| *known == name) {
             Some((_, Field::Many(nodes))) => nodes,

@@ -172,7 +172,7 @@ fn inherit(
     Ok(group)
 }
 
-/// The identity without a name, or named "default", is the task's own; the others stay in the list.
+/// Moves the identity without a name, or named "default", to `Identity`. The others stay in the list.
 fn default_identity(task: &mut Node) {
     if !task.has("Identities") {
         return;

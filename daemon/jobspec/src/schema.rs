@@ -53,7 +53,7 @@ pub(crate) enum Content {
     TextMap,
     /// Any keys, with lists of strings as values.
     ListMap,
-    /// Anything.
+    /// Any arguments and nested blocks.
     Free,
 }
 

@@ -45,7 +45,7 @@ impl Mismatch {
         self.path = format!("{step}{}", self.path);
         self
     }
-    /// A clause such as `[0].port: a number is required`.
+    /// Returns a message such as `[0].port: a number is required`.
     pub fn clause(&self) -> String {
         if self.path.is_empty() {
             self.requirement.clone()
@@ -56,7 +56,7 @@ impl Mismatch {
 }
 
 impl Type {
-    /// Reads a type expression.
+    /// Parses a type expression.
     pub fn parse(expression: &Expression, evaluator: &Evaluator<'_>) -> ParseResult<Self> {
         let known = "string, number, bool, any, list(…), set(…), map(…), object({…}) and tuple([…])";
         match &expression.kind {

@@ -128,7 +128,7 @@ impl Value {
         }
     }
 
-    /// Text of a string, number or bool.
+    /// Converts a string, number or bool to text.
     pub fn to_text(&self) -> Option<Arc<str>> {
         match self {
             Self::Text(text) => Some(Arc::clone(text)),
@@ -245,7 +245,7 @@ impl Value {
         }
     }
 
-    /// JSON; whole numbers become integers, others floats.
+    /// Converts to JSON. Whole numbers become integers, and others floats.
     pub fn to_json(&self) -> Json {
         match self {
             Self::Null => Json::Null,

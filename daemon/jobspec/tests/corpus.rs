@@ -156,7 +156,7 @@ fn every_invalid_file_is_refused_where_nomad_refuses_it() {
         let files = Directory(dir.clone());
         let files: Option<&dyn Files> = if entry["filesystem_functions"] == true { Some(&files) } else { None };
         match parse(Source { name: path, text: &text }, &Options { files, ..Options::default() }) {
-            Ok(_) => failures.push(format!("{path}: accepted, but Nomad says {nomad}")),
+            Ok(_) => failures.push(format!("{path}: accepted, but Nomad reports {nomad}")),
             Err(errors) => {
                 let first = &errors.0[0];
                 println!("{errors}\n");
@@ -168,7 +168,7 @@ fn every_invalid_file_is_refused_where_nomad_refuses_it() {
     }
     assert!(
         failures.is_empty(),
-        "{} of {count} invalid files are refused elsewhere:\n{}",
+        "{} of {count} invalid files are rejected at another position:\n{}",
         failures.len(),
         failures.join("\n")
     );

@@ -97,18 +97,18 @@ api_struct! {
         pub allocation_id: crate::value::AllocationId = "AllocationID",
     }
 
-    /// What a token or a workload identity resolves to. It holds no secret. The default grants nothing.
+    /// The permissions that a token or a workload identity resolves to. It holds no secret. The default grants nothing.
     pub struct Grant {
         /// The reason that the secret is rejected, in which case nothing is granted.
         pub refusal: Option<TokenRefusal> = "Refusal",
         /// The token's accessor, [`ANONYMOUS`], or empty for a workload.
         pub accessor_id: Text = "AccessorID",
         pub workload: Option<Workload> = "Workload",
-        /// The client agent that makes the call in its own name.
+        /// The client agent, if it makes the call with its own node identity.
         pub node: Option<crate::value::NodeId> = "Node",
         /// Everything is allowed: a management token, or any caller while ACLs are off.
         pub management: bool = "Management",
-        /// Those of the token and its roles, or those attached to the workload.
+        /// The policies of the token and its roles, or those attached to the workload.
         pub policies: Vec<Arc<AclPolicy>> = "Policies",
         /// The roles of the token.
         pub roles: Vec<ObjectId> = "Roles",
@@ -117,13 +117,13 @@ api_struct! {
 }
 
 string_enum! {
-    /// Why a secret grants nothing.
+    /// The reason that a secret is rejected.
     pub enum TokenRefusal {
         #[default] NotFound = "not-found",
         Expired = "expired",
         /// A workload identity that does not verify.
         Invalid = "invalid",
-        /// The identity of an allocation that has ended.
+        /// The identity of a terminal allocation.
         AllocationEnded = "allocation-ended",
     }
 }

@@ -57,7 +57,7 @@ api_struct! {
         pub task_states: SmallMap<Text, TaskState> = "TaskStates",
     }
 
-    /// The network that an allocation was given.
+    /// The network assigned to an allocation.
     pub struct AllocNetworkStatus {
         pub address: String = "Address",
         pub address_i_pv6: String = "AddressIPv6",
@@ -108,7 +108,7 @@ impl Allocation {
     /// Whether any of its tasks has run, including those that are waiting to restart.
     pub fn has_run(&self) -> bool {
         let shows_it_ran = |event: &TaskEvent| matches!(event.kind, TaskEventKind::Started | TaskEventKind::Terminated);
-        // Only the last events of a task are kept.
+        // Only the latest events of a task are retained.
         self.task_states.values().any(|task| task.started_at.0 != 0 || task.events.iter().any(shows_it_ran))
     }
 }

@@ -23,7 +23,7 @@ pub struct Settings {
     pub namespace: Text,
     /// The default node pool of that namespace.
     pub node_pool: Text,
-    /// The priority of a job that names none.
+    /// The priority of a job that does not specify one.
     pub priority: i64,
 }
 

@@ -9,11 +9,11 @@ pub const MAX_DEPENDENCIES: usize = 64;
 string_enum! {
     /// The condition that a dependency must meet before anything is placed.
     pub enum DependencyCondition {
-        /// All its allocations run.
+        /// All of its allocations are running.
         Running = "running",
-        /// All its allocations run and are healthy.
+        /// All of its allocations are running and healthy.
         #[default] Healthy = "healthy",
-        /// All its allocations have ended with success.
+        /// All of its allocations have completed successfully.
         Complete = "complete",
     }
 
@@ -33,7 +33,7 @@ api_struct! {
         pub condition: DependencyCondition = "Condition",
     }
 
-    /// The present state of one `depends_on` block.
+    /// The current state of one `depends_on` block.
     pub struct DependencyStatus {
         /// The group that waits; empty if the whole job does.
         pub group: Text = "Group",

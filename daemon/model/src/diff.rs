@@ -115,7 +115,7 @@ fn parameterized_diff(
     object::block("ParameterizedJob", old, new, &[], children, detail)
 }
 
-/// Spreads of a job or a group.
+/// Compares the spreads of a job or a group.
 fn spreads(old: &[Spread], new: &[Spread], detail: Detail) -> Vec<ObjectDiff> {
     object::set_of_blocks(old, new, |old, new| {
         let targets = |spread: Option<&Spread>| -> Vec<SpreadTarget> {

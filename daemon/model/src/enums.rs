@@ -48,7 +48,7 @@ string_enum! {
         Scaling = "job-scaling",
         MaxDisconnectTimeout = "max-disconnect-timeout",
         Reconnect = "reconnect",
-        /// Since command set 2 (the Raft commands of release 0.2).
+        /// Since command set 2 (the group of Raft commands added in release 0.2).
         Dependency = "dependency",
     }
 
@@ -96,7 +96,7 @@ string_enum! {
         Running = "Running",
         NotEnforced = "Not Enforced",
         AllocUnhealthy = "Alloc Unhealthy",
-        /// Since command set 2 (the Raft commands of release 0.2).
+        /// Since command set 2 (the group of Raft commands added in release 0.2).
         Template = "Template",
     }
 }

@@ -129,7 +129,7 @@ impl Field for EmptyString {
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("unknown value {word:?}; one of {} is expected", known.join(", "))]
 pub struct UnknownVariant {
-    /// The given string.
+    /// The string that was rejected.
     pub word: String,
     /// The valid strings.
     pub known: &'static [&'static str],

@@ -1,4 +1,4 @@
-//! The hosts of a region as gossip knows them.
+//! The members of a region's gossip pool.
 
 use crate::api_struct;
 

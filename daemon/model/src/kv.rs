@@ -10,12 +10,12 @@ pub const MAX_KV_VALUE_BYTES: usize = 512 << 10;
 pub const MAX_KV_KEY_BYTES: usize = 1024;
 
 string_enum! {
-    /// What a [`KvWrite`] does.
+    /// The operation of a [`KvWrite`].
     pub enum KvOperation { #[default] Set = "set", Delete = "delete", DeleteTree = "delete-tree" }
 }
 
 api_struct! {
-    /// One key with its value in the clear, in Consul's JSON.
+    /// One key with its plaintext value, in Consul's JSON.
     pub struct KvEntry {
         /// Always 0: there are no sessions.
         pub lock_index: u64 = "LockIndex",

@@ -31,7 +31,7 @@ api_struct! {
         pub variables: String = "Variables",
     }
 
-    /// A job to be checked.
+    /// A request to validate a job.
     pub struct JobValidateRequest {
         pub job: Option<spec::Job> = "Job",
         pub namespace: Text = "Namespace",
@@ -278,7 +278,7 @@ api_struct! {
         pub node_modify_index: u64 = "NodeModifyIndex",
     }
 
-    /// A drain to be started or ended.
+    /// A request to start or cancel a drain.
     pub struct NodeUpdateDrainRequest {
         pub drain_spec: Option<DrainSpec> = "DrainSpec",
         pub mark_eligible: bool = "MarkEligible",
@@ -308,12 +308,12 @@ api_struct! {
         pub region: Text = "Region",
     }
 
-    /// How many evaluations were deleted.
+    /// The number of evaluations deleted.
     pub struct EvalDeleteResponse {
         pub count: i64 = "Count",
     }
 
-    /// How many evaluations there are.
+    /// The number of evaluations.
     pub struct EvalCountResponse {
         pub count: i64 = "Count",
     }

@@ -12,7 +12,7 @@ use crate::field::Field;
 pub struct SecretId(pub [u8; 16]);
 
 impl SecretId {
-    /// Whether none was given.
+    /// Whether the secret is unset (all zeros).
     pub fn is_none(&self) -> bool {
         self.0 == [0; 16]
     }

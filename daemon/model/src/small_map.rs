@@ -48,11 +48,11 @@ impl<K: Ord, V> SmallMap<K, V> {
         entries.shrink_to_fit();
         Self(entries)
     }
-    /// How many entries it has.
+    /// The number of entries.
     pub fn len(&self) -> usize {
         self.0.len()
     }
-    /// Whether it has none.
+    /// Whether the map has no entries.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -80,7 +80,7 @@ impl<K: Ord, V> SmallMap<K, V> {
             Err(_) => None,
         }
     }
-    /// Whether the key is there.
+    /// Whether the map contains the key.
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
         K: Borrow<Q>,
@@ -187,7 +187,7 @@ impl<'a, K, V> IntoIterator for &'a SmallMap<K, V> {
 
 impl<K: Ord + Borrow<Q>, Q: Ord + ?Sized, V> std::ops::Index<&Q> for SmallMap<K, V> {
     type Output = V;
-    /// Panics where the key is absent, as a `BTreeMap` does; for tests.
+    /// Panics if the key is absent, as `BTreeMap` does. Meant for tests.
     fn index(&self, key: &Q) -> &V {
         let position = self.find(key).unwrap_or(usize::MAX);
         &self.0[position].1

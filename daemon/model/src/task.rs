@@ -60,7 +60,7 @@ api_struct! {
         pub max_files: i64 = "MaxFiles",
     }
 
-    /// Something to download before a task starts.
+    /// An artifact to download before a task starts.
     pub struct TaskArtifact {
         pub chown: bool = "Chown",
         pub getter_headers: BTreeMap<String, String> = "GetterHeaders",

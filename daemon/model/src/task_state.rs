@@ -76,7 +76,7 @@ pub struct TaskEvent {
 pub mod detail {
     /// The exit code of the task, a number.
     pub const EXIT_CODE: &str = "exit_code";
-    /// The signal that ended the task, a number.
+    /// The signal that terminated the task, a number.
     pub const SIGNAL: &str = "signal";
     /// The driver's message about the exit.
     pub const EXIT_MESSAGE: &str = "exit_message";
@@ -84,33 +84,33 @@ pub mod detail {
     pub const OOM_KILLED: &str = "oom_killed";
     /// The delay before a restart, in nanoseconds.
     pub const START_DELAY: &str = "start_delay";
-    /// Why it restarts, or does not.
+    /// The reason that the task is or is not restarted.
     pub const RESTART_REASON: &str = "restart_reason";
-    /// `true` when the task fails by this event.
+    /// `true` if this event fails the task.
     pub const FAILS_TASK: &str = "fails_task";
-    /// Why setting up failed.
+    /// The task setup error.
     pub const SETUP_ERROR: &str = "setup_error";
-    /// Why the driver could not start it.
+    /// The driver's error from starting the task.
     pub const DRIVER_ERROR: &str = "driver_error";
     /// A message from the driver.
     pub const DRIVER_MESSAGE: &str = "driver_message";
     /// A free-form message.
     pub const MESSAGE: &str = "message";
-    /// Why it is killed.
+    /// The reason that the task is killed.
     pub const KILL_REASON: &str = "kill_reason";
     /// The time before SIGKILL, in nanoseconds.
     pub const KILL_TIMEOUT: &str = "kill_timeout";
-    /// Why killing failed.
+    /// The error from killing the task.
     pub const KILL_ERROR: &str = "kill_error";
     /// The validation error.
     pub const VALIDATION_ERROR: &str = "validation_error";
-    /// Why a download failed.
+    /// The artifact download error.
     pub const DOWNLOAD_ERROR: &str = "download_error";
     /// The sibling that failed.
     pub const FAILED_SIBLING: &str = "failed_sibling";
     /// The signal that is sent to the task, by name.
     pub const TASK_SIGNAL: &str = "task_signal";
-    /// Why it is sent.
+    /// The reason that the signal is sent.
     pub const TASK_SIGNAL_REASON: &str = "task_signal_reason";
     /// A delay, in nanoseconds.
     pub const DELAY: &str = "delay";

@@ -12,7 +12,7 @@ use crate::value::{Bytes, Text};
 /// The maximum total size of a variable's keys and values, in bytes.
 pub const MAX_VARIABLE_BYTES: usize = 64 << 10;
 
-/// A value that serializes as itself and whose `Debug` prints nothing of it.
+/// A value that serializes transparently but is hidden from `Debug` output.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(transparent)]
 pub struct Redacted<T>(pub T);
@@ -43,7 +43,7 @@ impl<T: Field> Field for Redacted<T> {
 }
 
 api_struct! {
-    /// A variable with its items in the clear.
+    /// A variable with its items in plaintext.
     pub struct Variable {
         pub create_index: u64 = "CreateIndex",
         pub create_time: i64 = "CreateTime",
@@ -73,7 +73,7 @@ api_struct! {
         pub id: String = "ID",
     }
 
-    /// A root key in the clear, as `operator root keyring export` writes it.
+    /// A root key in plaintext, as `operator root keyring export` writes it.
     pub struct ExportedRootKey {
         pub meta: RootKeyMeta = "Meta",
         pub key: Redacted<Bytes> = "Key",

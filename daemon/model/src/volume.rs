@@ -77,7 +77,7 @@ api_struct! {
         pub create_index: u64 = "CreateIndex",
         pub create_time: i64 = "CreateTime",
         pub external_id: String = "ExternalID",
-        /// Not in Nomad: how long after its node went down a claim is released without confirmation; 0 is never.
+        /// Not in Nomad: how long after its node went down a claim is released without confirmation; 0 means never.
         pub force_detach_after: Duration = "ForceDetachAfter" [omit],
         pub id: String = "ID",
         pub modify_index: u64 = "ModifyIndex",
@@ -99,7 +99,7 @@ api_struct! {
         pub requested_topologies: Option<CSITopologyRequest> = "RequestedTopologies",
         pub resource_exhausted: Time = "ResourceExhausted",
         pub schedulable: bool = "Schedulable",
-        /// Empty in what is stored and in what the API returns.
+        /// Always empty when stored and in API responses.
         pub secrets: SecretMap = "Secrets",
         pub snapshot_id: String = "SnapshotID",
         pub topologies: Vec<CSITopology> = "Topologies",

@@ -13,7 +13,7 @@ use crate::registration::ServiceRegistrationStub;
 use crate::value::{AllocationId, Duration, NodeId, Text};
 use crate::variable::{Redacted, Variable, VariableMetadata};
 
-/// One thing that can be subscribed to. Each variant names the fields of [`DataValue`] that it fills.
+/// The key of a subscription. Each variant names the fields of [`DataValue`] that it fills.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum DataKey {
     /// `instances` of provider consul in all namespaces, and their `nodes`. The name is in lower case.
@@ -54,7 +54,7 @@ impl Field for DataKey {
 api_struct! {
     /// The current value of a [`DataKey`]. Instances are listed whatever their health.
     pub struct DataValue {
-        /// Rises with every change of the value, removals included.
+        /// Increases with every change of the value, including removals.
         pub index: u64 = "Index",
         pub instances: Vec<Arc<ServiceInstance>> = "Instances",
         pub nodes: Vec<CatalogNode> = "Nodes",

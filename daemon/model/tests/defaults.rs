@@ -1,4 +1,4 @@
-//! Client-side defaults: every golden job of the corpus is a fixed point, and a bare job gets Nomad's values.
+//! Client-side defaults: they leave every golden job of the corpus unchanged, and a minimal job gets Nomad's values.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read its input has failed")]
 
@@ -55,7 +55,7 @@ fn pruned(value: &Value) -> Value {
     }
 }
 
-/// Lists the places where two values differ.
+/// Collects the paths at which two values differ.
 fn differences(path: &str, a: &Value, b: &Value, paths: &mut Vec<String>) {
     match (a, b) {
         (Value::Object(x), Value::Object(y)) => {

@@ -16,7 +16,7 @@ fn canonical(submitted: &Value) -> Job {
     canonicalize(serde_json::from_value(submitted.clone()).unwrap(), &Settings::default()).unwrap()
 }
 
-/// The diff of a recorded plan against `base`, and what was recorded.
+/// Returns the computed diff of a recorded plan against `base`, and the recorded diff.
 fn planned_diff(base: &Job, path: &str) -> Option<(Value, Value)> {
     let (request, response) = peer::exchange(path)?;
     let annotations: PlanAnnotations = serde_json::from_value(response["Annotations"].clone()).unwrap();
@@ -112,7 +112,8 @@ fn job(change: impl FnOnce(&mut Value)) -> Job {
 
 type Pairs = Vec<(String, String)>;
 
-/// The group's and the task's part of a change, as (name, type) of fields and objects.
+/// Applies a change and returns the (name, type) of the group's and the task's changed fields and objects, and the
+/// task's annotations.
 fn change(change: impl FnOnce(&mut Value)) -> (Pairs, Pairs, Vec<String>) {
     let mut diff = diff(Some(&job(|_| {})), Some(&job(change)), Detail::Changed);
     annotate(&mut diff, None);
@@ -143,7 +144,7 @@ fn a_change_is_found_in_its_block_and_labelled_by_what_it_forces() {
     let (_, task, _) = change(|job| job["TaskGroups"][0]["Tasks"][0]["Config"]["map"][0]["k"] = json!(2));
     assert_eq!(task, pair("Config", "Edited"));
     let (_, task, _) = change(|job| job["TaskGroups"][0]["Tasks"][0]["Config"]["more"] = json!(true));
-    assert_eq!(task, pair("Config", "Edited"), "a new key of a configuration edits it");
+    assert_eq!(task, pair("Config", "Edited"), "adding a key marks the config as edited");
     let (group, task, annotations) =
         change(|job| job["TaskGroups"][0]["Services"][0]["Checks"][0]["Header"] = json!({}));
     assert_eq!((group, task, annotations), (pair("Service", "Edited"), none.clone(), Vec::new()));

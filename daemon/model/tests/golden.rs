@@ -62,7 +62,8 @@ fn empty(value: &Value) -> bool {
     }
 }
 
-/// Flips letter case of field names and adds nulls, driven by a fixed sequence. Keys of free maps stay as they are.
+/// Flips the letter case of field names with a deterministic generator, and adds nulls. Keys of free-form maps are
+/// unchanged.
 fn randomize_case(value: &Value, state: &mut u64) -> Value {
     const FREE_FORM_MAPS: &[&str] = &[
         "Meta",

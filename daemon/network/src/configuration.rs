@@ -93,7 +93,7 @@ pub enum ConfigurationError {
     Malformed {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The reason that it is invalid.
         reason: String,
     },
     /// No file defines the network.

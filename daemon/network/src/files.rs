@@ -57,7 +57,7 @@ pub fn resolv_conf(requested: Option<&DNSConfig>, host: &str, upstream: &str, ow
     text
 }
 
-/// [`resolv_conf`] from the files of this host.
+/// Renders [`resolv_conf`] from the files of this host.
 pub fn of_host(requested: Option<&DNSConfig>, own_namespace: OwnNamespace) -> String {
     let [host, upstream] = ["/etc/resolv.conf", SYSTEMD_UPSTREAM_RESOLV_CONF]
         .map(|path| std::fs::read_to_string(path).unwrap_or_default());
@@ -69,10 +69,11 @@ pub(crate) fn ipv4_servers(text: &str) -> Vec<Ipv4Addr> {
     parse_resolv_conf(text).0.iter().filter_map(|server| server.parse().ok()).collect()
 }
 
-/// A `resolv.conf` whose queries go to `first` before any other server.
+/// Rewrites a `resolv.conf` so that queries go to `first` before any other server.
 pub(crate) fn with_first_server(text: &str, first: Ipv4Addr) -> String {
     let (mut servers, searches, mut options) = parse_resolv_conf(text);
-    // Queries over IPv6 are not redirected, and musl would take their NXDOMAIN. Such servers stay only where no other is left.
+    // Queries over IPv6 are not redirected, and musl would accept their NXDOMAIN. IPv6 servers are retained only if
+    // there is no IPv4 server.
     if !ipv4_servers(text).is_empty() {
         servers.retain(|server| server.parse::<Ipv4Addr>().is_ok_and(|server| server != first));
     }
@@ -85,9 +86,9 @@ pub(crate) fn with_first_server(text: &str, first: Ipv4Addr) -> String {
 /// Whether the tasks run in their own network namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnNamespace {
-    /// They do, so the host's loopback is unreachable.
+    /// The tasks have their own network namespace, so the host's loopback is unreachable.
     Yes,
-    /// They use the host's network.
+    /// The tasks use the host's network.
     No,
 }
 

@@ -12,7 +12,7 @@ use tokio::process::Command;
 
 use crate::plugin::{self, PluginError};
 
-/// The file system type of namespace files (`NSFS_MAGIC`).
+/// The file system type of namespace files.
 const NSFS: u64 = 0x6e73_6673;
 /// The timeout of the helper, which makes only a few system calls.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -30,7 +30,7 @@ use crate::{outcome, rules};
 
 /// How many networks are set up or torn down at once. Plugins mostly wait for the global iptables lock.
 const MAX_CONCURRENT: usize = 4;
-/// How often setup is attempted. Concurrent plugins race to create the same chains.
+/// The maximum number of setup attempts. Concurrent plugins race to create the same chains.
 const MAX_ATTEMPTS: u32 = 3;
 /// The first backoff between attempts.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
@@ -158,7 +158,7 @@ pub enum AttachError {
         /// The plugin's error.
         #[source]
         source: PluginError,
-        /// Why the cleanup failed, if it did.
+        /// The cleanup error, if the cleanup failed too.
         left: Option<String>,
     },
     /// A DNS setting would break its line in `resolv.conf`.

@@ -97,7 +97,7 @@ fn bcrypt(a: &Arguments<'_>) -> FunctionResult {
     Ok(Value::text(parts.format_for_version(bcrypt::Version::TwoA)))
 }
 
-/// Undoes PKCS #1 v1.5 encryption with a private key in PEM form.
+/// Decrypts PKCS #1 v1.5 ciphertext with a private key in PEM form.
 fn rsadecrypt(a: &Arguments<'_>) -> FunctionResult {
     let ciphertext = STANDARD
         .decode(a.text(0)?.as_bytes())
@@ -126,7 +126,7 @@ fn rsadecrypt(a: &Arguments<'_>) -> FunctionResult {
         .map_err(|_| "the decrypted text is not valid UTF-8".into())
 }
 
-/// Modulus and private exponent of a PKCS #1 or PKCS #8 key.
+/// Returns the modulus and private exponent of a PKCS #1 or PKCS #8 key.
 fn private_key(pem: &str) -> Option<(BigUint, BigUint)> {
     let begin = pem.find("-----BEGIN ")?;
     let body = &pem[begin..];
@@ -148,7 +148,7 @@ fn private_key(pem: &str) -> Option<(BigUint, BigUint)> {
     Some((BigUint::from_bytes_be(modulus), BigUint::from_bytes_be(exponent)))
 }
 
-/// Tag, content and what follows of one DER element.
+/// Splits off one DER element, and returns its tag, its content and the remaining bytes.
 fn der_element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (&tag, rest) = der.split_first()?;
     let (&first, mut rest) = rest.split_first()?;

@@ -88,7 +88,7 @@ fn formatdate(a: &Arguments<'_>) -> FunctionResult {
     Ok(Value::text(out))
 }
 
-/// Text up to the closing quote; two quotes are one.
+/// Copies text up to the closing quote, and returns what follows it. A doubled quote is a literal quote.
 fn quoted<'t>(mut rest: &'t str, out: &mut String) -> Result<&'t str, FunctionError> {
     loop {
         let end = rest.find('\'').ok_or_else(|| FunctionError::Argument(0, "unterminated literal '".to_owned()))?;

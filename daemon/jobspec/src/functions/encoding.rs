@@ -43,7 +43,7 @@ fn jsondecode(a: &Arguments<'_>) -> FunctionResult {
     Ok(node.to_value())
 }
 
-/// Compact JSON with sorted keys; `<`, `>` and `&` are escaped as Go does it.
+/// Encodes compact JSON with sorted keys. `<`, `>` and `&` are escaped as in Go.
 pub(crate) fn to_json_text(value: &Value) -> String {
     let mut out = String::new();
     write_json(value, &mut out);

@@ -133,7 +133,7 @@ fn fileset(a: &Arguments<'_>) -> FunctionResult {
     let files = files(a)?;
     let all = files.list(&dir).map_err(|error| read_error(files, &dir, error))?;
     a.spend(64 * all.len() as u64)?;
-    // macOS adds a binary `._NAME` file for every file in an archive. Only a pattern that asks for them matches them.
+    // macOS adds a binary `._NAME` file for every file in an archive. These match only if the pattern contains `._`.
     let is_metadata =
         |path: &str| !pattern.contains("._") && path.rsplit('/').next().is_some_and(|name| name.starts_with("._"));
     let found = all.into_iter().filter(|path| regex.is_match(path) && !is_metadata(path)).map(Value::text);

@@ -235,7 +235,7 @@ fn format_value(verb: &Verb, letter: char, value: &Value) -> Result<String, Opti
     }
 }
 
-/// `1.500000e+03`, with at least two digits of exponent.
+/// Formats a number like `1.500000e+03`, with at least two digits of exponent.
 fn exponent(number: f64, precision: usize) -> String {
     let text = format!("{number:.precision$e}");
     let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
@@ -243,7 +243,7 @@ fn exponent(number: f64, precision: usize) -> String {
     format!("{mantissa}e{sign}{digits:0>2}")
 }
 
-/// The shorter of both forms, as `%g`.
+/// Formats a number in decimal or scientific notation, as `%g` does.
 fn format_general(number: &Number, precision: Option<usize>) -> String {
     let float = number.to_f64();
     let magnitude = if float == 0.0 { 0.0 } else { float.abs().log10().floor() };

@@ -16,7 +16,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function { name: "cidrsubnets", parameters: &["prefix", "newbits..."], run: cidrsubnets },
 ];
 
-/// A network as numbers: its first address, the bits of its prefix and of an address.
+/// A network as numbers: its first address, its prefix length and the width of an address in bits.
 struct Net {
     base: u128,
     prefix: u32,
@@ -51,7 +51,7 @@ impl Net {
         })
     }
 
-    /// Returns the number of addresses after a prefix of `bits`, or `None` if that overflows, as for all of IPv6.
+    /// Returns the number of values that `bits` bits can hold, or `None` if that overflows, as for all of IPv6.
     fn count(&self, bits: u32) -> Option<u128> {
         1_u128.checked_shl(bits)
     }

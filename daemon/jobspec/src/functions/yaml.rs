@@ -136,7 +136,7 @@ fn plain_number(text: &str) -> Option<Number> {
     Number::parse(&text.replace('_', ""))
 }
 
-/// Block style with quoted strings, sorted keys, literal blocks for several lines.
+/// Encodes in block style, with quoted strings, sorted keys, and literal blocks for multi-line strings.
 pub(super) fn encode(value: &Value) -> String {
     let mut out = String::new();
     write(value, 0, Placement::Start, &mut out);

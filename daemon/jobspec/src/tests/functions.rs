@@ -216,7 +216,7 @@ fn hashes_and_ids() {
         ("uuidv4() == uuidv4()", "false"),
         ("substr(bcrypt(\"hello\", 4), 0, 7)", "\"$2a$04$\""),
     ]);
-    assert_eq!(value("uuidv4()"), value("uuidv4()"), "the same seed makes the same ids");
+    assert_eq!(value("uuidv4()"), value("uuidv4()"), "the same seed generates the same UUIDs");
     check_errors(&[
         ("uuidv5(\"nope\", \"x\")", "namespace"),
         ("bcrypt(\"a\", 31)", "computes more than"),
@@ -225,7 +225,7 @@ fn hashes_and_ids() {
     ]);
 }
 
-/// A key of 512 bits made for this test, and "hi" encrypted for it.
+/// Decrypts "hi" with a 512-bit test key.
 #[test]
 fn rsadecrypt_undoes_pkcs1_padding() {
     use num_bigint::BigUint;

@@ -5,7 +5,7 @@ use serde_json::{Value as Json, json};
 use super::{job, value};
 use crate::{Dialect, Options, Source, Variables, parse};
 
-/// The environment of the only task of a job.
+/// Returns the environment of a job's only task.
 fn env(text: &str) -> Json {
     let parsed = job(text).unwrap_or_else(|errors| panic!("{errors}"));
     let json = serde_json::to_value(&parsed.job).unwrap();

@@ -147,7 +147,7 @@ fn long_lines_and_many_blocks_are_read_in_one_pass() {
     assert_eq!(parsed.job.task_groups.unwrap()[0].tasks.as_ref().unwrap()[0].env.as_ref().unwrap().len(), 20_000);
 }
 
-/// Modulus, public exponent and PEM of an RSA key from two known primes.
+/// Returns the modulus, public exponent and PEM of an RSA key built from two known primes.
 pub(super) fn small_rsa_key() -> (BigUint, BigUint, String) {
     let one = BigUint::from(1_u8);
     let (p, q) = ((&one << 256_u32) - 189_u32, (&one << 255_u32) - 19_u32);

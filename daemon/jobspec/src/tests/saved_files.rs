@@ -1,4 +1,4 @@
-//! Tests of job and variable files as editors and other programs save them.
+//! Tests of job and variable files with unusual line endings, invisible characters and typographic quotes.
 
 use serde_json::{Value as Json, json};
 

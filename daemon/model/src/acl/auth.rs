@@ -9,7 +9,7 @@ use crate::value::{Bytes, ObjectId, Text, TextDuration, Time};
 use crate::variable::Redacted;
 
 api_struct! {
-    /// A way to exchange the credentials of another system for a token.
+    /// A method of exchanging the credentials of another system for a token.
     pub struct AclAuthMethod {
         pub config: Option<AclAuthMethodConfig> = "Config",
         pub create_index: u64 = "CreateIndex",

@@ -136,7 +136,7 @@ pub(super) fn scaling_diff(
     })
 }
 
-/// Networks of a group or a task.
+/// Diffs the networks of a group or a task.
 pub(super) fn networks(old: &[NetworkResource], new: &[NetworkResource], detail: Detail) -> Vec<ObjectDiff> {
     set_of_blocks(old, new, |old, new| network(old, new, detail))
 }

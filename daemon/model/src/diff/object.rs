@@ -47,7 +47,7 @@ impl From<Kind> for String {
     }
 }
 
-/// `Edited` or `None`.
+/// Returns `Edited` if the sides differ, and `None` otherwise.
 pub(super) fn edited(differs: bool) -> Kind {
     if differs { Kind::Edited } else { Kind::None }
 }

@@ -196,7 +196,7 @@ fn template(old: Option<&Template>, new: Option<&Template>, detail: Detail) -> O
     block("Template", old, new, &[], objects, detail)
 }
 
-/// An identity of a task or a service.
+/// Diffs an identity of a task or a service.
 pub(super) fn identity(
     old: Option<&WorkloadIdentity>,
     new: Option<&WorkloadIdentity>,

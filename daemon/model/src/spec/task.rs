@@ -63,7 +63,7 @@ api_struct! {
         pub sidecar: bool = "Sidecar",
     }
 
-    /// Something to download before a task starts.
+    /// An artifact to download before a task starts.
     pub struct TaskArtifact {
         pub getter_source: Option<String> = "GetterSource",
         pub getter_options: Option<BTreeMap<String, String>> = "GetterOptions",

@@ -23,7 +23,7 @@ macro_rules! ids {
             pub fn is_none(self) -> bool { self.0 == [0; 16] }
             /// Whether this is not the empty ID.
             pub fn is_some(self) -> bool { !self.is_none() }
-            /// Makes an id of 16 random bytes, as a UUID of version 4.
+            /// Builds a version 4 UUID from 16 random bytes.
             pub const fn from_random(mut bytes: [u8; 16]) -> Self {
                 bytes[6] = (bytes[6] & 0x0f) | 0x40;
                 bytes[8] = (bytes[8] & 0x3f) | 0x80;
@@ -65,17 +65,17 @@ macro_rules! ids {
     )*};
 }
 ids! {
-    /// Names an allocation.
+    /// The ID of an allocation.
     AllocationId,
-    /// Names a node.
+    /// The ID of a node.
     NodeId,
-    /// Names an evaluation.
+    /// The ID of an evaluation.
     EvaluationId,
-    /// Names a deployment.
+    /// The ID of a deployment.
     DeploymentId,
-    /// Names a root key.
+    /// The ID of a root key.
     KeyId,
-    /// Names anything else that the API gives a UUID: a scaling policy, a volume, a server.
+    /// The ID of any other API object with a UUID, such as a scaling policy, a volume or a server.
     ObjectId,
 }
 
@@ -85,7 +85,7 @@ pub enum InvalidId {
     /// Wrong length.
     #[error("UUID must be 36 characters")]
     Length,
-    /// Something that is not hexadecimal, or a dash in the wrong place.
+    /// A non-hexadecimal character, or a misplaced dash.
     #[error("invalid UUID {0:?}")]
     Form(String),
 }

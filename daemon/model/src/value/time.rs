@@ -175,7 +175,7 @@ impl Time {
     pub const fn since(self, earlier: Self) -> Duration {
         Duration(self.0.saturating_sub(earlier.0))
     }
-    /// RFC 3339 text in UTC with the fraction that is needed, as Go's RFC3339Nano.
+    /// Formats as RFC 3339 in UTC without trailing zeros in the fraction, like Go's RFC3339Nano.
     pub fn to_rfc3339(self) -> String {
         if self.0 == 0 {
             return "0001-01-01T00:00:00Z".to_owned();

@@ -1,4 +1,4 @@
-//! The operations that servers have a node run on its CSI and host volume plugins.
+//! The operations that servers request from a node's CSI and host volume plugins.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ api_struct! {
         pub host_path: String = "HostPath",
     }
 
-    /// Why an operation failed.
+    /// The error of a failed operation.
     pub struct VolumeError {
         pub message: String = "Message",
         /// Whether the same operation may succeed later: the plugin is unreachable, busy, or not ready.
@@ -43,7 +43,7 @@ api_struct! {
     }
 }
 
-/// An idempotent call to a plugin. A `CSIVolume` in it carries its secrets in the clear.
+/// An idempotent call to a plugin. A `CSIVolume` in it carries its secrets in plaintext.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum VolumeOperation {
     /// `ValidateVolumeCapabilities`.

@@ -12,7 +12,7 @@ use crate::variable::SecretMap;
 pub const ALLOC_INDEX_PLACEHOLDER: &str = "${NOMAD_ALLOC_INDEX}";
 
 api_struct! {
-    /// The `create` block of a job's `volume`: how to make the volume if it is missing at placement.
+    /// The `create` block of a job's `volume`: how to create the volume if it is missing at placement.
     pub struct VolumeCreate {
         /// Required for CSI volumes; `mkdir` for host volumes if empty.
         pub plugin_id: String = "PluginID",
