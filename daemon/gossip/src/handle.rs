@@ -73,7 +73,7 @@ struct PoolState {
     decode_lock: tokio::sync::Mutex<()>,
     /// Held while the peers file is written, so that clearing it on leave is the last write.
     persist_lock: tokio::sync::Mutex<()>,
-    /// The response to a new client that asks for the servers. Empty in the servers' pool.
+    /// The encoded list of servers that is returned to a locate request. Empty in the servers' pool.
     introduction: ArcSwap<Vec<u8>>,
     counters: Counters,
     /// When a key mismatch was last logged.
@@ -94,7 +94,7 @@ impl PoolState {
     }
 
     /// Logs a key mismatch at most once per [`KEY_WARNING_INTERVAL`], because peers retry every few seconds. The host
-    /// pool stays quiet: servers distribute its keys, so a mismatch there resolves itself.
+    /// pool logs nothing: servers distribute its keys, so a mismatch there resolves itself.
     fn warn_key_mismatch(&self, message: std::fmt::Arguments<'_>) {
         let is_host_pool = !self.introduction.load().is_empty();
         let mut last = self.key_warning.lock().unwrap_or_else(PoisonError::into_inner);
@@ -197,7 +197,7 @@ impl Gossip {
         self.0.view.load().members.clone()
     }
 
-    /// The members that `wanted` selects, by name.
+    /// The members that match a predicate, sorted by name.
     pub(crate) fn members_where(&self, mut wanted: impl FnMut(&Member) -> bool) -> Vec<Member> {
         self.0.view.load().members.iter().filter(|member| wanted(member)).cloned().collect()
     }
@@ -244,7 +244,7 @@ impl Gossip {
         })
     }
 
-    /// Counters.
+    /// A snapshot of the pool's counters.
     pub fn stats(&self) -> Stats {
         let (dropped, suspicions, conflict) = self.0.counts.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let counters = &self.0.counters;
@@ -302,11 +302,11 @@ impl Gossip {
         result.await.unwrap_or(Err(ForceLeaveError::Stopped))
     }
 
-    /// The keys of all members.
+    /// Lists the keys of all members.
     pub async fn keyring_list(&self) -> Result<KeyringReport, KeyringError> {
         keys::run_on_all_members(&self.0, KeyOperation::List {}).await
     }
-    /// Adds a key everywhere.
+    /// Installs a key on all members.
     pub async fn keyring_install(&self, key: &str) -> Result<KeyringReport, KeyringError> {
         keys::run_on_all_members(&self.0, KeyOperation::Install { key: WireKey(key.to_owned()) }).await
     }

@@ -44,7 +44,7 @@ const NODE: &str = "c";
 const RPC: &str = "s";
 const SIGNATURE: &str = "g";
 
-/// Names are cut to this many bytes, since all tags have to fit into one packet.
+/// Names are truncated to this many bytes, since all tags have to fit into one packet.
 const MAX_NAME: usize = 100;
 /// The minimum interval between refreshes of the server records.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
@@ -157,7 +157,7 @@ struct State {
 }
 
 impl HostPool {
-    /// A pool that does not run yet.
+    /// Creates a pool that starts once credentials are applied.
     pub fn new(local: LocalHost, sockets: Sockets, advertise: SocketAddr, timing: Timing, runtime: Runtime) -> Self {
         let (state, applying) = Default::default();
         Self(Arc::new(Inner { local, sockets, advertise, timing, runtime, state, applying }))
@@ -202,7 +202,7 @@ impl HostPool {
         };
         {
             let mut state = self.lock();
-            // A server of a new cluster has no root key for a moment.
+            // A server of a new cluster briefly has no root key.
             if credentials.verify_keys.is_empty() {
                 credentials.verify_keys.clone_from(&state.credentials.verify_keys);
             }
@@ -222,7 +222,7 @@ impl HostPool {
         let replies = join_all(new.iter().map(|seed| gossip.echo(*seed))).await;
         let mut joined = alive.iter().any(|member| member.address != self.0.advertise);
         for (seed, _) in new.iter().zip(replies).filter(|(_, replied)| *replied) {
-            // The first join usually brings the other seeds with it.
+            // The first join usually discovers the other seeds.
             if gossip.members_where(|member| member.address == *seed && member.status == Status::Alive).is_empty() {
                 joined |= gossip.join(&[seed.to_string()]).await.joined > 0;
             }
@@ -319,7 +319,8 @@ impl HostPool {
         claims.into_iter().flatten().filter_map(verify).collect()
     }
 
-    /// The server that sent the credentials is included, so that a member without working UDP can introduce it too.
+    /// Updates the response to locate requests. It includes the server that sent the credentials, so that a member
+    /// without working UDP can return that server too.
     fn refresh_introduction(&self) {
         let mut servers = self.servers();
         let state = self.lock();

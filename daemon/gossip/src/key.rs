@@ -41,7 +41,7 @@ impl fmt::Debug for GossipKey {
     }
 }
 
-/// A new random key of 32 bytes, as base64. An error means that the system has no randomness.
+/// Generates a random key of 32 bytes, as base64. Fails if the system's random number generator does.
 pub fn generate_key() -> Result<String, KeyError> {
     let mut bytes = [0; 32];
     fill(&mut bytes)?;

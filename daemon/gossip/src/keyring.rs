@@ -21,7 +21,7 @@ pub struct Keyring(Arc<Shared>);
 
 struct Shared {
     file: Option<PathBuf>,
-    /// Whether only `replace` changes the keys, and the keyring commands of members do not.
+    /// Whether the keys change only through `replace`. Keyring commands from members are then rejected.
     managed: bool,
     /// Serializes changes while the file is written.
     changing: Mutex<()>,
@@ -69,7 +69,7 @@ impl Keyring {
         }
     }
 
-    /// A ring that follows the keys which the servers hand out.
+    /// A keyring for the host pool, whose keys the servers distribute.
     pub(crate) fn managed(keys: Vec<GossipKey>) -> Result<Self, KeyringError> {
         let ring = Self(Arc::new(Shared {
             file: None,

@@ -92,11 +92,11 @@ pub struct JoinReport {
 /// The members' responses to a keyring command. `Debug` redacts the keys.
 #[derive(Clone, Debug, Default)]
 pub struct KeyringReport {
-    /// Members that were asked, this one included.
+    /// The number of members that the command was sent to, including this one.
     pub nodes: usize,
     /// Members that responded, with success or an error.
     pub responses: usize,
-    /// What went wrong, by member.
+    /// The errors, by member.
     pub errors: BTreeMap<Text, String>,
     /// How many members hold each key.
     pub keys: BTreeMap<GossipKey, usize>,
@@ -152,11 +152,11 @@ pub struct Stats {
     pub received: u64,
     /// Packets sent.
     pub sent: u64,
-    /// What was dropped.
+    /// Dropped packets and connections.
     pub dropped: Dropped,
     /// Members by status.
     pub members: BTreeMap<Status, usize>,
-    /// Suspicions that were raised here.
+    /// Suspicions that this member raised.
     pub suspicions: u64,
     /// A description of the last name conflict seen.
     pub conflict: Option<String>,

@@ -120,7 +120,7 @@ mod tests {
             let mut changed = packet.clone();
             changed[at] ^= 1;
             assert!(open(Some(&a), DATAGRAM, &changed).is_err(), "byte {at}");
-            assert!(open(Some(&a), DATAGRAM, &packet[..at]).is_err(), "cut at {at}");
+            assert!(open(Some(&a), DATAGRAM, &packet[..at]).is_err(), "truncated at {at}");
         }
     }
 

@@ -43,7 +43,7 @@ struct Host {
 struct World {
     hosts: Vec<Host>,
     at: Duration,
-    /// The wall time at which `at` was zero. Tests change it to step the clocks.
+    /// The wall time at the start of the simulation. Tests change it to step the clocks.
     started_at: Time,
     events: BinaryHeap<Reverse<(Duration, u64)>>,
     contents: BTreeMap<u64, Event>,
@@ -51,7 +51,7 @@ struct World {
     rng: SmallRng,
     /// The loss rate of datagrams and TCP segments.
     loss: f64,
-    /// Datagrams do not pass at all.
+    /// Whether all datagrams are dropped.
     no_udp: bool,
     /// These hosts are partitioned from the others.
     partitioned: BTreeSet<usize>,
@@ -222,7 +222,7 @@ impl World {
         self.hosts.iter().position(|host| host.alive && host.core.identity().address == to)
     }
 
-    /// Lets `span` pass.
+    /// Advances the simulated time, dispatching the events that fall due.
     fn run(&mut self, span: Duration) {
         let end = self.at + span;
         while let Some(&Reverse((at, count))) = self.events.peek() {
@@ -301,7 +301,7 @@ impl World {
         }
     }
 
-    /// Lets time pass until `condition` holds; returns how long that took.
+    /// Runs until `condition` holds and returns how long that took.
     fn run_until(&mut self, max: Duration, what: &str, condition: impl Fn(&Self) -> bool) -> Duration {
         let started_at = self.at;
         while !condition(self) {

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 
 use crate::error::StartError;
 
-/// How many ports are tried when any will do: one that is free for TCP may be taken for UDP.
+/// How many ephemeral ports are tried: one that is free for TCP may be taken for UDP.
 const MAX_ATTEMPTS: usize = 50;
 
 /// A bound port. It stays bound while pools are started and stopped on it.
@@ -16,7 +16,7 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// Binds TCP and UDP; port 0 takes a free one.
+    /// Binds TCP and UDP. Port 0 picks a free port.
     pub async fn bind(address: SocketAddr) -> Result<Self, StartError> {
         let bind_error = |protocol| move |source| StartError::Bind { address, protocol, source };
         let mut attempts = 0;
@@ -44,7 +44,7 @@ impl Sockets {
         self.address.port()
     }
 
-    /// Handles for one pool.
+    /// Duplicates the sockets for one pool.
     pub(crate) fn open(&self) -> Result<(tokio::net::TcpListener, tokio::net::UdpSocket), StartError> {
         let bind_error = |protocol| move |source| StartError::Bind { address: self.address, protocol, source };
         let listener =

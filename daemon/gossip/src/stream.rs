@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use crate::keyring::Keyring;
 use crate::seal::{DecryptError, OVERHEAD, REFUSAL, open, seal};
 
-/// Bytes of a message in one frame.
+/// The maximum number of message bytes in one frame.
 const CHUNK: usize = 64 * 1024;
 /// The size limit of the first frame.
 const MAX_HELLO: usize = 64;

@@ -161,13 +161,13 @@ pub enum Response {
     Differs { buckets: Vec<u16>, entries: Vec<Entry> },
     /// The keys, primary first, and an error if the operation failed.
     Keyring { keys: Vec<WireKey>, error: Option<String> },
-    /// The name is another member's.
+    /// The claimed name already belongs to the member at `holder`.
     Conflict { name: Text, holder: SocketAddr, own: SocketAddr },
     /// The request was rejected.
     Refused { reason: String },
 }
 
-/// Tells a member by datagram that its name is taken.
+/// A datagram that notifies a member that its name is taken.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameConflict {
     #[serde(rename = "n")]
@@ -190,7 +190,7 @@ pub fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Option<T> {
     T::deserialize(&mut decoder).ok()
 }
 
-/// Bytes that tags take in a packet.
+/// The size of tags in a packet, in bytes.
 pub fn tags_length(tags: &BTreeMap<Text, Text>) -> usize {
     tags.iter().map(|(key, value)| key.len() + value.len() + 4).sum()
 }

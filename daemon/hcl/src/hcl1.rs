@@ -145,7 +145,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Reads items up to the end of the file, or up to the brace that closes the one at `opened`.
+    /// Reads items up to the end of the file, or up to the brace that closes the one at `opened_at`.
     fn items(&mut self, depth: usize, opened_at: Option<usize>) -> ParseResult<Body> {
         let mut items = Vec::new();
         loop {

@@ -206,7 +206,7 @@ impl fmt::Display for Number {
         if self.is_integer() {
             return write!(f, "{}", self.0.numer());
         }
-        // Enough decimals for DIGITS significant ones, whatever the magnitude (log10(2) is 0.30103).
+        // Enough decimals for `DIGITS` digits, whatever the magnitude (log10(2) is 0.30103).
         let magnitude = (self.0.numer().bits() as i64 - self.0.denom().bits() as i64) * 30_103 / 100_000;
         let decimals = (DIGITS - magnitude).clamp(1, 8_000) as usize;
         let text = self.to_fixed(decimals);

@@ -266,7 +266,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    /// `${` or `%{`; a directive is remembered until its end.
+    /// Scans `${` or `%{`. A directive is tracked until its closing directive.
     fn sequence(&mut self) -> ParseResult<()> {
         if self.peek(0) == b'%' {
             let rest = self.source.get(self.at + 2..).unwrap_or_default();

@@ -28,7 +28,7 @@ pub struct Authorization {
     pub grant: Arc<Grant>,
     /// Its compiled rules.
     pub acl: Arc<Acl>,
-    /// Equal only for callers with the same rules, who may share cached answers. 0 while ACLs are off.
+    /// Equal only for callers with the same rules, who may share cached responses. 0 while ACLs are off.
     pub cache_key: u64,
     secret: Redacted<String>,
 }

@@ -38,7 +38,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(7);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for the leader's response before probing it. The probe's timeout is twice as long.
 const LEADER_PROBE_INTERVAL: Duration = Duration::from_millis(300);
-/// The maximum number of idle connections per agent. Group commit answers hundreds of writes at once, and connections
+/// The maximum number of idle connections per agent. Group commit completes hundreds of writes at once, and connections
 /// beyond this limit must be reopened for the next batch.
 const MAX_IDLE_CONNECTIONS: usize = 512;
 
@@ -135,7 +135,7 @@ impl ConnectionPool {
         if senders.len() < MAX_IDLE_CONNECTIONS {
             senders.push(sender);
         }
-        // Drop closed connections, and with them the peers that have gone.
+        // Drop closed connections, and the peers that have none left.
         idle.retain(|_, senders| {
             senders.retain(|sender| !sender.is_closed());
             !senders.is_empty()

@@ -83,7 +83,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Binds an address; port 0 takes a free one.
+    /// Binds an address. Port 0 picks a free port.
     pub async fn bind(address: SocketAddr) -> Result<Self, ListenError> {
         let bound = async {
             let socket = nomadd_runtime::listen::bind(address).await?;
@@ -131,7 +131,7 @@ pub fn serve(app: App, listener: Listener, limits: Limits, encryption: Option<En
                 }
             };
             let (shared, clients) = (Arc::clone(&shared), clients.clone());
-            // Responses are written in one piece, so Nagle's algorithm would only delay them.
+            // Each response is a single write, so Nagle's algorithm would only delay it.
             let _unsupported = socket.set_nodelay(true);
             let encryption = encryption.clone();
             tasks.spawn(TaskKind::HttpConnection, async move {

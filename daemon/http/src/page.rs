@@ -81,8 +81,8 @@ impl Paging {
 
     /// Returns the requested page of a list sorted by `key`, and the token of the next page.
     ///
-    /// `token` formats an object's token and `parse` turns a token into a key. `passes` applies the filter, and the
-    /// last closure builds each entry of the page.
+    /// `token` formats an object's token and `parse` turns a token into a key. The last two closures apply the filter
+    /// and build each entry of the page.
     pub fn page<I, T, K, R>(
         &self,
         mut objects: I,

@@ -155,8 +155,8 @@ impl ApiRequest {
     pub fn replayed_deadline(&self) -> Option<Instant> {
         self.park_handle.as_ref()?.until
     }
-    /// Awaits `wait`, which ends by `until`. If the request is parked meanwhile, this never returns and the request is
-    /// replayed.
+    /// Awaits `wait`, which ends by the deadline. If the request is parked meanwhile, this never returns and the
+    /// request is replayed.
     pub async fn wait_or_park(&self, until: Instant, wait: impl Future<Output = ()> + Send + 'static) {
         match &self.park_handle {
             Some(park_handle) => park_handle.wait_or_park(until, Box::pin(wait)).await,

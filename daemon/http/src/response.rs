@@ -29,7 +29,8 @@ pub struct Meta {
     min_index: u64,
     /// Whether the server knows a leader.
     pub known_leader: bool,
-    /// The time since the server last heard from the leader, which bounds staleness. Zero unless the read is `stale`.
+    /// The time since the server's last contact with the leader, which bounds staleness. Zero unless the read is
+    /// `stale`.
     pub last_contact: Duration,
     /// The token of the next page.
     pub next_token: Option<String>,

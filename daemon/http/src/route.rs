@@ -20,7 +20,7 @@ use crate::error::ApiError;
 use crate::request::ApiRequest;
 use crate::response::ApiResult;
 
-/// A response that is being produced.
+/// The future that a handler returns.
 pub(crate) type Pending<'a> = Pin<Box<dyn Future<Output = ApiResult> + Send + 'a>>;
 
 /// One path of the API. No field has a default, so a new route does not compile without its access rules.

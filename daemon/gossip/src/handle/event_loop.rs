@@ -19,7 +19,7 @@ use crate::seal::{DATAGRAM, open, seal};
 
 /// The maximum number of concurrent background exchanges.
 const MAX_EXCHANGES: usize = 16;
-/// How many datagrams are read before other work gets a turn.
+/// How many datagrams are read before the loop yields to other work.
 const MAX_DATAGRAM_BATCH: usize = 64;
 /// The delay between a change of the member list and writing the peers file.
 const PERSIST_DELAY: Duration = Duration::from_secs(2);

@@ -14,12 +14,12 @@ use crate::member::JoinReport;
 
 /// The DNS timeout. Each name server that is down adds five seconds.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(12);
-/// Addresses of one name that are tried.
+/// The maximum number of addresses that are tried for one name.
 const MAX_ADDRESSES: usize = 16;
 /// The maximum backoff between attempts to rejoin.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Joins each of `texts`.
+/// Resolves and joins each target.
 pub async fn join(shared: &Arc<PoolState>, texts: &[String]) -> JoinReport {
     let mut report = JoinReport::default();
     for text in texts {

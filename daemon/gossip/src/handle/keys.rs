@@ -15,7 +15,7 @@ use crate::keyring::Keyring;
 use crate::member::KeyringReport;
 use crate::wire::{KeyOperation, Request, Response, WireKey};
 
-/// Members asked at a time.
+/// The maximum number of concurrent requests.
 const MAX_CONCURRENT: usize = 16;
 
 /// Runs an operation on every present member, including this one.

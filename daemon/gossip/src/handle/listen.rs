@@ -13,10 +13,10 @@ use crate::seal::DecryptError;
 use crate::stream::{Session, StreamError};
 use crate::wire::{Request, Response, decode, encode};
 
-/// Connections at a time.
+/// The maximum number of concurrent connections.
 const MAX_CONNECTIONS: usize = 64;
 
-/// Accepts until it is cancelled.
+/// Accepts connections until it is cancelled.
 pub async fn serve(shared: Arc<PoolState>, listener: TcpListener) {
     let connection_slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
@@ -66,7 +66,7 @@ async fn serve_connection(shared: &Arc<PoolState>, stream: TcpStream) -> Result<
         }
     }
     let handshake = Session::accept(stream, shared.keyring.clone());
-    // A silent peer must not hold a connection slot.
+    // An idle peer must not hold a connection slot.
     let Ok(session) = timeout(shared.timing.exchange / 2, handshake).await else { return Ok(()) };
     let mut session = session?;
     for _ in 0..MAX_REQUESTS {

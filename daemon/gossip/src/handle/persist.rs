@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-/// At most this many addresses are kept.
+/// The maximum number of persisted addresses.
 pub const MAX_PEERS: usize = 64;
 const MAX_FILE_SIZE: u64 = 64 * 1024;
 

@@ -1,6 +1,7 @@
-//! Asks any member where the servers are.
+//! The locate request, which asks any member for the servers' addresses.
 //!
-//! A new client has no key yet, so the question is one byte and the answer is not encrypted. It holds only the servers' addresses.
+//! A new client has no key yet, so the request is one byte and the response is not encrypted. It holds only the
+//! servers' addresses.
 
 use std::io;
 use std::time::Duration;
@@ -13,13 +14,13 @@ use tokio::net::TcpStream;
 use super::ServerRecord;
 use crate::wire::{decode, encode};
 
-/// The first byte of the question and of the answer. The frames of members begin with a zero.
+/// The first byte of the request and of the response. Gossip frames start with a zero.
 pub(crate) const LOCATE: u8 = 0xd4;
-/// The most servers in an answer.
+/// The maximum number of servers in a response.
 const MAX_SERVERS: usize = 16;
-/// The largest answer, in bytes.
+/// The maximum size of a response, in bytes.
 const MAX_ANSWER: u64 = 16 * 1024;
-/// How long a member may take to answer.
+/// How long a member may take to respond.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The servers that a member knows, as sent to a new client.
@@ -53,7 +54,7 @@ impl Introduction {
     }
 }
 
-/// Asks the member at `HOST:PORT`.
+/// Sends a locate request to the member at `HOST:PORT`.
 pub async fn locate(address: &str) -> io::Result<Introduction> {
     let request = async {
         let mut stream = TcpStream::connect(address).await?;
@@ -69,7 +70,7 @@ pub async fn locate(address: &str) -> io::Result<Introduction> {
 
 /// Responds to a locate request whose byte is waiting in `stream`.
 pub(crate) async fn answer(mut stream: TcpStream, introduction: &[u8]) -> io::Result<()> {
-    // Closing a socket with unread data would reset the connection and lose the answer.
+    // Closing a socket with unread data would reset the connection and lose the response.
     stream.read_u8().await?;
     stream.write_all(introduction).await?;
     stream.shutdown().await

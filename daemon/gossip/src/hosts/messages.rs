@@ -1,4 +1,5 @@
-//! What nodes and servers exchange about the host pool. These messages travel over RPC, where the sender is authenticated.
+//! Messages about the host pool that nodes and servers exchange. They travel over RPC, where the sender is
+//! authenticated. A witness is a node that probes a suspect host on a server's behalf.
 
 use std::net::SocketAddr;
 
@@ -62,15 +63,15 @@ pub enum Push {
     },
 }
 
-/// A TCP connection attempt to a host's gossip port. The host's kernel answers it, so neither a busy agent nor dropped UDP
-/// makes the host look dead.
+/// A TCP connection attempt to a host's gossip port. The host's kernel responds to it, so neither a busy agent nor
+/// dropped UDP makes the host appear dead.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Probe {
     /// The host's gossip address.
     pub address: SocketAddr,
     /// The delay of each attempt, in milliseconds.
     pub attempts_ms: Vec<u16>,
-    /// The time limit of all attempts together, in milliseconds.
+    /// The timeout for all attempts together, in milliseconds.
     pub timeout_ms: u16,
 }
 
@@ -81,11 +82,11 @@ pub enum Sighting {
     Answers,
     /// The host refused it, so it is up.
     Refuses,
-    /// Nothing came back.
+    /// The host did not respond.
     Silent,
 }
 
-/// A witness's answer to `Push::Probe`.
+/// A witness's response to `Push::Probe`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WitnessReport {
     /// The witness.
@@ -103,11 +104,11 @@ pub struct WitnessRequest {
     pub target: NodeId,
     /// What to probe.
     pub probe: Probe,
-    /// The witnesses to ask, or `None` for any few.
+    /// The witnesses to use, or `None` to let the server pick a few.
     pub witnesses: Option<Vec<NodeId>>,
 }
 
-/// What one witness saw.
+/// One witness's probe result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observation {
     /// The witness.

@@ -24,7 +24,7 @@ pub struct ServerRecord {
 }
 
 impl ServerRecord {
-    /// A record with the signature that `sign` makes, if it makes one.
+    /// Creates a record signed by `sign`. Returns `None` if `sign` does.
     pub fn signed(
         region: &str,
         member: &str,
@@ -37,7 +37,7 @@ impl ServerRecord {
         Some(Self { signature: STANDARD_NO_PAD.encode(sign(&unsigned.message())?), ..unsigned })
     }
 
-    /// Whether one of the keys made the signature.
+    /// Whether the signature verifies with one of the keys.
     pub fn verify(&self, keys: &[Bytes]) -> bool {
         let Ok(signature) = STANDARD_NO_PAD.decode(&self.signature) else { return false };
         let message = self.message();

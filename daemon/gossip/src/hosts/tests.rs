@@ -78,7 +78,7 @@ async fn only_a_record_signed_with_a_root_key_makes_a_member_a_server() {
     wait_until(async || roles(&client) == ["copying client", "self-signed client", "server server"]).await;
     assert_eq!(client.servers(), [genuine.unwrap()]);
 
-    // A newcomer needs no key to ask, and a registered client rejects what the root keys did not sign.
+    // A new client needs no key to locate servers, and a registered client rejects records that no root key signed.
     let verify_keys = client.credentials().verify_keys;
     let ask = async |pool: &HostPool| locate(&pool.address().to_string()).await.unwrap();
     wait_until(async || ask(&client).await.trusted("global", &[]) == ["server:4647"]).await;

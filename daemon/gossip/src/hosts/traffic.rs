@@ -1,7 +1,8 @@
 //! Measures the gossip of an idle member of a large host pool, in simulated time.
 //!
-//! One member runs the real state machine with the full member list. The others answer its probes and list exchanges. Every
-//! member is probed as often as it probes, so the traffic that others start equals the traffic that this one starts.
+//! One member runs the real state machine with the full member list. The others respond to its probes and list
+//! exchanges. Every member is probed as often as it probes, so the traffic that others start equals the traffic that
+//! this one starts.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;

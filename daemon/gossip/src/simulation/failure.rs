@@ -1,4 +1,4 @@
-//! Failure detection: every death is detected everywhere in time, with no false positives.
+//! Failure detection: all members detect every failure in time, with no false positives.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn time_to_detect_failure(seed: u64, members: usize, loss: f64) -> Duration {
     let dead = 1 + (seed as usize) % (members - 1);
     world.hosts[dead].alive = false;
     let survivors = world.live_hosts();
-    world.run_until(10 * SECOND, "the death is known to all", |world| {
+    world.run_until(10 * SECOND, "all members detect the failure", |world| {
         survivors.iter().all(|host| world.status(*host, &name(dead)) == Some(Status::Failed))
     })
 }
@@ -35,7 +35,7 @@ fn a_death_is_known_to_all_within_ten_seconds() {
             longest = longest.max(took);
             all += took;
         }
-        println!("{members} members: {:?} in the mean, {longest:?} at most", all / seeds as u32);
+        println!("{members} members: mean {:?}, max {longest:?}", all / seeds as u32);
         assert!(longest <= 10 * SECOND);
     }
 }
@@ -68,9 +68,9 @@ fn members_whose_datagrams_are_all_dropped_live_on_by_tcp() {
     world.no_udp = true;
     world.run(120 * SECOND);
     assert_eq!(world.failures, []);
-    // A real death is still detected.
+    // A real failure is still detected.
     world.hosts[2].alive = false;
-    world.run_until(20 * SECOND, "the death is known to all", |world| {
+    world.run_until(20 * SECOND, "all members detect the failure", |world| {
         [0, 1, 3].iter().all(|host| world.status(*host, &name(2)) == Some(Status::Failed))
     });
 }
@@ -100,7 +100,7 @@ fn stalled_process_does_not_declare_others_failed() {
 fn partition_heals_despite_clock_steps() {
     let mut world = World::joined(11, 6);
     world.partitioned = [0, 1, 2].into();
-    world.run_until(15 * SECOND, "each side takes the other for dead", |world| {
+    world.run_until(15 * SECOND, "each side marks the other as failed", |world| {
         (0..6).all(|host| world.count(host, Status::Failed) == 3)
     });
     world.started_at.0 += 2 * 24 * 3_600_000_000_000;

@@ -25,10 +25,10 @@ fn a_newcomer_knows_all_at_once_and_all_know_its_tags_soon() {
     for host in 0..30 {
         assert_eq!(tags_of(&world, 30, &name(host))["host"], host.to_string().as_str());
     }
-    let took = world.run_until(5 * SECOND, "all know the newcomer's tags", |world| {
+    let took = world.run_until(5 * SECOND, "all members have the new member's tags", |world| {
         (0..31).all(|host| world.hosts[host].core.table().get("late.global").is_some_and(|r| !r.tags.is_empty()))
     });
-    println!("known with tags after {took:?}");
+    println!("tags propagated after {took:?}");
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn changed_tags_reach_everyone_in_their_last_version() {
         world.with_core(4, |core, now| core.set_tags(now, tags)).unwrap();
         world.run(Duration::from_millis(30));
     }
-    world.run_until(60 * SECOND, "all know the last tags", |world| {
+    world.run_until(60 * SECOND, "all members have the latest tags", |world| {
         (0..20).all(|host| tags_of(world, host, &name(4)).get("leader").is_some_and(|leader| leader == "4"))
     });
     let large = BTreeMap::from([("long".into(), "x".repeat(2000).into())]);
@@ -66,7 +66,7 @@ fn a_member_that_leaves_is_left_and_never_failed() {
         world.loss = 0.05;
         leave(&mut world, 1);
         let others = world.live_hosts();
-        world.run_until(60 * SECOND, "it has left", |world| {
+        world.run_until(60 * SECOND, "all members see the leave", |world| {
             others.iter().all(|host| world.status(*host, &name(1)) == Some(Status::Left))
         });
         assert_eq!(world.failures, []);
@@ -74,7 +74,7 @@ fn a_member_that_leaves_is_left_and_never_failed() {
         world.run(SECOND);
         world.start(1, &name(1));
         world.join(1, 2);
-        world.run_until(10 * SECOND, "it is back", |world| {
+        world.run_until(10 * SECOND, "the member has rejoined", |world| {
             (0..members).all(|host| world.status(host, &name(1)) == Some(Status::Alive))
         });
     }
@@ -86,7 +86,7 @@ fn failed_member_can_be_forced_to_leave_and_rejoin() {
         let mut world = World::joined(4, 12);
         let gone = name(5);
         world.hosts[5].alive = false;
-        world.run_until(10 * SECOND, "the death is known", |world| world.status(3, &gone) == Some(Status::Failed));
+        world.run_until(10 * SECOND, "the failure is detected", |world| world.status(3, &gone) == Some(Status::Failed));
         let unknown = world.with_core(3, |core, now| core.force_leave(now, &"nobody".into(), prune));
         assert_eq!(unknown, Err(ForceLeaveError::Unknown("nobody".into())));
         world.with_core(3, |core, now| core.force_leave(now, &gone.as_str().into(), prune)).unwrap();
@@ -95,15 +95,15 @@ fn failed_member_can_be_forced_to_leave_and_rejoin() {
             Prune::Remove => None,
         };
         let others = world.live_hosts();
-        world.run_until(10 * SECOND, "it has left everywhere", |world| {
+        world.run_until(10 * SECOND, "all members apply the force-leave", |world| {
             others.iter().all(|host| world.status(*host, &gone) == wanted)
         });
-        // Comparing lists does not bring it back.
+        // List exchanges do not reintroduce it.
         world.run(120 * SECOND);
         assert!(others.iter().all(|host| world.status(*host, &gone) == wanted));
         world.start(5, &gone);
         world.join(5, 0);
-        world.run_until(10 * SECOND, "it is back", |world| {
+        world.run_until(10 * SECOND, "the member has rejoined", |world| {
             (0..12).all(|host| world.status(host, &gone) == Some(Status::Alive))
         });
     }
@@ -117,7 +117,7 @@ fn force_leave_before_failure_detection_applies_despite_clock_steps() {
     world.with_core(3, |core, now| core.force_leave(now, &gone.as_str().into(), Prune::Keep)).unwrap();
     assert_eq!(world.status(3, &gone), Some(Status::Alive), "the failure is not detected yet");
     world.started_at.0 += 3_600_000_000_000;
-    world.run_until(10 * SECOND, "the death is known", |world| world.status(3, &gone) != Some(Status::Alive));
+    world.run_until(10 * SECOND, "the failure is detected", |world| world.status(3, &gone) != Some(Status::Alive));
     assert_eq!(world.status(3, &gone), Some(Status::Left));
 }
 
@@ -133,7 +133,7 @@ fn live_member_is_reported_as_leaving_for_a_minute_after_force_leave() {
             })
         };
         world.with_core(3, |core, now| core.force_leave(now, &target, Prune::Keep)).unwrap();
-        world.run_until(10 * SECOND, "it is reported as leaving", |world| is_everywhere(world, Status::Leaving));
+        world.run_until(10 * SECOND, "the member is reported as leaving", |world| is_everywhere(world, Status::Leaving));
         world.run(80 * SECOND);
         assert!(is_everywhere(&world, Status::Alive));
     }
@@ -146,7 +146,7 @@ fn a_member_restarted_at_once_is_the_same_in_a_higher_generation() {
     world.run(SECOND);
     world.start(2, &name(2));
     world.join(2, 0);
-    world.run_until(5 * SECOND, "all know its new generation", |world| {
+    world.run_until(5 * SECOND, "all members see the new generation", |world| {
         (0..5).all(|host| {
             let record = world.hosts[host].core.table().get(&name(2)).unwrap();
             record.identity.generation > before && record.status == Status::Alive
@@ -162,12 +162,12 @@ fn a_member_whose_clock_went_back_still_gets_in() {
     // The others remember a generation far in the future.
     let ahead = world.hosts[1].core.identity().generation + 1_000_000_000;
     world.with_core(1, |core, now| core.set_generation_for_test(now, ahead));
-    world.run_until(10 * SECOND, "all know it", |world| {
+    world.run_until(10 * SECOND, "all members see the future generation", |world| {
         (0..4).all(|host| world.hosts[host].core.table().get(&name(1)).unwrap().identity.generation >= ahead)
     });
     world.start(1, &name(1));
     world.join(1, 0);
-    world.run_until(10 * SECOND, "all know its next generation", |world| {
+    world.run_until(10 * SECOND, "all members see the next generation", |world| {
         (0..4).all(|host| {
             let record = world.hosts[host].core.table().get(&name(1)).unwrap();
             record.identity.generation > ahead && record.status == Status::Alive
@@ -191,12 +191,12 @@ fn duplicate_name_is_rejected_and_the_first_member_stays() {
         let record = world.hosts[host].core.table().get(&name(1)).unwrap();
         assert_eq!((record.identity.address, record.status), (address(1), Status::Alive));
     }
-    assert_eq!(world.count(3, Status::Alive), 1, "it has joined nothing");
+    assert_eq!(world.count(3, Status::Alive), 1, "the duplicate must not join");
     // The name is free when its holder is gone.
     world.hosts[1].alive = false;
-    world.run_until(10 * SECOND, "the first is dead", |world| world.status(0, &name(1)) == Some(Status::Failed));
+    world.run_until(10 * SECOND, "the first holder has failed", |world| world.status(0, &name(1)) == Some(Status::Failed));
     world.join(3, 0);
-    world.run_until(10 * SECOND, "the second has the name", |world| {
+    world.run_until(10 * SECOND, "the second member holds the name", |world| {
         [0, 2, 3].iter().all(|host| {
             let record = world.hosts[*host].core.table().get(&name(1)).unwrap();
             record.identity.address == address(3) && record.status == Status::Alive
@@ -216,8 +216,8 @@ fn what_failed_long_ago_is_forgotten_everywhere() {
         world.run(SECOND);
     }
     world.hosts[3].alive = false;
-    world.run_until(10 * SECOND, "the death is known", |world| world.status(0, &name(3)) == Some(Status::Failed));
-    world.run_until(90 * SECOND, "it is forgotten", |world| (0..3).all(|host| world.status(host, &name(3)).is_none()));
+    world.run_until(10 * SECOND, "the failure is detected", |world| world.status(0, &name(3)) == Some(Status::Failed));
+    world.run_until(90 * SECOND, "the failed member is reaped", |world| (0..3).all(|host| world.status(host, &name(3)).is_none()));
     world.run(120 * SECOND);
     assert!((0..3).all(|host| world.status(host, &name(3)).is_none()));
 }
@@ -233,7 +233,7 @@ fn merging_pools_keep_the_older_member_of_a_name() {
     world.join(4, 3);
     world.run_until(5 * SECOND, "the second pool has formed", |world| world.count(3, Status::Alive) == 2);
     world.join(3, 0);
-    world.run_until(60 * SECOND, "the older one has the name at all but the newer", |world| {
+    world.run_until(60 * SECOND, "all other members list the older holder of the name", |world| {
         (0..4).all(|host| {
             let record = world.hosts[host].core.table().get(&name(1)).unwrap();
             record.identity.address == address(1)
@@ -241,11 +241,11 @@ fn merging_pools_keep_the_older_member_of_a_name() {
                 && world.count(host, Status::Alive) == 4
         })
     });
-    world.run_until(60 * SECOND, "the newer one learns of the conflict", |world| {
+    world.run_until(60 * SECOND, "the newer holder learns of the conflict", |world| {
         world.hosts[4].core.conflict().is_some()
     });
     world.run(60 * SECOND);
-    assert!((0..4).all(|host| world.count(host, Status::Alive) == 4), "and it stays so");
+    assert!((0..4).all(|host| world.count(host, Status::Alive) == 4), "the membership must stay stable");
 }
 
 #[test]
@@ -266,12 +266,12 @@ fn a_newcomer_takes_a_list_of_thousands_in_one_exchange() {
     let started_at = std::time::Instant::now();
     let response = crate::wire::decode(&bytes).unwrap();
     world.with_core(0, |core, now| core.handle_response(now, crate::core::ExchangeReason::Join, response));
-    println!("4,998 members, {} bytes, taken in {:?}", bytes.len(), started_at.elapsed());
+    println!("4,998 members, {} bytes, merged in {:?}", bytes.len(), started_at.elapsed());
     assert_eq!(world.count(0, Status::Alive), 4999);
     let started_at = std::time::Instant::now();
     world.join(1, 0);
-    println!("the list made in {:?}", started_at.elapsed());
+    println!("join request sent after {:?}", started_at.elapsed());
     world.run(SECOND);
     assert_eq!(world.count(1, Status::Alive), 5000);
-    println!("and taken by another in {:?}", started_at.elapsed());
+    println!("list merged by a second member after {:?}", started_at.elapsed());
 }

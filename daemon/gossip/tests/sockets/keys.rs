@@ -82,7 +82,7 @@ async fn no_key_is_used_that_a_member_may_lack() {
     .await;
     pool.all_alive(2).await;
     pool.members[0].keyring_install(&new).await.unwrap();
-    // It was down in the meantime.
+    // A member that missed the installation.
     let mut late = config("late");
     late.keyring = ring(&old);
     let late = start(late).await;
@@ -96,7 +96,7 @@ async fn no_key_is_used_that_a_member_may_lack() {
         assert!(matches!(&error, KeyringError::CutOff { member, .. } if *member == "late"), "{error:?}");
         assert!(error.to_string().contains(message), "{error}");
         let listed = pool.members[0].keyring_list().await.unwrap();
-        assert_eq!(listed.primary, BTreeMap::from([(key.clone(), listed.responses)]), "somebody uses the new key");
+        assert_eq!(listed.primary, BTreeMap::from([(key.clone(), listed.responses)]), "no member may use the new key");
     };
     refused("install it first").await;
     assert_eq!(pool.members[0].keyring_install(&new).await.unwrap().responses, 3);
@@ -124,12 +124,12 @@ async fn join_names_the_kind_of_key_mismatch() {
         let report = from.join(&[to.to_string()]).await;
         assert_eq!(report.joined, 0);
         assert_eq!(report.errors[0].1, expected);
-        assert!(report.errors[0].1.to_string().contains("`encrypt`"), "the setting is named");
+        assert!(report.errors[0].1.to_string().contains("`encrypt`"), "the error must name the setting");
     }
     let text = JoinError::OtherKey { address }.to_string();
     assert!(text.contains("remove `server/serf.keyring`"), "the file takes precedence over the setting: {text}");
     // Each peer gets its rejection before the counter is incremented.
-    wait_until("all three are counted", || {
+    wait_until("all three mismatches are counted", || {
         let dropped = a.stats().dropped;
         (dropped.unencrypted, dropped.wrong_key, clear.stats().dropped.encrypted) == (1, 1, 1)
     })

@@ -58,12 +58,12 @@ async fn a_member_that_leaves_is_left_and_one_that_dies_is_failed() {
         Err(ForceLeaveError::Unknown("nobody".into()))
     );
     pool.members[0].force_leave("c", Prune::Keep).await.unwrap();
-    wait_until("c was made to leave", || {
+    wait_until("c is marked as left", || {
         [0, 3, 4].iter().all(|at| status(&pool.members[*at], "c") == Some(Status::Left))
     })
     .await;
     pool.members[3].force_leave("c", Prune::Remove).await.unwrap();
-    wait_until("c is gone", || [0, 3, 4].iter().all(|at| status(&pool.members[*at], "c").is_none())).await;
+    wait_until("c is pruned", || [0, 3, 4].iter().all(|at| status(&pool.members[*at], "c").is_none())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,7 +86,7 @@ async fn a_member_that_comes_back_finds_its_pool_by_itself_in_a_higher_generatio
 
     config_d.bind = first.address;
     let d = start(config_d).await;
-    wait_until("d is back", || {
+    wait_until("d has rejoined", || {
         pool.members.iter().chain([&d]).all(|gossip| {
             gossip.members().iter().any(|member| {
                 member.name == "d" && member.status == Status::Alive && member.generation > first.generation
@@ -131,7 +131,7 @@ async fn failed_joins_report_the_cause() {
     let closed = std::net::TcpListener::bind(unique_address()).unwrap().local_addr().unwrap().to_string();
     let texts = [own, closed.clone(), "no such name".to_owned(), "a:b:".to_owned()];
     let report = a.join(&texts).await;
-    assert_eq!(report.joined, 0, "joining oneself is no join");
+    assert_eq!(report.joined, 0, "joining the local address does not count");
     let errors: Vec<_> = report.errors.iter().map(|(text, error)| (text.as_str(), error)).collect();
     assert!(matches!(errors[0], (text, JoinError::Unreachable { .. }) if text == closed), "{errors:?}");
     assert!(matches!(errors[1], ("no such name", JoinError::Resolve { .. })), "{errors:?}");
@@ -186,5 +186,5 @@ async fn failure_is_detected_within_ten_seconds_by_default() {
     let died = std::time::Instant::now();
     members[1].stop().await;
     wait_until("b has failed", || [0, 2].iter().all(|at| status(&members[*at], "b") == Some(Status::Failed))).await;
-    println!("seen after {:?}", died.elapsed());
+    println!("detected after {:?}", died.elapsed());
 }

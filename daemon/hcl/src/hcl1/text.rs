@@ -33,7 +33,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads what follows the backslash at `at`.
+    /// Reads an escape sequence, given the offset of its backslash.
     fn escape(&mut self, at: usize) -> ParseResult<char> {
         let Some(c) = self.peek() else { return self.invalid(at, "this escape sequence is incomplete") };
         self.at += c.len_utf8();

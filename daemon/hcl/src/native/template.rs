@@ -112,7 +112,7 @@ impl Lower<'_> {
         Ok(expression)
     }
 
-    /// Builds the parts up to the piece that ends this level, which is returned too.
+    /// Builds the parts up to the segment that ends this level, which is returned too.
     fn parts<'e>(&self, pieces: &mut impl Iterator<Item = Piece<'e>>) -> ParseResult<(Vec<Part>, Option<Piece<'e>>)> {
         let mut parts: Vec<Part> = Vec::new();
         while let Some(piece) = pieces.next() {

@@ -7,7 +7,7 @@ use super::{Authorization, denied};
 use crate::error::ApiError;
 use crate::route::AnyOf;
 
-/// The most names of one indexed host volume that are checked against a token's rules.
+/// The maximum number of names of one indexed host volume that are checked against a token's rules.
 const MAX_COUNT: i64 = 50_000;
 
 /// Rejects a job that the caller may not submit. Its namespace must be filled in.

@@ -219,8 +219,8 @@ async fn cross_origin_requests_may_only_read() {
     }
 }
 
-/// The forwarder of a follower whose leader accepts a connection and then goes silent, after which another server
-/// leads.
+/// The forwarder of a follower whose leader accepts a connection and then stops responding, after which another server
+/// is elected.
 struct SilentLeader(std::sync::atomic::AtomicBool);
 
 #[async_trait]

@@ -94,7 +94,7 @@ pub async fn metadata(app: &App, mut req: ApiRequest) -> ApiResult {
     )
 }
 
-/// The other node that only the body names, as Nomad's Go client sends it. Forwarding looks only at the URL, so the
+/// The remote node that only the body names, as Nomad's Go client sends it. Forwarding inspects only the URL, so the
 /// handler must forward such a request.
 fn remote_node(app: &App, req: &ApiRequest, node: &str) -> Option<NodeId> {
     let id: NodeId = Some(node).filter(|node| !node.is_empty())?.parse().ok()?;

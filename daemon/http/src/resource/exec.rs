@@ -156,7 +156,7 @@ impl Session {
                 () = serve(socket, session, terminal.is_some()) => {}
                 _ = guard.revoked() => {}
             },
-            // The client may be gone already.
+            // The client may have disconnected already.
             (Err(error), _) => {
                 drop(socket.send(close_frame(close_code::ERROR, &nomadd_text::error_chain(&error))).await)
             }

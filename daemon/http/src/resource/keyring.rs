@@ -34,7 +34,7 @@ pub async fn delete(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     response::written_with_index(&req, index, &json!({}))
 }
 
-/// `GET /v1/operator/keyring/export`: the root keys in the clear.
+/// `GET /v1/operator/keyring/export`: the root keys, unencrypted.
 pub async fn export(app: &App, req: ApiRequest) -> ApiResult {
     req.must_get()?;
     response::json(&req, &keyring::export(app.server()?, &app.caller(&req)?)?)

@@ -41,7 +41,7 @@ pub async fn stream(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     // `follow` defaults to true here.
     let follow = if req.parameter("follow").is_some() && !req.flag("follow")? { Follow::No } else { Follow::Yes };
     let source = files.stream(path, origin(&req)?, offset(&req)?, follow).await;
-    // Nomad answers a missing file with 400 here, and with 404 on the other routes.
+    // Nomad returns 400 for a missing file here, and 404 on the other routes.
     let source = source.map_err(|error| match error.kind() {
         FsErrorKind::NotFound => ApiError::bad_request(nomadd_text::error_chain(&error)),
         _ => error.into(),

@@ -19,7 +19,7 @@ use crate::resource::namespaces::done;
 use crate::response::{self, ApiResult};
 use crate::{blocking, ids};
 
-/// Which providers a request asks for, and in which form.
+/// The providers that a request selects, and the form of the response.
 #[derive(Clone, Copy)]
 enum Selection {
     /// Provider nomad in Nomad's form.

@@ -34,7 +34,7 @@ pub async fn unknown(_: &App, _: ApiRequest) -> ApiResult {
     Err(ApiError::no_path())
 }
 
-/// The rehearsal route exists only in an agent that acts as the next release.
+/// The rehearsal route, for upgrade tests. It exists only in an agent that simulates the next release.
 pub async fn rehearsal_or_not_found(app: &App, req: ApiRequest) -> ApiResult {
     if operator::simulates_next_release(app) { operator::rehearsal(app, req).await } else { Err(ApiError::no_path()) }
 }

@@ -84,7 +84,7 @@ fn require(req: &ApiRequest, namespace: &str, path: &str, capability: VariableCa
     }
 }
 
-/// A lock's ID is the right to release it, so besides its holder only management tokens see it.
+/// A lock's ID is enough to release it, so only its holder and management tokens see it.
 fn visible_lock(req: &ApiRequest, lock: Option<VariableLock>) -> Option<VariableLock> {
     lock.filter(|_| req.access.acl.is_management())
 }

@@ -55,7 +55,7 @@ fn match_from<'a>(parts: &[&str], segments: &Segments<'a>, at: usize, captures: 
     }
     let (capture, later) = captures.split_first_mut()?;
     let longest = segments.ranges.len().checked_sub(rest.len())?;
-    // Only a `*` that another follows has a choice of lengths, so matching stays linear in the path.
+    // Only a `*` that is followed by another has a choice of lengths, so matching stays linear in the path.
     let ends = match part {
         "{}" => at + 1..=at + 1,
         _ if rest.contains(&"*") => at + 1..=longest,

@@ -145,7 +145,7 @@ pub async fn deployment(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     response::read(&req, &meta, &found.as_deref())
 }
 
-/// `GET /v1/job/ID/versions`, with differences when asked for.
+/// `GET /v1/job/ID/versions`, with diffs if requested.
 pub async fn versions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.must_get()?;
     let namespace = req.namespace();

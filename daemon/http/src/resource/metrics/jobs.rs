@@ -35,7 +35,7 @@ pub(super) fn read(state: &State) -> Vec<Gauge> {
 }
 
 /// Whether a job's groups get their own series, given the number of groups of live and dead jobs. Dead jobs are dropped
-/// first: a dispatched job stays for hours after it finishes, and must not crowd out running ones.
+/// first: a dispatched job stays for hours after it finishes, and must not displace running ones.
 fn is_reported(status: JobStatus, live: usize, dead: usize) -> bool {
     live + dead <= MAX_GROUPS || status != JobStatus::Dead && live <= MAX_GROUPS
 }

@@ -1,4 +1,4 @@
-//! CSI plugins, which are computed from the nodes that run them and the jobs that ask for them.
+//! CSI plugins, which are computed from the nodes that run them and the jobs that declare them.
 
 use axum::http::Method;
 use nomadd_server::volumes::csi;
