@@ -113,7 +113,7 @@ fn content(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, OpenError> {
 }
 
 /// Loads the override from `peers.json` or from an earlier recovery, if there is one. `last` is the last entry of the
-/// log and snapshot, and `known` is the latest membership.
+/// log and snapshot, and `known_membership` is the latest membership.
 pub(crate) fn recover(
     disk: &dyn Disk,
     directory: &DataDir,

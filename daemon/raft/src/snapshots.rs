@@ -140,7 +140,7 @@ impl Snapshots {
     pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }
-    /// The commands that this server can apply.
+    /// The newest command set (a numbered group of Raft commands) that this server can apply.
     pub(crate) const fn commands(&self) -> CommandSet {
         self.commands
     }
@@ -191,7 +191,7 @@ impl Snapshots {
             if !self.retained().iter().any(|known| known.path == path) {
                 let _leftover = self.disk.remove(&path).and_then(|()| self.disk.sync_directory(&self.directory));
             }
-            return Err(SnapshotError::Io { what: "put the snapshot in its place", source });
+            return Err(SnapshotError::Io { what: "rename the snapshot into place", source });
         }
         let file = SnapshotFile { meta: meta(&header)?, path, size };
         let mut retained = self.retained();
@@ -223,7 +223,7 @@ impl Snapshots {
         }
         let term = file.meta.last_log_id.map_or(0, |id| id.leader_id.term);
         let path = self.directory.join(format!("{:020}-{term}.snapshot", file.index()));
-        let io_error = |source| SnapshotError::Io { what: "put the leader's snapshot in its place", source };
+        let io_error = |source| SnapshotError::Io { what: "rename the leader's snapshot into place", source };
         self.disk.rename(&file.path, &path).map_err(io_error)?;
         self.disk.sync_directory(&self.directory).map_err(io_error)?;
         let adopted = SnapshotFile { path, ..file.clone() };

@@ -13,7 +13,7 @@ use crate::error::ProposeError;
 
 /// How long the free space is cached, in nanoseconds.
 const CACHE_NANOS: i64 = 50_000_000;
-/// Upkeep writes need only an eighth of the usual free space. Otherwise no task would start after a reboot with a
+/// Essential writes need only an eighth of the usual free space. Otherwise no task would start after a reboot with a
 /// nearly full disk.
 const UPKEEP_DIVISOR: u64 = 8;
 
@@ -32,7 +32,7 @@ impl fmt::Display for Size {
     }
 }
 
-/// What a write is for.
+/// The priority of a write when disk space is low.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// It keeps existing jobs running.
@@ -42,7 +42,7 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
-    /// Node updates and the resulting evaluations and plans count as upkeep.
+    /// Node updates and the resulting evaluations and plans are essential.
     pub(crate) const fn of(command: &Command) -> Self {
         match command {
             Command::NodeRegister(_)
@@ -61,11 +61,11 @@ impl Purpose {
 pub(crate) struct Space {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// The bytes that must be free for any write but upkeep.
+    /// The bytes that must be free for a normal write.
     needed: u64,
     free: AtomicU64,
     checked_at: AtomicI64,
-    /// Whether the last write for each purpose was refused.
+    /// Whether the last write of each priority was rejected.
     is_rejecting: [AtomicBool; 2],
 }
 
@@ -75,7 +75,7 @@ impl Space {
         Self { disk, path, needed, free: AtomicU64::new(0), checked_at: AtomicI64::new(0), is_rejecting }
     }
 
-    /// Fails if there is too little free space for a write with this purpose.
+    /// Fails if there is too little free space for a write of this priority.
     pub(crate) fn require_space(&self, purpose: Purpose, now: Time) -> Result<(), ProposeError> {
         let needed = match purpose {
             Purpose::Upkeep => self.needed / UPKEEP_DIVISOR,
@@ -94,8 +94,8 @@ impl Space {
         Err(error)
     }
 
-    /// Records whether a write is rejected. Returns true for the first rejection after an accepted write with that
-    /// purpose.
+    /// Records whether a write is rejected. Returns true for the first rejection after an accepted write of that
+    /// priority.
     fn record_rejection(&self, purpose: Purpose, is_rejecting: bool) -> bool {
         !self.is_rejecting[purpose as usize].swap(is_rejecting, Ordering::Relaxed) && is_rejecting
     }
@@ -153,7 +153,7 @@ mod tests {
         let (space, _) = space(1000);
         let is_first_rejection = |is_rejecting| space.record_rejection(Purpose::Other, is_rejecting);
         assert_eq!([false, true, true, false, true].map(is_first_rejection), [false, true, false, false, true]);
-        assert!(space.record_rejection(Purpose::Upkeep, true), "each purpose is tracked separately");
+        assert!(space.record_rejection(Purpose::Upkeep, true), "each priority is tracked separately");
     }
 
     #[test]

@@ -81,7 +81,7 @@ pub(crate) fn from_wire_id(id: Option<WireId>) -> Option<LogId> {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct AppendHead {
     pub(crate) head: Head,
-    /// The pipeline of this append; `place` is its sequence number there. Stream 0 is unordered.
+    /// The pipeline of this append; `sequence` is its position there. Stream 0 is unordered.
     #[serde(default)]
     pub(crate) stream: u64,
     #[serde(default)]

@@ -98,7 +98,7 @@ impl RpcError {
         matches!(self, Self::Lost { .. } | Self::Deadline { .. } | Self::Silent { .. } | Self::Unreachable)
     }
 
-    /// What the error implies about the peer's host. Only silence suggests that the host is down.
+    /// What the error implies about the peer's host. Only a lack of response suggests that the host is down.
     pub const fn reach(&self) -> Reachability {
         match self {
             Self::ConnectionRefused { .. } => Reachability::Refuses,

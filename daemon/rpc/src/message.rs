@@ -167,7 +167,8 @@ api_struct! {
         pub bootstrapped: bool = "Bootstrapped",
         /// Whether it grants the requested bootstrap promise.
         pub promised: bool = "Promised",
-        /// The newest command set that it can apply; 0 for releases without command sets.
+        /// The newest command set (a numbered group of Raft commands) that it can apply; 0 for releases without command
+        /// sets.
         pub commands: u32 = "Commands",
     }
 

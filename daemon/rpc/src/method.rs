@@ -99,7 +99,8 @@ methods! {
     KeyringWrap = "keyring-wrap", Call, Server, SMALL;
     /// `NodeHereRequest` → `NodeHereResponse`: asks whether a server holds a node's control stream.
     NodeHere = "node-here", Call, Server, SMALL;
-    /// `NodeSilentRequest` → `Acknowledged`: a server tells the leader that a node's stream went silent.
+    /// `NodeSilentRequest` → `Acknowledged`: a server reports to the leader that a node's stream closed or stopped
+    /// responding.
     NodeSilent = "node-silent", Call, Server, SMALL;
     /// A subscription: `NodeWatchRequest` → a stream of `DataValue`, the current one first.
     NodeWatch = "node-watch", Subscription, Node, SMALL;
@@ -107,11 +108,12 @@ methods! {
     VolumeClaim = "volume-claim", Call, Node, SMALL;
     /// `VolumeReleaseRequest` → `Acknowledged`.
     VolumeRelease = "volume-release", Call, Node, SMALL;
-    /// `NodeVolumeResult` → `Acknowledged`; sent to the server whose control stream carried the order.
+    /// `NodeVolumeResult` → `Acknowledged`; sent to the server whose control stream carried the request.
     NodeVolumeResult = "node-volume-result", Call, Node, NODE;
-    /// A subscription: `hosts::Credentials` → a stream of `hosts::Push`: the keys of the host pool, and orders to probe a host.
+    /// A subscription: `hosts::Credentials` → a stream of `hosts::Push`: the keys of the host pool, and requests to
+    /// probe a host.
     NodeGossip = "node-gossip", Subscription, Node, SMALL;
-    /// `hosts::WitnessReport` → `Acknowledged`; sent to the server that ordered the probe.
+    /// `hosts::WitnessReport` → `Acknowledged`; sent to the server that requested the probe.
     NodeWitness = "node-witness", Call, Node, SMALL;
     /// `hosts::Credentials` → `Vec<Host>`: the hosts that this server knows.
     NodeHosts = "node-hosts", Call, Node, SMALL;
@@ -119,7 +121,7 @@ methods! {
     WitnessRelay = "witness-relay", Call, Server, SMALL;
     /// `NodeIdentityRequest` → `NodeIdentityResponse`.
     NodeSignIdentity = "node-sign-identity", Call, Node, SMALL;
-    /// `Acknowledged` → `Acknowledged`: the leader makes the key that signs identities, unless it exists.
+    /// `Acknowledged` → `Acknowledged`: the leader creates the key that signs identities, unless it exists.
     SigningKeyEnsure = "signing-key-ensure", Call, Server, SMALL;
     /// A subscription: `KvReadRequest` → a stream of `KvReadResponse`, the current one first.
     KvRead = "kv-read", Subscription, Token, SMALL;

@@ -11,7 +11,7 @@ api_struct! {
         pub token: Redacted<String> = "Token",
     }
 
-    /// Everything that is replicated. What it lacks was deleted.
+    /// All replicated objects. Anything missing from it was deleted.
     pub struct AclReplica {
         pub policies: Vec<Arc<AclPolicy>> = "Policies",
         pub roles: Vec<Arc<AclRole>> = "Roles",

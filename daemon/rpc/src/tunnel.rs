@@ -24,7 +24,7 @@ pub enum TunnelHello {
     Http,
     /// A node opens the tunnel that the server requested over the control stream. The node serves HTTP on it.
     Reverse {
-        /// The order's id.
+        /// The id from `NodeOrder::OpenTunnel`.
         id: [u8; 16],
         /// The node.
         node_id: NodeId,
@@ -38,7 +38,7 @@ pub enum TunnelHello {
 pub enum NodeOrder {
     /// Asks the node to open a `TunnelHello::Reverse` tunnel with this id and serve its HTTP API on it.
     OpenTunnel {
-        /// The order's id.
+        /// The request id.
         id: [u8; 16],
     },
     /// A keepalive.
@@ -46,7 +46,7 @@ pub enum NodeOrder {
     /// Asks the node to run an operation and reply with `Method::NodeVolumeResult`. Sent only to nodes that advertise
     /// the feature.
     Volume {
-        /// The order's id.
+        /// The request id.
         id: [u8; 16],
         /// What to run.
         operation: Box<VolumeOperation>,

@@ -85,7 +85,7 @@ api_struct! {
         pub volume: Option<CSIVolume> = "Volume",
         pub usage: VolumeUsage = "Usage",
         pub publish_context: BTreeMap<String, String> = "PublishContext",
-        /// The host volume that a `create` block made.
+        /// The host volume that was created for a `create` block.
         pub host_volume: Option<HostVolume> = "HostVolume",
     }
 
@@ -110,11 +110,11 @@ api_struct! {
         pub error: Option<VolumeError> = "Error",
     }
 
-    /// A node's answer to `NodeOrder::Volume`.
+    /// A node's response to `NodeOrder::Volume`.
     pub struct NodeVolumeResult {
         pub node_id: NodeId = "NodeID",
         pub secret: NodeSecret = "Secret",
-        /// The 16 bytes of the order's id.
+        /// The 16 bytes of the request id.
         pub order: Bytes = "Order",
         pub outcome: VolumeOutcome = "Outcome",
         pub error: Option<VolumeError> = "Error",

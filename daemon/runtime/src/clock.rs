@@ -16,7 +16,7 @@ pub struct Clock(Option<Arc<Manual>>);
 #[derive(Debug)]
 struct Manual {
     monotonic: AtomicI64,
-    /// The offset of the wall clock from `steady`.
+    /// The offset of the wall clock from `monotonic`.
     wall_offset: AtomicI64,
 }
 

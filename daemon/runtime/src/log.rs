@@ -109,8 +109,8 @@ impl Log {
     pub fn set_level(&self, level: Level) {
         self.level.store(level as u8, Ordering::Relaxed);
     }
-    /// Subscribes to future lines of all levels, including those below the configured one. A slow receiver is told how
-    /// many it missed.
+    /// Subscribes to future lines of all levels, including those below the configured one. A slow receiver gets a lag
+    /// error with the number of missed lines.
     pub fn subscribe(&self) -> broadcast::Receiver<Line> {
         self.lines.subscribe()
     }

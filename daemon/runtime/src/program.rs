@@ -1,4 +1,4 @@
-//! Finds the agent's helper programs (`nomadd-executor`, `nomadd-launcher`, `nomadd-image`).
+//! Finds the agent's helper binaries (`nomadd-executor`, `nomadd-launcher`, `nomadd-image`).
 //!
 //! Helpers run with the agent's privileges, so a file that another user could replace is never used.
 
@@ -50,15 +50,15 @@ fn writable_by_others(path: &Path) -> Option<PathBuf> {
     let trusted = [0, owner("/proc/self"), owner("/proc/self/exe")];
     let is_writable_by_others = |path: &Path, sticky_protects: bool| {
         let Ok(found) = fs::metadata(path) else { return false };
-        // A group with its owner's number is that user's private group.
+        // A group whose gid equals the owner's uid is that user's private group.
         let others = if found.gid() == found.uid() { 0o002 } else { 0o022 };
         let is_protected = sticky_protects && found.mode() & 0o1000 != 0;
         !trusted.contains(&found.uid()) || found.mode() & others != 0 && !is_protected
     };
     let entry = path.parent().and_then(|parent| fs::canonicalize(parent).ok()).zip(path.file_name());
     let paths = entry.map(|(directory, name)| directory.join(name)).into_iter().chain(fs::canonicalize(path).ok());
-    // The sticky bit of /tmp protects a directory in it, but anyone may have put a file there first.
-    // Above the helper's own directory, one that holds the agent too is no new risk: its writers can replace the agent.
+    // The sticky bit of /tmp protects a directory in it, but any user may have put a file there first. A higher
+    // ancestor that also contains the agent adds no risk: whoever can write to it can already replace the agent.
     let agent = env::current_exe().unwrap_or_default();
     let is_risk = |(depth, path): &(usize, &Path)| {
         !(*depth > 1 && agent.starts_with(path)) && is_writable_by_others(path, *depth > 1)

@@ -51,7 +51,7 @@ fn speed() {
     }
 }
 
-/// Cost per placement against the logarithm of the fleet.
+/// The cost per placement, compared with the logarithm of the fleet size.
 fn growth() {
     for constrained in [false, true] {
         let suffix = if constrained { " with a constraint, an affinity and a spread" } else { "" };
@@ -159,7 +159,7 @@ fn rates(nodes: usize, constrained: bool, count: i64) -> Vec<f64> {
             world.apply_outcome(&outcome);
         }
     }
-    // The first evaluation builds the fleet, which later ones reuse.
+    // The first evaluation builds the fleet, which later ones reuse, so it is dropped.
     rates.split_off(1)
 }
 

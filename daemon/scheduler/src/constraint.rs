@@ -121,7 +121,7 @@ impl Predicate {
         }
     }
 
-    /// Adapts the test to the attribute on its left side, as the job names it.
+    /// Adapts the predicate to the attribute on its left side, as the job names it.
     #[must_use]
     pub fn for_attribute(mut self, name: &str) -> Self {
         if let Self::Version { is_kernel, .. } = &mut self {
@@ -147,7 +147,7 @@ impl Predicate {
         }
     }
 
-    /// Whether `left` and `right` satisfy the test. `None` is a missing attribute.
+    /// Whether `left` and `right` satisfy the predicate. `None` is a missing attribute.
     pub fn holds(&self, left: Option<&str>, right: Option<&str>) -> bool {
         match self {
             Self::IsSet => left.is_some(),
@@ -328,8 +328,8 @@ mod tests {
         assert!(holds("5.15.0-105-generic", "version", ">= 5.15.0-99"));
         assert!(!holds("5.15.0-99-generic", "semver", ">= 5.15.0-105"));
         assert!(!holds("6.9.0-rc3", "semver", ">= 6.9.0"));
-        assert!(check("version", Some("6.8.9-300.fc40.x86_64"), Some(">= 4.19")), "whatever the attribute is called");
-        assert!(!check("semver", Some("1.0.0-0.3.7"), Some(">= 1.0.0")), "a numeric pre-release stays one");
+        assert!(check("version", Some("6.8.9-300.fc40.x86_64"), Some(">= 4.19")), "regardless of the attribute name");
+        assert!(!check("semver", Some("1.0.0-0.3.7"), Some(">= 1.0.0")), "a numeric suffix is still a pre-release");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! `depends_on` in the scheduler: a group whose conditions do not hold gets no new allocation, and keeps those that it has.
+//! `depends_on` in the scheduler: a group whose conditions are not met gets no new allocation, and keeps its existing
+//! ones.
 
 use nomadd_model::{DependencyState, DependencyStatus, Job, Text};
 use nomadd_state::{Gates, State};
@@ -30,7 +31,7 @@ impl Gatekeeper {
         !self.is_parent && self.gates.of(group) == DependencyState::Met
     }
 
-    /// Records that a closed gate has held back some placements of a group.
+    /// Records that unmet dependencies have blocked some placements of a group.
     pub(crate) fn record_blocked(&self, report: &mut Report<'_>, group: &Text, placements: usize) {
         if self.is_parent || placements == 0 {
             return;

@@ -21,7 +21,7 @@ pub mod text {
     pub const PLACE_REMAINING: &str = "created to place remaining allocations";
     /// A blocked evaluation that follows repeated plan rejections.
     pub const CONFLICTS: &str = "created due to placement conflicts";
-    /// A blocked evaluation for groups whose dependencies do not hold.
+    /// A blocked evaluation for groups whose dependencies are not met.
     pub const DEPENDENCIES: &str = "created to wait for dependencies";
     /// An evaluation that found groups that will never run.
     pub const DEPENDENCY_FAILED: &str = "some groups will not run because a dependency failed";
@@ -40,7 +40,7 @@ pub(crate) struct Report<'a> {
     pub(crate) deployment_id: DeploymentId,
     /// Whether freed resources or a new node could resolve a failed placement.
     pub(crate) should_block: bool,
-    /// Groups that `depends_on` holds back.
+    /// Groups that wait for `depends_on` conditions.
     pub(crate) waiting_groups: Vec<Text>,
     /// Groups that will never run because a dependency failed.
     pub(crate) failed_groups: Vec<Text>,
@@ -121,8 +121,8 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Records the groups that `depends_on` held back, and returns the blocked evaluation that apply unblocks when a
-    /// condition changes.
+    /// Records the groups that `depends_on` blocked, and returns the blocked evaluation that the state machine unblocks
+    /// when a condition changes.
     fn wait_for_dependencies(
         &mut self,
         state: &State,

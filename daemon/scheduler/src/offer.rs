@@ -1,7 +1,7 @@
 //! Assigns ports, cores and devices to one allocation on one node.
 //!
-//! A node's ledger is built from its allocations on first use and cached for the evaluation. Groups that request none
-//! of these resources skip this module.
+//! A node's resource table is built from its allocations on first use and cached for the evaluation. Groups that
+//! request none of these resources skip this module.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Builds the ledger from the resources that allocations hold on the node.
+    /// Builds the table from the resources that allocations hold on the node.
     pub fn new<'a>(node: &Node, allocated: impl Iterator<Item = &'a AllocatedResources>) -> Self {
         let mut ledger = Self { ports: PortTable::new(node), cores: BTreeSet::new(), devices: DeviceTable::default() };
         for resources in allocated {

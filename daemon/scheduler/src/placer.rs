@@ -170,7 +170,7 @@ impl<'a> Placer<'a> {
         self.changes.stopped.contains(&id)
     }
 
-    /// The ledger of a row's node.
+    /// The resource table of a row's node.
     pub fn ledger(&mut self, row: u32) -> Option<&mut Ledger> {
         let node = self.fleet.node(row)?.clone();
         let (state, stopped, planned) = (self.state, &self.changes.stopped, &self.planned);

@@ -52,8 +52,8 @@ impl RaftNode {
         running.writer.close();
     }
 
-    /// Opens the log and starts openraft. On return a single voter is the leader. `first` is true for the process's
-    /// first start.
+    /// Opens the log and starts openraft. On return a single voter is the leader. `is_first_start` is false for a
+    /// restart within the process.
     pub(super) async fn start(&mut self, first: bool) -> Result<(Running, Recovered), OpenError> {
         let published = Arc::clone(&self.shared.published);
         let salt = self.config.runtime.seeds.seed() as u32;
@@ -151,7 +151,7 @@ impl RaftNode {
                         || metrics.state == ServerState::Leader
                             && metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term)
                 },
-                "the only voter leads",
+                "the only voter is the leader",
             );
             let metrics = wait_with_warnings(leads).await.map_err(|error| halted(error.to_string()))?;
             metrics.running_state.map_err(|error| halted(error.to_string()))?;

@@ -1,6 +1,7 @@
 //! Reorders pipelined appends that arrived out of order.
 //!
-//! This is only an optimization: openraft would answer an early append with a conflict, and the leader would resend.
+//! This is only an optimization: openraft would respond to an early append with a conflict, and the leader would
+//! resend.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -103,7 +103,7 @@ async fn what_was_acknowledged_is_on_every_server_whatever_failed_meanwhile() {
             // Otherwise a slow machine would complete no write between two faults.
             let before: Vec<u64> = done.iter().map(|done| done.load(Ordering::SeqCst)).collect();
             let made_progress = || done.iter().zip(&before).all(|(done, before)| done.load(Ordering::SeqCst) > *before);
-            wait_until("every writer goes on", made_progress).await;
+            wait_until("every writer makes progress", made_progress).await;
         }
     }
     cluster.write("the end").await;
@@ -129,7 +129,7 @@ async fn what_was_acknowledged_is_on_every_server_whatever_failed_meanwhile() {
 
 /// A benchmark of 1 KiB writes with three servers on one disk. Run it with `--release -- --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a measurement, which says nothing in a debug build"]
+#[ignore = "a benchmark that needs a release build"]
 async fn durable_writes_with_three_servers() {
     let cluster = Cluster::of(3, |_| {}).await;
     let leader = cluster.leader().await;

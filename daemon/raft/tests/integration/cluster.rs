@@ -86,7 +86,7 @@ impl Connection for Link {
         if self.links.is_cut(&self.to, &self.from) {
             return Err(self.silence().await);
         }
-        answered.map_err(|_| RpcError::Lost { address: self.to.clone(), reason: "it ended".into() })?
+        answered.map_err(|_| RpcError::Lost { address: self.to.clone(), reason: "the handler task ended".into() })?
     }
     async fn subscribe(&self, _: Method, _: Vec<u8>) -> Result<Updates, RpcError> {
         Err(RpcError::Busy)
@@ -150,7 +150,7 @@ impl Cluster {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         cluster.leader().await;
-        wait_until("all know the servers", || {
+        wait_until("every server has the full membership", || {
             cluster.nodes.iter().all(|node| node.raft().configuration().members.len() == count)
         })
         .await;
@@ -256,7 +256,7 @@ impl Cluster {
                 return leader;
             }
         }
-        panic!("nobody leads");
+        panic!("no leader was elected");
     }
     /// Retries a write through the current leader until it succeeds, and returns how long that took.
     pub async fn write(&self, name: &str) -> Duration {
@@ -278,13 +278,13 @@ impl Cluster {
                     Ok(Err(other)) => panic!("{other}"),
                 }
             }
-            assert!(started.elapsed() < DEADLINE, "nobody took {name}");
+            assert!(started.elapsed() < DEADLINE, "no leader accepted {name}");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
-    /// Waits until every running server has applied it.
+    /// Waits until every running server has the namespace `name`.
     pub async fn wait_applied_everywhere(&self, name: &str) {
-        wait_until(&format!("{name} everywhere"), || {
+        wait_until(&format!("{name} is applied on every server"), || {
             self.nodes.iter().filter_map(|node| node.raft.as_ref()).all(|raft| has_namespace(raft, name))
         })
         .await;

@@ -20,7 +20,7 @@ async fn propose_until_accepted(raft: &Raft, name: &str) {
             Err(ProposeError::Storage { .. } | ProposeError::DiskFull { .. }) => {}
             Err(other) => panic!("{other}"),
         }
-        assert!(Instant::now() < deadline, "writes did not come back");
+        assert!(Instant::now() < deadline, "writes did not resume");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -40,11 +40,11 @@ async fn after_a_failed_sync_the_file_is_not_trusted_and_nothing_acknowledged_is
         assert!(again.to_string().contains("reads continue"), "{again}");
         assert!(has_namespace(&raft, &format!("before-{round}")), "reads continue");
         let says_why = || raft.out().is_some_and(|reason| reason.starts_with("its log cannot be used: "));
-        wait_until("it says why it is out", says_why).await;
+        wait_until("the server reports why it is unavailable", says_why).await;
         faults.fail_sync.store(false, Ordering::SeqCst);
         propose_until_accepted(&raft, &format!("after-{round}")).await;
-        assert_ne!(std::fs::metadata(directory.newest("log")).unwrap().ino(), inode, "another file took its place");
-        wait_until("it says that it leads", || raft.leads()).await;
+        assert_ne!(std::fs::metadata(directory.newest("log")).unwrap().ino(), inode, "the segment file was replaced");
+        wait_until("the server is the leader again", || raft.leads()).await;
         assert_eq!(raft.out(), None);
     }
     wait_until("all restarts are counted", || raft.stats().restarts >= 5).await;
@@ -102,7 +102,7 @@ async fn low_disk_space_rejects_writes_until_space_is_freed() {
     let error = loop {
         // The free space is cached for 50 ms.
         match raft.propose(upsert("meanwhile")).await {
-            Ok(_) => assert!(Instant::now() < deadline, "never refused"),
+            Ok(_) => assert!(Instant::now() < deadline, "no write was rejected"),
             Err(error) => break error,
         }
     };
@@ -118,7 +118,7 @@ async fn low_disk_space_rejects_writes_until_space_is_freed() {
     assert!(has_namespace(&raft, "before"));
     faults.free.store(256 << 20, Ordering::SeqCst);
     raft.propose(upsert("after")).await.unwrap();
-    assert!(raft.stats().restarts == 0, "nothing was started again");
+    assert!(raft.stats().restarts == 0, "Raft was not restarted");
     raft.shutdown().await;
 }
 
@@ -186,7 +186,7 @@ async fn a_disk_that_is_really_full_loses_nothing_and_writes_again_when_it_is_no
                 Err(error) => break error,
             }
             number += 1;
-            assert!(number < 10_000, "it never became full");
+            assert!(number < 10_000, "the file system never filled up");
         };
         assert!(matches!(error, ProposeError::Storage { .. }), "{error}");
         assert!(acknowledged.iter().all(|name| has_namespace(&raft, name)), "reads continue");

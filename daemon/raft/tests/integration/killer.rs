@@ -14,7 +14,7 @@ use nomadd_raft::{Config, Durability, Raft};
 
 use crate::support::{TempDirectory, config_at, open, upsert_with_description};
 
-const DIRECTORY: &str = "NOMADD_RAFT_KILLED_FOLDER";
+const DIRECTORY: &str = "NOMADD_RAFT_KILLED_DIRECTORY";
 const SYNC: &str = "NOMADD_RAFT_KILLED_SYNC";
 /// The minimum number of kills. More follow until the child has written enough.
 const ROUNDS: u32 = 220;
@@ -38,7 +38,7 @@ fn value(raft: &Raft, key: &str) -> Option<u64> {
 }
 
 #[test]
-#[ignore = "the child of the test below: alone it does nothing"]
+#[ignore = "the child process of the crash test; it does nothing when run directly"]
 fn a_child_that_writes_until_it_is_killed() {
     let Some(directory) = std::env::var_os(DIRECTORY) else { return };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();

@@ -1,6 +1,6 @@
 //! Tests of the public API on a real disk: acknowledged writes survive every failure.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on panics")]
+#![expect(clippy::unwrap_used, reason = "tests panic on failure")]
 
 mod chaos;
 mod cluster;
@@ -84,7 +84,7 @@ async fn a_change_wakes_its_watchers_and_only_after_it_can_be_read() {
         assert!(has_namespace(&raft, "seen"));
     });
     proposed.unwrap();
-    assert!(tokio::time::timeout(Duration::from_millis(20), other.changed()).await.is_err(), "nothing changed there");
+    assert!(tokio::time::timeout(Duration::from_millis(20), other.changed()).await.is_err(), "the nodes table did not change");
     raft.shutdown().await;
 }
 
@@ -151,7 +151,7 @@ async fn newer_command_set_is_gated_and_halts_an_older_release() {
     let error = raft.propose(note()).await.unwrap_err();
     assert!(
         matches!(error, ProposeError::CommandSetNotEnabled { used: CommandSet::FIRST, .. }),
-        "not while others could be older"
+        "rejected while other servers may run an older release"
     );
     let mut before = Vec::new();
     raft.propose(raise()).await.unwrap();

@@ -54,7 +54,7 @@ async fn one_server_grows_to_three_and_shrinks_to_one() {
     drop(raft);
     cluster.stop(leader).await;
     cluster.start(leader).await;
-    assert!(cluster.nodes[leader].raft().leadership().borrow().leading, "the only voter leads at once");
+    assert!(cluster.nodes[leader].raft().leadership().borrow().leading, "the only voter becomes the leader immediately");
 }
 
 #[tokio::test(start_paused = true)]
@@ -65,7 +65,7 @@ async fn abandoned_joint_configuration_is_completed() {
     let leader = cluster.leader().await;
     let raft = cluster.nodes[leader].raft().clone();
     raft.add_learner(id, server).await.unwrap();
-    wait_until("the leader is in contact with it", || raft.health().iter().all(|peer| peer.last_contact.is_some()))
+    wait_until("the leader is in contact with the learner", || raft.health().iter().all(|peer| peer.last_contact.is_some()))
         .await;
     // Without the other voter the first of the two entries cannot be committed, and its caller gives up.
     let (from, to) = (&cluster.nodes[leader].server.address, &cluster.nodes[1 - leader].server.address);
@@ -94,7 +94,7 @@ async fn a_server_that_was_removed_while_it_was_away_learns_of_it_and_stops_voti
     cluster.nodes[leader].raft().remove(id).await.unwrap();
     cluster.write("without it").await;
     cluster.revive(away).await;
-    wait_until("it learns that it was removed", || cluster.nodes[away].raft().refused().is_some()).await;
+    wait_until("the server learns that it was removed", || cluster.nodes[away].raft().refused().is_some()).await;
     let reason = cluster.nodes[away].raft().refused().unwrap();
     assert!(reason.contains("was removed from the cluster") && reason.contains("can join again"), "{reason}");
     assert!(!has_namespace(cluster.nodes[away].raft(), "without it"));
@@ -106,7 +106,7 @@ async fn a_server_that_was_removed_while_it_was_away_learns_of_it_and_stops_voti
     assert_eq!(cluster.nodes[away].raft().refused(), None);
     let is_in_contact =
         || cluster.nodes[leader].raft().health().iter().any(|peer| peer.id == id && peer.last_contact.is_some());
-    wait_until("the leader is in contact with it", is_in_contact).await;
+    wait_until("the leader is in contact with the learner", is_in_contact).await;
     cluster.nodes[leader].raft().promote(&[id]).await.unwrap();
     cluster.write("with it again").await;
     cluster.wait_applied_everywhere("with it again").await;
@@ -148,7 +148,7 @@ async fn a_server_that_lost_its_disk_is_refused_until_it_is_removed() {
     let reason = cluster.nodes[lost].raft().refused().unwrap();
     assert!(reason.contains("is empty") && reason.contains("operator raft remove-peer"), "{reason}");
     cluster.write("meanwhile").await;
-    assert!(!has_namespace(cluster.nodes[lost].raft(), "meanwhile"), "it gets nothing");
+    assert!(!has_namespace(cluster.nodes[lost].raft(), "meanwhile"), "nothing is replicated to it");
 
     // The whole directory is lost, which gives a new id under the old name.
     cluster.stop(lost).await;
@@ -164,7 +164,7 @@ async fn a_server_that_lost_its_disk_is_refused_until_it_is_removed() {
     raft.remove(old).await.unwrap();
     // Nothing has to be done on the new server.
     raft.add_learner(id, server).await.unwrap();
-    wait_until("the leader is in contact with it", || {
+    wait_until("the leader is in contact with the learner", || {
         raft.health().iter().any(|peer| peer.id == id && peer.last_contact.is_some())
     })
     .await;
@@ -197,11 +197,11 @@ async fn server_with_an_old_copy_of_its_directory_is_detected() {
     std::fs::remove_dir_all(&directory).unwrap();
     std::fs::rename(&copy, &directory).unwrap();
     cluster.revive(reverted).await;
-    assert_eq!(cluster.leader().await, before, "the leader that knows what it acknowledged still leads");
-    wait_until("it is excluded", || cluster.nodes[reverted].raft().refused().is_some()).await;
+    assert_eq!(cluster.leader().await, before, "the leader that tracked the acknowledgements is unchanged");
+    wait_until("the server is excluded", || cluster.nodes[reverted].raft().refused().is_some()).await;
     let reason = cluster.nodes[reverted].raft().refused().unwrap();
     assert!(reason.contains("lost entries that it had acknowledged"), "{reason}");
-    cluster.write("the others go on").await;
+    cluster.write("the other servers continue").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -246,13 +246,13 @@ async fn old_copy_from_single_server_days_does_not_lead() {
     assert!(error.contains("old copy of its data directory"), "{error}");
     // Once they have a leader, it learns that it is excluded.
     cluster.start(2).await;
-    wait_until("it is excluded", || old.refused().is_some() && !old.leads()).await;
+    wait_until("the server is excluded", || old.refused().is_some() && !old.leads()).await;
     let reason = old.refused().unwrap();
     assert!(reason.contains("is an old copy"), "{reason}");
     cluster.write("without it").await;
     let has_all =
         |at: usize| ["together", "without it"].iter().all(|name| has_namespace(cluster.nodes[at].raft(), name));
-    wait_until("the others go on", || has_all(1) && has_all(2)).await;
+    wait_until("the other servers continue", || has_all(1) && has_all(2)).await;
     assert!(!has_namespace(&old, "without it"));
 }
 
@@ -284,7 +284,7 @@ async fn copied_directory_is_rejected_and_the_original_continues() {
     assert!(reason.contains("was copied"), "{reason}");
     assert!(cluster.nodes[original].raft().refused().is_none());
     cluster.write("after").await;
-    wait_until("the original has it", || has_namespace(cluster.nodes[original].raft(), "after")).await;
+    wait_until("the original has the new write", || has_namespace(cluster.nodes[original].raft(), "after")).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -23,7 +23,7 @@ async fn three_servers_become_a_cluster_replicate_and_restart_with_everything() 
     let leader = cluster.leader().await;
     cluster.nodes[leader].raft().bootstrap(list.clone()).await.unwrap();
     let other = cluster.nodes[leader].raft().bootstrap(list[..2].to_vec()).await;
-    assert!(other.is_err(), "another list is refused");
+    assert!(other.is_err(), "a different member list is rejected");
     for number in 0..20 {
         cluster.write(&format!("n{number}")).await;
     }
@@ -35,7 +35,7 @@ async fn three_servers_become_a_cluster_replicate_and_restart_with_everything() 
     assert!(cluster.nodes[follower].raft().read_barrier().await.is_err());
     let raft = cluster.nodes[leader].raft();
     assert_eq!(raft.read_barrier().await.unwrap(), raft.applied_index());
-    wait_until("the leader has heard from all", || {
+    wait_until("the leader is in contact with all servers", || {
         let health = raft.health();
         let is_recent = |since: Duration| since.as_secs() < 2;
         health.len() == 3 && health.iter().all(|peer| peer.voter && peer.last_contact.is_some_and(is_recent))
@@ -65,7 +65,7 @@ async fn a_killed_leader_is_replaced_and_comes_back_as_a_follower() {
         cluster.revive(leader).await;
         cluster.wait_applied_everywhere(&format!("after-{round}")).await;
     }
-    eprintln!("from the kill of the leader to a write that is taken: {gaps:?}");
+    eprintln!("from the kill of the leader to the next accepted write: {gaps:?}");
     let names = (0..5).flat_map(|round| [format!("before-{round}"), format!("after-{round}")]);
     assert!(names.into_iter().all(|name| cluster.nodes.iter().all(|node| has_namespace(node.raft(), &name))));
 }
@@ -80,7 +80,7 @@ async fn a_leader_that_is_cut_off_acknowledges_nothing_and_says_so() {
     let (lost, _) = tokio::join!(lost, async {
         let new = cluster.leader_other_than(Some(old)).await;
         cluster.nodes[new].raft().propose(upsert("kept")).await.unwrap();
-        wait_until("the old leader no longer says that it leads", || {
+        wait_until("the old leader steps down", || {
             let raft = cluster.nodes[old].raft();
             !raft.leadership().borrow().leading && !raft.configuration().members.iter().any(|member| member.leader)
         })
@@ -128,7 +128,7 @@ async fn writes_and_reads_wait_for_a_slow_quorum() {
     let (written, read, restored, ()) =
         tokio::join!(raft.propose(upsert("late")), raft.read_barrier(), raft.snapshot_restore(saved), heal);
     assert!(written.is_ok() && read.is_ok() && restored.is_ok(), "{written:?} {read:?} {restored:?}");
-    assert_eq!(raft.leadership().borrow().term, term, "nobody else was elected");
+    assert_eq!(raft.leadership().borrow().term, term, "no other leader was elected");
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,7 +155,7 @@ async fn five_servers_live_with_two_dead_and_wait_with_three() {
     }
     cluster.write("three").await;
     // A commit needs only two of the three, and the third may be queried below.
-    wait_until("all three have it", || {
+    wait_until("all three servers have the write", || {
         cluster.nodes.iter().filter_map(|node| node.raft.as_ref()).all(|raft| has_namespace(raft, "three"))
     })
     .await;
@@ -201,7 +201,7 @@ async fn a_server_far_behind_gets_a_snapshot_over_the_bulk_connection_while_the_
     for at in [leader, (leader + 2) % 3] {
         while cluster.nodes[at].directory.count("log") > 4 {
             number += 1;
-            assert!(started.elapsed() < DEADLINE, "the log is never cut");
+            assert!(started.elapsed() < DEADLINE, "the log was never compacted");
             cluster.write(&format!("more-{number}")).await;
             cluster.nodes[at].raft().snapshot_now().await.unwrap();
         }
@@ -234,12 +234,12 @@ async fn graceful_shutdown_transfers_leadership_first() {
         cluster.start(leader).await;
         cluster.wait_applied_everywhere(&format!("after-{round}")).await;
     }
-    eprintln!("from a graceful stop of the leader to a write that is taken: {gaps:?}");
+    eprintln!("from a graceful stop of the leader to the next accepted write: {gaps:?}");
     let leader = cluster.leader().await;
     let to = cluster.nodes[(leader + 1) % 3].raft().id();
     cluster.nodes[leader].raft().transfer(Some(to)).await.unwrap();
-    wait_until("the other leads", || cluster.nodes[(leader + 1) % 3].raft().leadership().borrow().leading).await;
-    assert!(cluster.nodes[leader].raft().transfer(None).await.is_err(), "it does not lead any more");
+    wait_until("the transfer target is the leader", || cluster.nodes[(leader + 1) % 3].raft().leadership().borrow().leading).await;
+    assert!(cluster.nodes[leader].raft().transfer(None).await.is_err(), "it is no longer the leader");
     cluster.write("moved").await;
 }
 
@@ -268,15 +268,15 @@ async fn leadership_moves_to_a_server_with_disk_space() {
         for (_, node) in cluster.nodes.iter().enumerate().filter(|(at, _)| *at != with_space) {
             node.faults.free.store(0, Ordering::SeqCst);
         }
-        wait_until("the one with room leads", || cluster.leading() == [with_space]).await;
+        wait_until("the server with free space leads", || cluster.leading() == [with_space]).await;
         cluster.nodes[with_space].raft().propose(upsert("written")).await.unwrap();
         cluster.wait_applied_everywhere("written").await;
         // A server with a full disk leads again after more than a minute, as when the server with free space restarts.
         tokio::time::sleep(Duration::from_secs(62)).await;
         let full = (with_space + 1) % 3;
         cluster.nodes[with_space].raft().transfer(Some(cluster.nodes[full].raft().id())).await.unwrap();
-        wait_until("one without room leads", || cluster.leading() == [full]).await;
-        let again = wait_until("the one with room leads again", || cluster.leading() == [with_space]);
+        wait_until("a server with a full disk leads", || cluster.leading() == [full]).await;
+        let again = wait_until("the server with free space leads again", || cluster.leading() == [with_space]);
         tokio::time::timeout(Duration::from_secs(60), again).await.expect("leadership moves back within a minute");
     }
 }

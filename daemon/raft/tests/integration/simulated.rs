@@ -129,7 +129,7 @@ fn reported_leader_has_applied_an_entry_of_its_term() {
         let [first, second, third] = [0, 1, 2].map(|at| check_leadership_changes(cluster.nodes[at].raft()));
         tokio::select! {
             () = elections => {}
-            _ = async { tokio::join!(first, second, third) } => panic!("a server ended"),
+            _ = async { tokio::join!(first, second, third) } => panic!("a server stopped"),
         }
     });
 }
@@ -172,9 +172,9 @@ async fn applied_and_not_written(seed: u64) -> (Cluster, usize) {
     }
     cluster.nodes[away].faults.fail_write.store(true, Ordering::SeqCst);
     cluster.links.heal();
-    wait_until("the follower applies what its disk did not take", || has_namespace(cluster.nodes[away].raft(), "n19"))
+    wait_until("the follower applies entries that it could not persist", || has_namespace(cluster.nodes[away].raft(), "n19"))
         .await;
-    wait_until("its disk is found to have failed", || {
+    wait_until("the follower detects the disk failure", || {
         let refused = cluster.nodes[away].raft().stats().role == nomadd_raft::Role::Stopped;
         refused && cluster.nodes[away].raft().stats().restarts == 0
     })
@@ -203,7 +203,7 @@ fn a_follower_that_applied_more_than_its_failed_disk_took_goes_on_in_the_running
             let stats = cluster.nodes[away].raft().stats();
             assert!(stats.restarts == 1 && stats.last_snapshot_index > 20, "{stats:?}");
             assert_eq!(cluster.nodes[away].raft().refused(), None);
-            assert_eq!(directory.count("snapshots"), 1, "the log does not reach back to older ones");
+            assert_eq!(directory.count("snapshots"), 1, "the log does not connect to older snapshots");
             // Everything is on its disk, so the cluster can lose another server.
             let other = (away + 1) % 3;
             cluster.kill(other);

@@ -92,7 +92,7 @@ async fn a_damaged_snapshot_stops_the_server_and_the_one_before_it_still_serves(
     let (raft, recovered) = open(config(&directory)).await.unwrap();
     assert_eq!(recovered.snapshot_index, Some(older));
     assert!((0..70).all(|number| has_namespace(&raft, &format!("name-{number}"))));
-    assert_eq!(directory.count("snapshots"), 1, "the leftover is gone");
+    assert_eq!(directory.count("snapshots"), 1, "the temporary file is removed");
     raft.shutdown().await;
 }
 
@@ -192,7 +192,7 @@ async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() 
     assert!(event.index == index, "subscribers see the restore in order: {event:?}");
     assert!(index > before && raft.applied_index() >= index);
     assert!(has_namespace(&raft, "name-29") && !has_namespace(&raft, "name-30"));
-    assert_eq!(raft.state().oldest_table_index(), index, "all of it is newer than what anybody has seen");
+    assert_eq!(raft.state().oldest_table_index(), index, "every table index is newer than any that a client has seen");
     raft.propose(upsert("after")).await.unwrap();
     assert!(raft.leadership().borrow().leading);
     assert_eq!(raft.configuration().members.len(), 1);
@@ -207,7 +207,7 @@ async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() 
     let (raft, _) = open(config(&elsewhere)).await.unwrap();
     raft.snapshot_restore(reader(&saved)).await.unwrap();
     assert!(has_namespace(&raft, "name-29"));
-    assert!(raft.configuration().members.iter().all(|member| member.id == raft.id()), "the servers are this cluster's");
+    assert!(raft.configuration().members.iter().all(|member| member.id == raft.id()), "the restore keeps this cluster's membership");
     raft.shutdown().await;
 }
 

@@ -18,7 +18,7 @@ pub struct TempDirectory(pub PathBuf);
 
 impl TempDirectory {
     pub fn new() -> Self {
-        let unique = format!("nomadd-room-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let unique = format!("nomadd-raft-it-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         Self(std::env::temp_dir().join(unique))
     }
     /// The newest file in a subdirectory.

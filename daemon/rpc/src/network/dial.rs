@@ -270,7 +270,7 @@ async fn dial(shared: &Arc<Shared>, slot: &Slot) -> Result<OpenConnection, Failu
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(WINDOW)
         .keep_alive_interval(limits.ping)
-        // `MonitoredStream` has the stricter timeout, and distinguishes silence from a close.
+        // `MonitoredStream` has the stricter timeout, and distinguishes an unresponsive peer from a close.
         .keep_alive_timeout(limits.silence * 8);
     let (send, connection) =
         builder.handshake(TokioIo::new(stream)).await.map_err(|error| Failure::Lost(error.to_string()))?;

@@ -190,7 +190,7 @@ impl Acceptor {
             (HTTP2, Some(_)) if mixed => {
                 let explanation = "the caller does not use TLS, which tls.rpc_upgrade_mode allows: set tls { rpc = true } there, \
                      and turn the mode off when all agents use TLS";
-                self.shared.log_limiter.warn_accepted(from.ip(), "plain, taken", explanation);
+                self.shared.log_limiter.warn_accepted(from.ip(), "plaintext accepted", explanation);
                 Some((stream, None))
             }
             (HTTP2, Some(_)) => {

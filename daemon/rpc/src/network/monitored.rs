@@ -1,4 +1,4 @@
-//! A stream wrapper that records a connection's first bytes and close reason, and detects a silent peer.
+//! A stream wrapper that records a connection's first bytes and close reason, and detects an unresponsive peer.
 //!
 //! Both sides send an HTTP/2 ping every second. A connection that receives nothing for `Limits::silence` is dead, even
 //! if the kernel still considers it open. Both dialer and listener use this wrapper.
@@ -109,7 +109,7 @@ impl MonitoredStream {
         (stream, stats)
     }
 
-    /// Called while I/O is pending. Returns an error once the peer has been silent for too long.
+    /// Called while I/O is pending. Returns an error once nothing has been received for too long.
     fn poll_silence(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
         while self.timer.as_mut().poll(cx).is_ready() {
             let (now, due) = (Instant::now(), self.last_received + self.silence);

@@ -2,7 +2,7 @@
 //!
 //! It reaches the dialer even if the two sides disagree about TLS. The dialer parses it from the first bytes received.
 
-/// Refusals are at most this long, in bytes.
+/// Rejections are at most this long, in bytes.
 pub(crate) const MAX_REFUSAL: usize = 1024;
 const MARK: &[u8] = b"nomadd: ";
 const FRAME: usize = 9;
@@ -20,7 +20,7 @@ pub(crate) enum Refusal {
     Busy,
 }
 
-/// The bytes of a refusal: an empty SETTINGS frame, as HTTP/2 demands, and the GOAWAY frame.
+/// Encodes a rejection: an empty SETTINGS frame, as HTTP/2 demands, and the GOAWAY frame.
 pub(crate) fn write(why: Refusal, explanation: &str) -> Vec<u8> {
     let code = match why {
         Refusal::Security => INADEQUATE_SECURITY,
@@ -37,7 +37,7 @@ pub(crate) fn write(why: Refusal, explanation: &str) -> Vec<u8> {
     bytes
 }
 
-/// Parses a refusal from the first bytes of a connection.
+/// Parses a rejection from the first bytes of a connection.
 pub(crate) fn read(bytes: &[u8]) -> Option<(Refusal, String)> {
     let goaway = bytes.get(FRAME..)?;
     let code = match (bytes.get(3)?, goaway.get(3)?, goaway.get(FRAME + 7)?) {

@@ -15,7 +15,7 @@ fn bare(name: &str) -> &str {
     name.split_once('"').and_then(|(_, rest)| rest.rsplit_once('"')).map_or(name, |(bare, _)| bare)
 }
 
-/// Explains a certificate error. `whose` starts the message: "its" or "the caller's".
+/// Explains a certificate error. `owner` starts the message: "its" or "the caller's".
 fn certificate(whose: &str, error: &CertificateError) -> String {
     match error {
         CertificateError::ExpiredContext { not_after, .. } => {

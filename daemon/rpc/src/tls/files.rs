@@ -29,7 +29,7 @@ pub enum MinTlsVersion {
     Tls13,
 }
 
-/// The paths of the TLS files, and the protocol rules.
+/// The paths of the TLS files, and the protocol policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The certificates of the CA, PEM (`tls.ca_file`).

@@ -30,7 +30,8 @@ pub fn cipher_suites() -> Vec<String> {
     ring::default_provider().cipher_suites.iter().map(name).collect()
 }
 
-/// The algorithms that may be used. Suites of TLS 1.2 alone leave those of TLS 1.3 as they are, as in Nomad.
+/// The crypto provider with the allowed suites. As in Nomad, listing only TLS 1.2 suites does not restrict those of TLS
+/// 1.3.
 pub(super) fn provider(rules: &TlsRules) -> Arc<CryptoProvider> {
     let mut provider = ring::default_provider();
     if !rules.suites.is_empty() {

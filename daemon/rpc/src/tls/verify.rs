@@ -1,4 +1,4 @@
-//! How a dialer checks a server's certificate: the chain always, the name where `verify_server_hostname` is on.
+//! Verifies a server's certificate for the dialer: always the chain, and the name if `verify_server_hostname` is on.
 
 use std::sync::Arc;
 

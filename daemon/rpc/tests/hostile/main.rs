@@ -1,13 +1,13 @@
 //! A hostile peer sends garbage, partial messages, false sizes and many connections. The listener must keep serving
 //! without growing. This is a separate binary because it measures memory.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot set itself up has failed")]
+#![expect(clippy::unwrap_used, reason = "tests panic on setup failure")]
 
 #[path = "../network/certificates.rs"]
-#[expect(dead_code, reason = "shared with the tests of the network")]
+#[expect(dead_code, reason = "shared with the network tests")]
 mod certificates;
 #[path = "../network/harness.rs"]
-#[expect(dead_code, reason = "shared with the tests of the network")]
+#[expect(dead_code, reason = "shared with the network tests")]
 mod harness;
 
 use std::net::SocketAddr;
@@ -118,7 +118,7 @@ async fn attack(address: SocketAddr, number: u32) {
     }
 }
 
-/// How long each listener is attacked; `make hostile` goes on for minutes.
+/// How long each listener is attacked; `make hostile` runs for minutes.
 fn seconds() -> std::time::Duration {
     let seconds = std::env::var("HOSTILE_SECONDS").ok().and_then(|text| text.parse().ok());
     std::time::Duration::from_secs(seconds.unwrap_or(0) / 2)

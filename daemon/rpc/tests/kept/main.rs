@@ -1,7 +1,7 @@
 //! Checks that the RPC messages of every release still decode, field by field. `messages.json` has one sample of each
 //! message with all of its fields. A new field needs a new sample.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot read what is kept has failed")]
+#![expect(clippy::unwrap_used, reason = "tests panic if a fixture cannot be read")]
 
 use std::fmt::Debug;
 

@@ -1,4 +1,4 @@
-//! A CA of its own for each test.
+//! A separate CA for each test.
 
 use std::path::{Path, PathBuf};
 

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 pub struct Echo {
     runtime: Runtime,
     pub peers: Mutex<Vec<Peer>>,
-    /// Calls of `NodeEvents` wait for one of these.
+    /// Each `NodeEvents` call waits for a permit.
     pub gate: Semaphore,
     /// Signals that a subscriber has disconnected.
     pub unsubscribed: Notify,
@@ -55,7 +55,7 @@ impl Service for Echo {
     }
     async fn tunnel(&self, _: &Peer, hello: TunnelHello, stream: Tunnel) -> Result<(), RpcError> {
         if hello != TunnelHello::Http {
-            return Err(RpcError::Refused("nobody ordered that".to_owned()));
+            return Err(RpcError::Refused("no such tunnel was requested".to_owned()));
         }
         let (mut read, mut write) = tokio::io::split(stream);
         drop(self.runtime.tasks.spawn(TaskKind::Background, async move {
@@ -107,7 +107,7 @@ pub struct EchoServer {
     runtime: Runtime,
 }
 
-/// Both ends are in this process and stall together, which must not count as silence.
+/// Both ends are in this process and stall together, which must not trigger a timeout.
 fn with_long_timeouts(mut config: NetworkConfig) -> NetworkConfig {
     let usual = Limits::default();
     let Limits { silence, handshake, .. } = &mut config.limits;
@@ -146,12 +146,12 @@ impl EchoServer {
     }
 }
 
-/// An agent that dials.
+/// Creates the network of a dialing agent.
 pub fn dialer(config: NetworkConfig) -> Network {
     Network::new(with_long_timeouts(config), Runtime::real(1)).unwrap()
 }
 
-/// A connection of an agent that dials, to an address.
+/// Connects a new dialing agent to an address.
 pub fn dial(config: NetworkConfig, address: SocketAddr) -> Arc<dyn Connection> {
     dialer(config).to(&address.to_string(), Class::Calls)
 }

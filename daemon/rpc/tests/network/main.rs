@@ -1,6 +1,6 @@
-//! The network between agents over real sockets of 127.0.0.1, with certificates made here.
+//! Tests of the RPC transport over real loopback sockets, with generated certificates.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot set itself up has failed")]
+#![expect(clippy::unwrap_used, reason = "tests panic on setup failure")]
 
 mod certificates;
 mod harness;

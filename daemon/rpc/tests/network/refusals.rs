@@ -19,7 +19,7 @@ async fn check(listener: NetworkConfig, dialing: NetworkConfig, method: Method, 
     assert!(matches!(error, RpcError::Security { .. }), "{error:?}");
     let text = error.to_string();
     assert!(text.contains(expected_error), "the dialer's error: {text}");
-    assert!(text.contains(&listener.address.to_string()), "without an address: {text}");
+    assert!(text.contains(&listener.address.to_string()), "the error lacks the address: {text}");
     assert!(!error.is_transient());
     while !log.text().contains(logged) {
         assert!(log.text().is_empty(), "logged: {}", log.text());
@@ -184,7 +184,7 @@ async fn in_upgrade_mode_plain_and_tls_meet() {
     assert!(echo_call(&*dial(mixed(ca.client()), plain.address)).await.is_ok());
 }
 
-/// A message of gRPC.
+/// A request body with one gRPC message.
 struct Message(Option<Bytes>);
 impl http_body::Body for Message {
     type Data = Bytes;

@@ -47,9 +47,9 @@ async fn new_connections_use_new_certificates_and_old_ones_stay_as_long_as_their
     std::fs::copy(new.path("ca.pem"), &server.ca).unwrap();
     listener.network.reload(&server).unwrap();
     let second = port(&listener, &*before).await;
-    assert_ne!(second, first, "a caller with a certificate of a CA that is gone stayed");
+    assert_ne!(second, first, "a caller stayed connected after its CA was removed");
     network.reload(&client).unwrap();
-    assert_ne!(port(&listener, &*before).await, second, "a server with a certificate of a CA that is gone stayed");
+    assert_ne!(port(&listener, &*before).await, second, "a server stayed connected after its CA was removed");
 }
 
 fn agent(role: Role, files: TlsFiles) -> NetworkConfig {
@@ -99,7 +99,7 @@ async fn a_certificate_that_others_refuse_anyway_can_be_renewed() {
     let network = dialer(agent(Role::Server, foreign()));
     network.reload(&foreign()).unwrap();
     network.reload(&ca.server()).unwrap();
-    assert!(network.reload(&foreign()).is_err(), "a good one was given up");
+    assert!(network.reload(&foreign()).is_err(), "a valid certificate was replaced by an invalid one");
 }
 
 #[tokio::test]
@@ -156,7 +156,7 @@ async fn https_answers(https: &Https, ca: &TlsFiles, with: Option<&TlsFiles>) ->
     https_negotiates(https, ca, with, rustls::ALL_VERSIONS).await.is_some()
 }
 
-/// The version and the suite that a caller of these versions and HTTPS agree on.
+/// The version and suite that HTTPS negotiates with a client that offers `versions`.
 async fn https_negotiates(
     https: &Https,
     ca: &TlsFiles,

@@ -129,12 +129,12 @@ async fn a_connection_that_comes_too_late_for_one_call_serves_the_next() {
     let connection = dialer(config).to("server.lan:4647", Class::Raft);
     let mut tried = tries.subscribe();
     tokio::select! {
-        answer = echo_call(&*connection) => panic!("it should still wait: {answer:?}"),
+        answer = echo_call(&*connection) => panic!("the call should still be pending: {answer:?}"),
         // The caller times out before the unresponsive address is skipped.
         _ = tried.changed() => {}
     }
     assert_eq!(echo_call(&*connection).await.unwrap(), b"hello");
-    assert_eq!(*tries.borrow(), 1, "the second call has dialled anew");
+    assert_eq!(*tries.borrow(), 1, "the second call dialled again");
 }
 
 #[tokio::test]
@@ -183,7 +183,7 @@ async fn an_idle_connection_and_a_quiet_subscription_stay() {
     for _ in 0..3 {
         updates.next::<u64>().await.unwrap().unwrap();
     }
-    // Wait longer than the silence limit. Nothing may arrive, not even a close.
+    // Wait longer than the read timeout. Nothing may arrive, not even a close.
     let long = config().limits.silence * 3 / 2;
     let quiet = timeout(long, updates.next::<u64>()).await;
     assert!(quiet.is_err(), "{quiet:?}");

@@ -62,7 +62,7 @@ async fn tunnels_that_nobody_reads_hold_up_nothing_else() {
     let bytes = vec![7; 1_500_000];
     let filling = futures_util::future::join_all(tunnels.iter_mut().map(|tunnel| tunnel.write_all(&bytes)));
     let filled = tokio::time::timeout(std::time::Duration::from_secs(30), filling).await;
-    assert!(filled.is_ok_and(|written| written.iter().all(Result::is_ok)), "they wait for each other");
+    assert!(filled.is_ok_and(|written| written.iter().all(Result::is_ok)), "the tunnels block each other");
     assert_eq!(echo_call(&*connection).await.unwrap(), b"hello");
 }
 
@@ -75,8 +75,8 @@ async fn errors_arrive_as_they_were_sent() {
     let error = connection.call(Method::ReadIndex, Vec::new()).await.unwrap_err();
     assert!(matches!(error, RpcError::NoLeader), "{error:?}");
     let reverse = TunnelHello::Reverse { id: [1; 16], node_id: Default::default(), secret: Default::default() };
-    let Err(error) = connection.tunnel(reverse).await else { panic!("nobody ordered it") };
-    assert!(matches!(&error, RpcError::Refused(text) if text == "nobody ordered that"), "{error:?}");
+    let Err(error) = connection.tunnel(reverse).await else { panic!("an unrequested tunnel was accepted") };
+    assert!(matches!(&error, RpcError::Refused(text) if text == "no such tunnel was requested"), "{error:?}");
     let error = connection.call(Method::NodeAllocations, Vec::new()).await.unwrap_err();
     assert!(error.to_string().contains("node-allocations is a Subscription, not a Call"), "{error}");
 }

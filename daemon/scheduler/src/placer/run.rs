@@ -1,4 +1,7 @@
 //! Places the allocations of one group: ranks the feasible nodes and records why the others are excluded.
+//!
+//! A spread tuple is the ID of a node's combination of spread attribute values. A parked row is excluded only until a
+//! later stop or placement may make it a candidate again.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
 //! A priority index of one group's candidate nodes, updated one node at a time as placements are made.
 //!
-//! Nodes are bucketed by spread tuple and number of scores. Within a bucket the order does not depend on spreads, so a
-//! placement moves one heap entry and compares one number per bucket. In large fleets, scores within 0.8 % count as
-//! equal and the seed breaks the tie, so that concurrent workers do not compete for the same nodes.
+//! Nodes are bucketed by spread tuple (the ID of a node's combination of spread attribute values) and number of scores.
+//! Within a bucket the order does not depend on spreads, so a placement moves one heap entry and compares one number
+//! per bucket. In large fleets, scores within 0.8 % count as equal and the seed breaks the tie, so that concurrent
+//! workers do not compete for the same nodes.
 
 use std::cmp::Ordering;
 use std::collections::{BinaryHeap, HashMap};
@@ -70,7 +71,7 @@ pub struct Index {
     by_tuple: Vec<Vec<u32>>,
     /// The final score of each bucket's top entry, or -inf for an empty bucket.
     final_scores: Vec<f64>,
-    /// The current stamp of each row. Entries with another stamp are stale.
+    /// The current generation of each row. Entries of another generation are stale.
     stamps: Vec<u32>,
     seed: u64,
     coarse: bool,
