@@ -26,7 +26,8 @@ use crate::advertise::preferred_address;
 use crate::data_dir::DataDirs;
 use crate::roles::{ClientRole, ServerRole};
 
-/// The port of an agent that has the default HTTP port. Other agents share their host, so they take a free one.
+/// The gossip port of an agent that uses the default HTTP port. Any other agent probably shares its host, so it binds a
+/// free port.
 const DEFAULT_PORT: u16 = 4649;
 const DEFAULT_HTTP_PORT: u16 = 4646;
 /// How often a server checks for changed keys.
@@ -35,7 +36,7 @@ const CREDENTIALS_INTERVAL: Duration = Duration::from_secs(1);
 const RESEED_TICKS: u64 = 10;
 const MIN_JOIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_JOIN_BACKOFF: Duration = Duration::from_secs(60);
-/// How long the host list waits for a server's knowledge of hosts outside the pool.
+/// How long the host list waits for a server to report the hosts outside the pool.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The bound gossip port. It is bound before the server and client start, because both advertise it.
@@ -46,7 +47,7 @@ pub struct HostPort {
     store: Store,
 }
 
-/// This agent's view of the region's hosts; a clone shares it.
+/// This agent's view of the region's hosts. Clones share the same state.
 #[derive(Clone)]
 pub struct Hosts {
     local: LocalHost,
@@ -234,7 +235,7 @@ impl Membership {
         }
     }
 
-    /// A server issues its own credentials.
+    /// Applies the local server's credentials and seeds. A server issues its own credentials.
     async fn follow_own_server(self: Arc<Self>, server: Server) {
         let mut applied = None;
         for tick in 0_u64.. {

@@ -20,7 +20,7 @@ pub fn acl(config: &Config) -> AclConfig {
     }
 }
 
-/// What the server puts into workload identities.
+/// The server's workload identity settings.
 pub fn identity(config: &Config) -> IdentityConfig {
     let identity_for = |vault: &nomadd_config::Vault| match vault.default_identity.clone() {
         None => VaultIdentity::default(),
@@ -49,7 +49,7 @@ pub fn vaults(config: &Config) -> Vec<VaultConfig> {
     config.vaults.iter().filter(|(_, vault)| vault.enabled).map(to_config).collect()
 }
 
-/// The real Consul, if there is one. As in Nomad, the token may come from the environment instead of a file.
+/// The external Consul, if one is configured. As in Nomad, the token may come from the environment instead of a file.
 pub fn consul(config: &Config) -> Option<ConsulConfig> {
     let consul = config.consul.as_ref()?;
     let token = Some(consul.token.0.clone()).filter(|token| !token.is_empty());

@@ -46,7 +46,7 @@ fn prefix_length(mask: IpAddr) -> u8 {
     u8::try_from(ones).unwrap_or(u8::MAX)
 }
 
-/// Whether an interface is a bridge with no device below it, such as docker0 or our own.
+/// Whether an interface is a bridge that is not backed by a physical device, such as docker0 or nomadd's own bridge.
 fn is_inner(interface: &Path) -> bool {
     interface.join("bridge").exists() && !has_device(interface)
 }

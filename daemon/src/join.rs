@@ -54,7 +54,7 @@ async fn printed(command: &str) -> anyhow::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// `HOST` or `HOST:PORT` with a port; an IPv6 address may stand alone or in brackets.
+/// Appends `port` unless the address already has one. An IPv6 address may be bare or in brackets.
 pub fn with_port(address: &str, port: u16) -> String {
     if let Ok(ip) = address.trim_matches(['[', ']']).parse::<std::net::IpAddr>() {
         return std::net::SocketAddr::new(ip, port).to_string();
@@ -86,7 +86,7 @@ fn log_joined(report: &JoinReport) {
 /// Makes one join attempt. Reaching no server is an error.
 pub async fn once(gossip: &Gossip, configured_addresses: &[String], port: u16) -> anyhow::Result<()> {
     let report = gossip.join(&addresses(configured_addresses, port).await?).await;
-    // If all servers name the same first server, that one is joined by the others.
+    // If every server lists the same first server, that server joins nobody itself: the others join it.
     let has_peers = gossip.members().iter().filter(|member| member.status == Status::Alive).count() > 1;
     anyhow::ensure!(report.joined > 0 || has_peers, reasons(&report));
     log_joined(&report);
@@ -221,8 +221,8 @@ where
     }
 }
 
-/// The delay after `failed` attempts; `None` once the fast retries, the first regular attempt and `retry_max` more have
-/// failed.
+/// The delay after `failed` failed attempts; `None` once the fast retries, the first regular attempt and `retry_max`
+/// more have failed.
 fn retry_delay(failed: u64, fast_retries: u64, join: &Join) -> Option<Duration> {
     let configured = join.retry_interval.to_std();
     match failed.checked_sub(fast_retries + 1) {

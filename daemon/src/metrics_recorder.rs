@@ -50,7 +50,7 @@ impl HistogramFn for SharedDistribution {
     }
 }
 
-/// The number of the current interval.
+/// The index of the current interval.
 fn current_interval() -> u64 {
     // The coarse clock is a few milliseconds off but cheap, and this runs for every sample.
     let now = rustix::time::clock_gettime(rustix::time::ClockId::MonotonicCoarse);

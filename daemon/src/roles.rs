@@ -142,7 +142,7 @@ impl ServerRole {
     }
 }
 
-/// The commands that this agent's server can apply.
+/// The command set that this agent's server supports.
 fn commands() -> CommandSet {
     match std::env::var_os(SIMULATE_NEXT_RELEASE_ENV) {
         None => CommandSet::CURRENT,

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::agent::print_line;
 use crate::sd_notify;
 
-/// Servers migrate the last allocation slightly after the deadline.
+/// Extra time after the drain deadline, because servers migrate the last allocation slightly after it.
 const GRACE: Duration = Duration::from_secs(5);
 /// The wait of each blocking query.
 const QUERY_WAIT: Duration = Duration::from_secs(2);

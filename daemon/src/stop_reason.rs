@@ -52,7 +52,7 @@ async fn jobs(manager: &str, unit: &str) -> String {
     match tokio::time::timeout(QUERY_TIMEOUT, command.output()).await {
         Ok(Ok(output)) => return String::from_utf8_lossy(&output.stdout).into_owned(),
         Ok(Err(error)) => {
-            tracing::warn!(%error, unit, "cannot ask systemd why the agent is stopped (systemctl): {ASSUMPTION}");
+            tracing::warn!(%error, unit, "cannot query systemd for why the agent is being stopped (systemctl): {ASSUMPTION}");
         }
         Err(_) => tracing::warn!(unit, "systemd did not report why the agent is being stopped: {ASSUMPTION}"),
     }

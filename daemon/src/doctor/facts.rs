@@ -34,7 +34,7 @@ pub struct Facts {
     pub missing_modules: Vec<&'static str>,
     /// firewalld, if it runs.
     pub firewalld: Option<Firewalld>,
-    /// Whether the program `nft` is missing.
+    /// Whether the `nft` binary is missing.
     pub lacks_nft: bool,
     /// The addresses at which other hosts can use the API with neither a token nor a client certificate.
     pub open_api: Vec<String>,
@@ -76,7 +76,7 @@ pub enum Family {
     Debian,
     /// dnf.
     Rpm,
-    /// Another one.
+    /// Any other distribution.
     #[default]
     Other,
 }

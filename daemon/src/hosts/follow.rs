@@ -39,8 +39,8 @@ pub(super) async fn run(member: Arc<Membership>, servers: Servers, region: Strin
                 let (trusted, was_offered) = query_members(&member, &region, &rpc_addresses).await;
                 if trusted.is_empty() && was_offered && !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(
-                        "other hosts name servers that this node's cluster has not signed, or servers of another region; \
-                         if they are the right ones, put one of them in client.servers"
+                        "other hosts advertise servers that this node's cluster has not signed, or servers of \
+                         another region; if they are the right ones, put one of them in client.servers"
                     );
                 }
                 found.extend(trusted);
@@ -56,8 +56,8 @@ pub(super) async fn run(member: Arc<Membership>, servers: Servers, region: Strin
     }
 }
 
-/// Queries the configured and saved members. Returns the trusted servers that they name, and whether they named any at
-/// all.
+/// Queries the configured and saved members. Returns the trusted servers that they advertise, and whether they
+/// advertised any at all.
 async fn query_members(member: &Membership, region: &str, rpc_addresses: &BTreeSet<String>) -> (Vec<String>, bool) {
     let saved = member.store.saved();
     let mut addresses = join::addresses(&saved.configured, DEFAULT_PORT).await.unwrap_or_default();

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::data_dir::{DataDirs, MAX_STATE_FILE_BYTES};
 
-/// How many members are remembered.
+/// The maximum number of peers to persist.
 const MAX_PEERS: usize = 16;
 
 /// The file's content.
@@ -39,7 +39,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// A file that is missing or damaged is like a first start.
+    /// Loads the file. A missing or corrupt file is treated as a first start.
     pub fn open(config: &Config, dirs: &DataDirs) -> Self {
         let (client, is_server) = (&config.client, config.server.enabled);
         let path = if is_server { &dirs.server } else { &dirs.state }.join("hosts.json");
@@ -54,7 +54,7 @@ impl Store {
         Self { path, is_server, saved: Mutex::new(saved) }
     }
 
-    /// What was read or last written.
+    /// The state that was last loaded or saved.
     pub fn saved(&self) -> Saved {
         self.saved.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

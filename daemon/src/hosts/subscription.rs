@@ -31,7 +31,7 @@ pub(super) struct Subscriber {
     pub credentials: Credentials,
     pub network: Network,
     pub member: Arc<Membership>,
-    /// False on an agent whose own server issues them.
+    /// Whether to use the credentials that the server pushes. False on an agent whose local server issues them.
     pub takes_credentials: bool,
 }
 

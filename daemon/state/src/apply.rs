@@ -307,7 +307,7 @@ fn payload(state: &State, event: &Event) -> Option<Payload> {
         Subject::Allocation(id) => Payload::Allocation(state.allocation(*id)?.clone()),
         Subject::Evaluation(id) => Payload::Evaluation(state.evaluation(*id)?.clone()),
         Subject::Deployment(id) => Payload::Deployment(state.deployment(*id)?.clone()),
-        // These events get their payload when they are made.
+        // These events are emitted with their payload.
         Subject::Service(_)
         | Subject::Variable(_)
         | Subject::CsiVolume(_)

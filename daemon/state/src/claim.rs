@@ -19,7 +19,7 @@ string_enum! {
     /// The release phase of a claim. A claim excludes others in every phase.
     pub enum ClaimPhase {
         #[default] Taken = "taken",
-        /// The allocation has ended, and the volume may still be mounted.
+        /// The allocation is terminal, and the volume may still be mounted.
         Unpublishing = "unpublishing",
         /// The node has unmounted the volume, and the controller has yet to detach it.
         NodeDetached = "node-detached",
@@ -122,14 +122,14 @@ fn is_compatible(existing: &StoredClaim, access: &str, read_only: bool) -> bool 
 }
 
 impl State {
-    /// Whether a claim's allocation has ended on its client, was lost, or was collected.
+    /// Whether a claim's allocation is client-terminal (including lost) or was garbage collected.
     pub fn claim_has_ended(&self, claim: &StoredClaim) -> bool {
         self.allocation(claim.alloc_id).is_none_or(|allocation| allocation.client_status.is_terminal())
     }
 
     /// The next step in the release of a claim.
     pub fn next_release(&self, volume: &StoredCsiVolume, claim: &StoredClaim, now: Time) -> ReleaseAction {
-        // A detach takes the volume from the whole node, so the last claim there does it.
+        // A detach removes the volume from the whole node, so only the node's last claim triggers it.
         let others =
             || volume.claims.iter().filter(|other| other.node_id == claim.node_id && other.alloc_id != claim.alloc_id);
         match claim.state {
@@ -151,8 +151,8 @@ impl State {
     }
 }
 
-/// Decides about a claim whose node has been unreachable since `since`. The node may only be partitioned, and its tasks
-/// may still write.
+/// The action for a claim whose node has been unreachable since `since`. The node may only be partitioned, and its
+/// tasks may still write.
 fn fence(volume: &StoredCsiVolume, claim: &StoredClaim, can_detach: bool, since: Time, now: Time) -> ReleaseAction {
     let mut modes = volume.volume.requested_capabilities.iter().map(|capability| capability.access_mode.as_str());
     let is_harmless = claim.read_only || modes.all(|mode| mode == MULTI_WRITER || is_reader_only(mode));

@@ -46,7 +46,7 @@ impl Hash {
         text.bytes().for_each(|byte| self.byte(byte));
         self.separator();
     }
-    /// Ends a part, so that "ab","c" differs from "a","bc".
+    /// Terminates a field, so that "ab","c" differs from "a","bc".
     fn separator(&mut self) {
         self.byte(0xff);
     }

@@ -13,7 +13,7 @@ use crate::state::State;
 use crate::table::services::ServiceKey;
 use crate::watch::{Table, WatchKey};
 
-/// The tables that a token's grant is made from.
+/// The tables that a token's permissions are derived from.
 const GRANT_TABLES: [Table; 3] = [Table::AclTokens, Table::AclRoles, Table::AclPolicies];
 
 impl WatchKey {
@@ -119,7 +119,7 @@ impl State {
         value.nodes = nodes.into_iter().filter_map(|id| self.node(id)).map(|node| catalog_node(node)).collect();
     }
 
-    /// A host that was set up again has the name of its dead predecessor, so a live node is preferred.
+    /// A reinstalled host has the same name as its dead predecessor, so a live node is preferred.
     fn node_named(&self, name: &str) -> Option<&Arc<Node>> {
         name.parse().ok().and_then(|id| self.node(id)).or_else(|| {
             let named = self.nodes().filter(|node| node.name.eq_ignore_ascii_case(name));

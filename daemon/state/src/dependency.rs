@@ -113,7 +113,7 @@ impl<'a> Evaluator<'a> {
     }
 }
 
-/// A group that will never run fails the groups that wait for it, and so on down the pipeline.
+/// A group that will never run fails the groups that wait for it, transitively.
 fn propagate_failures(gates: &mut Gates, group_progress: &BTreeMap<Text, Progress>) {
     let mut waiters: BTreeMap<Text, Vec<usize>> = BTreeMap::new();
     for (position, status) in gates.statuses.iter().enumerate() {

@@ -47,7 +47,7 @@ fn was_interrupted(task: &TaskState) -> bool {
     task.started_at.unix_nanos() == 0 || was_killed(task)
 }
 
-/// Whether a task was killed, other than because its leader or the main tasks had ended.
+/// Whether a task was killed, other than because its leader or the main tasks had exited.
 fn was_killed(task: &TaskState) -> bool {
     let killed = task.events.last().is_some_and(|event| event.kind == TaskEventKind::Killed);
     let with_leader =

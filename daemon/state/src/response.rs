@@ -37,7 +37,7 @@ pub enum Response {
         job_modify_index: u64,
         /// Its version now.
         version: u64,
-        /// Whether this command made a new version.
+        /// Whether this command created a new version.
         changed: bool,
     },
     /// A number of objects were deleted or changed.
@@ -161,7 +161,7 @@ pub enum Refused {
     /// The object's current state does not allow the operation.
     #[error("{0}")]
     State(Text),
-    /// A variable has another index than the caller expects, or its lock is not the caller's.
+    /// A variable's index differs from the expected one, or another holder has its lock.
     #[error("{0}")]
     Conflict(Text),
     /// A volume cannot be claimed now, and the same claim may succeed later.

@@ -8,7 +8,7 @@ api_struct! {
     /// A root key: its public part, and its private part wrapped once per server.
     pub struct RootKey {
         pub meta: RootKeyMeta = "Meta",
-        /// The public key, in the form of the algorithm.
+        /// The public key, in its algorithm's encoding.
         pub public_key: Bytes = "PublicKey",
         pub wrappings: Vec<Wrapping> = "Wrappings",
         /// The key that verifies workload identities; empty in keys of release 0.1.
@@ -24,7 +24,7 @@ api_struct! {
 pub struct Wrapping(WrappingParts);
 
 api_struct! {
-    /// The parts of a wrapping.
+    /// The serialized fields of a wrapped key.
     pub struct WrappingParts {
         pub server_id: Text = "ServerID",
         pub nonce: Bytes = "Nonce",
@@ -33,7 +33,7 @@ api_struct! {
 }
 
 impl Wrapping {
-    /// A wrapping for a server.
+    /// Creates a key that is wrapped for one server.
     pub fn new(server_id: Text, nonce: Vec<u8>, ciphertext: Vec<u8>) -> Self {
         Self(WrappingParts { server_id, nonce: Bytes(nonce), ciphertext: Bytes(ciphertext) })
     }

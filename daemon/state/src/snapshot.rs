@@ -82,7 +82,7 @@ api_struct! {
         pub failed_groups: Vec<Text> = "FailedGroups",
     }
 
-    /// An allocation of the preceding job. Shared parts are referenced by a number that starts at 1; 0 means none.
+    /// An allocation of the preceding job. Shared parts are referenced by a 1-based position; 0 means none.
     pub struct StoredAllocation {
         pub allocation: Allocation = "Allocation",
         pub resources: u64 = "Resources",

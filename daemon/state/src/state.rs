@@ -33,7 +33,7 @@ pub struct State {
     /// The offset of state indexes from Raft log indexes. A restored state may have higher indexes than the log.
     pub(crate) index_offset: u64,
     pub(crate) table_indexes: [u64; Table::ALL.len()],
-    /// The number that the next job record gets; indexes refer to jobs by number.
+    /// The ID that the next job record gets. Secondary indexes refer to jobs by record ID.
     pub(crate) next_number: u64,
     pub(crate) jobs: OrdMap<JobKey, Arc<JobRecord>>,
     pub(crate) children: OrdSet<(JobKey, JobKey)>,
@@ -51,7 +51,8 @@ pub struct State {
     pub(crate) allocations_by_node: OrdMap<NodeId, OrdSet<AllocationId>>,
     pub(crate) allocations_by_evaluation: OrdSet<(EvaluationId, AllocationId)>,
     pub(crate) allocations_by_deployment: OrdSet<(DeploymentId, AllocationId)>,
-    /// Non-terminal allocations that hold no resources, because these were assigned to a successor or taken away.
+    /// Non-terminal allocations that hold no resources, because these were reassigned to a successor or were released
+    /// while the allocation was terminal.
     pub(crate) released: OrdSet<AllocationId>,
     pub(crate) evaluations: OrdMap<EvaluationId, Arc<Evaluation>>,
     pub(crate) evaluations_by_job: OrdSet<(u64, EvaluationId)>,
@@ -161,7 +162,8 @@ impl State {
     pub fn restore_at(&mut self, entry: u64, before: &Self) {
         self.index = before.index_of(entry).max(self.index + 1);
         self.index_offset = self.index - entry;
-        // The later tables follow through `oldest_table_index`, so that a snapshot of the first set never names them.
+        // Tables of later command sets are covered by `oldest_table_index`, so that a snapshot of the first set never
+        // lists them.
         self.table_indexes[..Table::FIRST_SET].fill(self.index);
     }
 }

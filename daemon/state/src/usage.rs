@@ -214,7 +214,7 @@ pub enum FitError {
     Disk,
     /// The node has reached its maximum number of allocations.
     Allocations,
-    /// A device is taken, or gone.
+    /// A device is in use or no longer exists.
     Devices,
     /// A port is taken, or reserved.
     Port {

@@ -43,7 +43,7 @@ impl State {
         for (id, record) in &self.nodes {
             let sum = sums.remove(id).unwrap_or_default();
             if record.usage != sum {
-                problems.push(format!("node {id} has the sum {:?}, its allocations hold {sum:?}", record.usage));
+                problems.push(format!("node {id} records the usage {:?}, but its allocations hold {sum:?}", record.usage));
             }
         }
         for id in &self.released {

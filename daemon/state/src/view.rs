@@ -271,7 +271,7 @@ impl State {
     }
 }
 
-/// The plugin of an ID, with indexes that cover one more node or job of it.
+/// Gets or creates the plugin with an ID, and widens its indexes to cover one more of its nodes or jobs.
 fn entry<'a>(plugins: &'a mut BTreeMap<String, CSIPlugin>, id: &str, created: u64, modified: u64) -> &'a mut CSIPlugin {
     let new = || CSIPlugin { id: id.to_owned(), create_index: created, ..CSIPlugin::default() };
     let plugin = plugins.entry(id.to_owned()).or_insert_with(new);

@@ -90,7 +90,7 @@ impl Table {
         Self::Kv,
     ];
 
-    /// How many of them the first command set has.
+    /// The number of tables in the first command set.
     pub(crate) const FIRST_SET: usize = 12;
 
     /// The name of the table; snapshots refer to it.

@@ -297,7 +297,7 @@ fn a_delayed_batch_is_ignored_after_a_newer_one() {
         snapshot::write(&cluster.state, &mut bytes).unwrap();
         snapshot::read(&bytes[..]).unwrap()
     };
-    assert_eq!((stored.last_update_sequence(NODE), &stored), (9, &cluster.state), "snapshots keep it");
+    assert_eq!((stored.last_update_sequence(NODE), &stored), (9, &cluster.state), "snapshots persist the sequence number");
     cluster.apply(Command::NodeDeregister(NodeDeregister { ids: vec![NODE], ..NodeDeregister::default() }));
     let delayed =
         AllocationClientUpdate { id: allocation(1), client_status: complete, number: 10, ..Default::default() };
@@ -335,7 +335,7 @@ fn plans_of_an_older_job_or_an_older_state_are_dropped_whole() {
 
     let (first, second) = (cluster.plan(&[(1, 10)]), cluster.plan(&[(2, 10)]));
     assert_eq!(cluster.commit(first).placed, 1);
-    assert_eq!(cluster.commit(second).placed, 0, "it has not seen what the first one placed");
+    assert_eq!(cluster.commit(second).placed, 0, "the second plan predates the first plan's placements");
     cluster.apply(Command::JobDeregister(JobDeregister {
         namespace: "default".into(),
         id: "j".into(),
@@ -406,7 +406,7 @@ fn nothing_is_stopped_for_a_successor_that_finds_no_capacity() {
     before.placements[0].placements[1].node_id = full;
     cluster.commit(before);
 
-    // 4 replaces 1 on a node that has since filled up; 5 counted on the resources of 1; 6 replaces 3 and fits.
+    // 4 replaces 1 on a node that has since filled up; 5 depends on the resources of 1; 6 replaces 3 and fits.
     let mut update = cluster.plan(&[(4, 800), (5, 800), (6, 50)]);
     update.stops = vec![stop(1), stop(3)];
     update.placements[0].placements[0].node_id = full;
@@ -477,7 +477,7 @@ fn a_node_keeps_its_secret_and_server_owned_fields() {
         Command::NodeRegister(NodeRegister { node, secret: SecretId([secret; 16]), ..NodeRegister::default() })
     };
     cluster.apply(register(1));
-    assert!(cluster.state.node_pool("gpu").is_some(), "the pool is made by its first node");
+    assert!(cluster.state.node_pool("gpu").is_some(), "registering its first node creates the pool");
     assert!(cluster.state.node(id).unwrap().computed_class.starts_with("v1:"));
     let drain = NodeDrainSet { id, strategy: Some(DrainStrategy::default()), ..NodeDrainSet::default() };
     cluster.apply(Command::NodeDrain(drain));

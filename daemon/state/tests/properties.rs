@@ -445,7 +445,7 @@ proptest! {
         prop_assert_eq!(&restored, &state);
         let mut rewritten = Vec::new();
         snapshot::write(&restored, &mut rewritten).unwrap();
-        prop_assert!(rewritten == bytes, "a snapshot of what was restored differs");
+        prop_assert!(rewritten == bytes, "the restored state writes a different snapshot");
     }
 
     #[test]

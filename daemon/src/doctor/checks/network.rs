@@ -3,7 +3,7 @@
 use super::{Finding, Verdict, install};
 use crate::doctor::facts::{Facts, Family, Firewalld};
 
-/// The zones of firewalld that accept all traffic as they are shipped.
+/// The firewalld zones that accept all traffic by default.
 const OPEN_ZONES: [&str; 2] = ["trusted", "docker"];
 
 /// Runs the network checks.

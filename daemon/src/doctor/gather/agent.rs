@@ -1,4 +1,4 @@
-//! Facts that depend on the agent's configuration: ports and their holders, directories, and exposed secrets.
+//! Facts that depend on the agent's configuration: ports and their owners, directories, and exposed secrets.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -44,7 +44,7 @@ pub fn executor_search_paths() -> Vec<PathBuf> {
     nomadd_runtime::program::find("nomadd-executor", configured).err().unwrap_or_default()
 }
 
-/// The messages about the helpers of containers and artifacts that are missing.
+/// A message for each missing container or artifact helper binary.
 pub fn missing_helpers() -> Vec<String> {
     let find = |name, variable| nomadd_runtime::program::find(name, std::env::var_os(variable).map(PathBuf::from));
     // The launcher is in the executor's directory. A missing executor is reported separately.
@@ -59,7 +59,7 @@ pub fn missing_helpers() -> Vec<String> {
         .collect()
 }
 
-/// The addresses beyond loopback at which the API asks for neither a token nor a client certificate.
+/// The non-loopback addresses at which the API requires neither a token nor a client certificate.
 pub fn open_api(config: &Config) -> Vec<String> {
     let is_guarded = config.acl.enabled || (config.tls.http && config.tls.verify_https_client);
     let open = config.http.iter().filter(|address| !is_guarded && !address.ip().to_canonical().is_loopback());

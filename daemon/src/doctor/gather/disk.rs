@@ -7,7 +7,7 @@ use std::time::{Instant, SystemTime};
 
 use crate::doctor::facts::Disk;
 
-/// How many writes are timed; the median counts.
+/// The number of writes to time. The median is reported.
 const WRITES: usize = 9;
 /// The maximum number of files whose timestamps are checked, per directory.
 const MAX_FILES: usize = 10_000;
@@ -62,7 +62,7 @@ pub fn seconds_in_future(directory: &Path) -> i64 {
             if visited > MAX_FILES {
                 return max_seconds;
             }
-            // Links are not followed, and other file systems below (tasks' memory) are small.
+            // Symlinks are not followed, and nested file systems (the tasks' tmpfs mounts) are small.
             let Ok(metadata) = entry.metadata() else { continue };
             if metadata.is_dir() {
                 pending.push(entry.path());

@@ -1,4 +1,4 @@
-//! What can keep the bridge from working although iptables does: missing kernel modules, and firewalld.
+//! Detects what can break the bridge even though iptables works: missing kernel modules and firewalld.
 
 use std::process::Command;
 
@@ -16,7 +16,7 @@ const MODULES: [(&str, &str); 7] = [
     ("xt_nat", "-j DNAT --to-destination 127.0.0.1"),
 ];
 
-/// The modules that iptables cannot load. It asks the kernel for them when it checks for a rule, which changes no rule.
+/// The modules that iptables cannot load. Checking for a rule (`-C`) makes it load them without changing any rule.
 pub fn missing_modules() -> Vec<&'static str> {
     let program = nomadd_network::rules::find("iptables").ok().filter(|_| rustix::process::geteuid().is_root());
     let Some(program) = program else { return Vec::new() };
@@ -39,7 +39,7 @@ pub fn firewalld(bridge: &str, subnet: &str) -> Option<Firewalld> {
         run_command(Command::new("firewall-cmd").arg(argument)).ok().map(|output| output.trim().to_owned())
     };
     firewall_cmd("--state")?;
-    // A zone of the source takes precedence over one of the interface.
+    // The source's zone takes precedence over the interface's.
     let zone = firewall_cmd(&format!("--get-zone-of-source={subnet}"))
         .or_else(|| firewall_cmd(&format!("--get-zone-of-interface={bridge}")));
     Some(Firewalld { bridge: bridge.to_owned(), zone })

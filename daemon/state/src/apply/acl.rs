@@ -111,7 +111,7 @@ fn public_token(token: &AclToken) -> AclObject {
     AclObject::Token(Arc::new(AclToken { secret_id: Redacted::default(), ..token.clone() }))
 }
 
-/// The configuration holds client secrets and private keys.
+/// Drops the configuration, which holds client secrets and private keys.
 fn public_method(method: &AclAuthMethod) -> AclObject {
     AclObject::AuthMethod(Arc::new(AclAuthMethod { config: None, ..method.clone() }))
 }

@@ -126,7 +126,7 @@ impl Applier<'_> {
     }
 }
 
-/// An evaluation without an ID is not written.
+/// Builds a pending evaluation for the job. It is not stored if `id` is the nil ID.
 fn evaluation_of(job: &Job, id: EvaluationId, trigger: Trigger) -> Evaluation {
     Evaluation {
         id,

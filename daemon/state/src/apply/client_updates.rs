@@ -1,7 +1,7 @@
 //! Applies allocation updates from clients. Only client-owned fields change; servers own the desired status.
 //!
-//! Each node numbers its batches. A delayed batch that arrives after a newer one is ignored, because it would roll
-//! allocations back.
+//! Each batch from a node has a sequence number. A delayed batch that arrives after a newer one is ignored, because it
+//! would roll allocations back.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl Applier<'_> {
                 if update.number <= self.state.last_update_sequence(old.node_id) {
                     continue;
                 }
-                // Snapshots store batch numbers with their nodes, so a removed node must not have one.
+                // Snapshots store sequence numbers with their nodes, so a removed node must not have one.
                 if self.state.nodes.contains_key(&old.node_id) {
                     self.state.update_sequences.insert(old.node_id, update.number);
                 }

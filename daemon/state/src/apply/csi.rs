@@ -103,7 +103,7 @@ impl Applier<'_> {
             Some(existing) if existing.state == ClaimPhase::Taken && (*read_only || !existing.read_only) => {
                 return Ok(self.ok());
             }
-            // A detach may be under way, and it would undo the new attach.
+            // A detach may be in progress, and it would undo the new attach.
             Some(existing) if existing.state == ClaimPhase::NodeDetached => {
                 return Err(wait(format!("CSI volume {volume_id} is still being detached from this node")));
             }

@@ -45,7 +45,7 @@ impl Applier<'_> {
                 group.require_progress_by = stored.require_progress_by;
                 group.promoted |= stored.promoted;
             }
-            // A plan that was made before the deployment was paused or ended must not undo that.
+            // A plan computed before the deployment was paused or became terminal must not undo that.
             new.status = old.status;
             new.status_description.clone_from(&old.status_description);
         }

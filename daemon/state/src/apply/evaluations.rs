@@ -12,7 +12,7 @@ use crate::response::Response;
 use crate::watch::WatchKey;
 
 impl Applier<'_> {
-    /// Writes evaluations that came with a command.
+    /// Upserts the evaluations attached to a command.
     pub(crate) fn evaluations(&mut self, evaluations: impl IntoIterator<Item = Evaluation>) {
         for evaluation in evaluations {
             let key = JobKey::new(&evaluation.namespace, &evaluation.job_id);

@@ -128,7 +128,7 @@ impl Applier<'_> {
         Ok(self.ok())
     }
 
-    /// Ends the sticky claims of a job that is removed.
+    /// Removes the sticky claims of a job that is being removed.
     pub(crate) fn drop_sticky_claims(&mut self, job: &JobKey) {
         self.remove_sticky_claims(self.state.sticky_claims_of(&job.namespace, &job.id).cloned().collect());
     }
@@ -172,7 +172,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Whether placements on one node find their host volumes undeleted, and add no second writer to an exclusive one.
+    /// Whether placements on one node are allowed: none of their host volumes is being deleted, and none adds a second
+    /// writer to an exclusive volume.
     pub(crate) fn host_volumes_admit<'w>(
         &self,
         job: &Job,
@@ -199,7 +200,7 @@ impl Applier<'_> {
                 if stored.is_none() && request.create.is_none() {
                     continue;
                 }
-                // A client starts an allocation only after its predecessor of the same name has ended.
+                // A client starts an allocation only after its predecessor of the same name is terminal.
                 let is_replaced = |other: &Allocation| {
                     (other.desired_status.is_terminal() || stopping.contains(&other.id))
                         && (&other.job_id, &other.task_group, allocation_index(other))
@@ -232,7 +233,8 @@ impl Applier<'_> {
     }
 }
 
-/// Every server must arrive at the same ID, so it is derived from the random IDs of the first allocation and the volume.
+/// Derives a claim's ID from the random IDs of the first allocation and the volume, so that every server computes the
+/// same one.
 fn claim_id(allocation: AllocationId, volume_id: &str) -> ObjectId {
     let mixed = volume_id.bytes().fold(u128::from_be_bytes(allocation.0), |sum, byte| {
         (sum ^ u128::from(byte)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b)

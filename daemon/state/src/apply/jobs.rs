@@ -176,7 +176,8 @@ impl Applier<'_> {
         self.job_response(&key, changed)
     }
 
-    /// Marks every allocation that its client has not finished, including those that are already stopping.
+    /// Sets `no_shutdown_delay` on every allocation that is not client-terminal, including those that are already
+    /// stopping.
     fn skip_shutdown_delay(&mut self, key: &JobKey, force_stop: Option<bool>) {
         let live: Vec<AllocationId> = self
             .state

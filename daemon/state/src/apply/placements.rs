@@ -105,7 +105,7 @@ impl Applier<'_> {
         names
     }
 
-    /// Counts the placements in the job's record, and returns the record's number.
+    /// Counts the placements in the job's record, and returns the record's ID.
     fn count_new(&mut self, key: &JobKey, job: &Job, placed: &[&PendingPlacement<'_>]) -> u64 {
         let index = self.index;
         let record = self.record_mut(key);
@@ -155,7 +155,7 @@ impl Applier<'_> {
         use std::fmt::Write as _;
         let PendingPlacement { batch, placement, group, .. } = pending;
         let nanos = self.now.unix_nanos();
-        // A promotion may have overtaken the plan.
+        // The deployment may have been promoted since the plan was computed.
         let is_promoted = || {
             let deployment = self.state.deployment(placement.deployment_id);
             deployment.and_then(|found| found.task_groups.get(group)).is_some_and(|group| group.promoted)

@@ -217,7 +217,7 @@ impl Applier<'_> {
         let stopping = stops.values().filter(|stop| stop.desired_status.is_terminal()).map(|stop| stop.id);
         for id in stopping.chain(preemptions.keys().copied()) {
             let Some(allocation) = self.state.allocations.get(&id) else { continue };
-            // An allocation that is already stopping frees its resources only when its client finishes it.
+            // An allocation that is already stopping frees its resources only when its client reports it terminal.
             if is_active(allocation) {
                 node_plans.entry(allocation.node_id).or_default().released.insert(id);
             }
@@ -263,7 +263,7 @@ impl Applier<'_> {
     }
 
     /// Cancels the stops of allocations whose successors were rejected, so that they keep serving and keep their disks.
-    /// Returns whether other placements had counted on their resources.
+    /// Returns whether that took back resources that the plan had released, so that other placements must be rechecked.
     fn keep_replaced(
         &self,
         pending: &[PendingPlacement<'_>],
@@ -300,7 +300,7 @@ impl Applier<'_> {
             return true;
         }
         let Some(record) = self.state.nodes.get(&node) else { return false };
-        // Servers of the first command set do not know host volumes, and must reach the same result.
+        // Servers of the first command set do not support host volumes, and every server must reach the same result.
         if let Some(job) = job.filter(|_| self.state.command_set >= CommandSet::SECOND) {
             let placements = node_plan.placement_indexes.iter().filter_map(|position| pending.get(*position));
             if !self.host_volumes_admit(job, node, placements, &node_plan.released) {

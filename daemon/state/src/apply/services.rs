@@ -1,4 +1,4 @@
-//! Service instances are replaced per allocation, and removed when the allocation ends.
+//! Service instances are replaced per allocation, and removed when the allocation becomes terminal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

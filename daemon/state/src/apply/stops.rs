@@ -20,7 +20,7 @@ impl Applier<'_> {
             if !stop.desired_description.is_empty() {
                 allocation.desired_description = stop.desired_description.clone();
             }
-            // A terminal status that the client reported while the plan was being made takes precedence.
+            // A terminal status that the client reported while the plan was being computed takes precedence.
             if let Some(status) = stop.client_status.filter(|_| !allocation.client_status.is_terminal()) {
                 let surplus = (allocation.alloc_states.len() + 1).saturating_sub(MAX_STATES);
                 allocation.alloc_states.drain(..surplus);

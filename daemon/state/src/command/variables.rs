@@ -40,7 +40,7 @@ api_struct! {
         pub lock_id: Text = "LockID",
     }
 
-    /// The same plaintext under another key.
+    /// One value, re-encrypted with another root key.
     pub struct Resealed {
         pub namespace: Text = "Namespace",
         /// The path of the variable, the ID of the volume, or the KV key.

@@ -9,7 +9,7 @@ string_enum! {
     pub enum ReleaseStep {
         /// A call to the plugin failed. Only the error is recorded.
         #[default] Failed = "failed",
-        /// The allocation has ended, so the release starts.
+        /// The allocation is terminal, so the release starts.
         Begin = "begin",
         /// The node has confirmed that the volume is no longer published for the allocation.
         NodeUnpublished = "node-unpublished",
@@ -17,7 +17,7 @@ string_enum! {
         ControllerDetached = "controller-detached",
         /// Nothing is left to undo, or the volume allows a release without confirmation.
         Free = "free",
-        /// An operator frees the claim of an ended allocation without any confirmation.
+        /// An operator frees the claim of a terminal allocation without any confirmation.
         Force = "force",
     }
 }
@@ -32,7 +32,7 @@ api_struct! {
         pub check_index: Option<u64> = "CheckIndex",
     }
 
-    /// Marks an unclaimed volume so that it takes no claim while its plugin deletes it, or removes that mark.
+    /// Marks an unclaimed volume so that it accepts no claims while its plugin deletes it, or removes that mark.
     pub struct CsiVolumeDeleting {
         pub namespace: Text = "Namespace",
         pub id: Text = "ID",
@@ -43,7 +43,7 @@ api_struct! {
     pub struct CsiVolumeDeregister {
         pub namespace: Text = "Namespace",
         pub id: Text = "ID",
-        /// Drops the claims of allocations that have ended.
+        /// Drops the claims of terminal allocations.
         pub force: bool = "Force",
     }
 

@@ -138,7 +138,7 @@ impl Instances {
             }
             return;
         }
-        // The scheduler repeats batch work that ended under an older version.
+        // The scheduler reruns batch work that finished under an older job version.
         if !job.kind.is_batch() || !allocation.is_of(job) {
             return;
         }

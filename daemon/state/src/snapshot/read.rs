@@ -380,7 +380,7 @@ impl Builder {
     fn finish(mut self) -> Result<State, &'static str> {
         self.index_all()?;
         if self.state.jobs.values().any(|record| record.number >= self.state.next_number) {
-            return Err("a job has an unassigned record number");
+            return Err("a job has an unassigned record ID");
         }
         Ok(self.state)
     }

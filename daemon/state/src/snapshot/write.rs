@@ -43,7 +43,8 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         command_set,
         second_set_index,
         rehearsal,
-        // The instances are written in the order of `by_name`, so that the reader finds neighbours to share with.
+        // The instances are written in the order of `by_name`, so that the reader can share fields between adjacent
+        // ones.
         services: ServiceTable { names: service_names, removed_index, by_allocation: _, by_name: _ },
         variables,
         csi_volumes,

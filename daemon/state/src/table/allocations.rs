@@ -60,7 +60,7 @@ impl State {
             self.allocations_by_node.remove(&node);
         }
     }
-    /// The allocations that an evaluation made or last changed, by id.
+    /// The allocations that an evaluation created or last changed, by ID.
     pub fn allocations_by_evaluation(&self, id: EvaluationId) -> impl DoubleEndedIterator<Item = &Arc<Allocation>> {
         self.allocations_by_evaluation
             .range((id, LOWEST)..=(id, HIGHEST))

@@ -31,7 +31,7 @@ impl State {
         self.deployments_by_job(namespace, id)
             .rfind(|deployment| created.is_none_or(|created| deployment.job_create_index == created))
     }
-    /// How many canaries of a group are healthy and have not ended or been replaced.
+    /// The number of a group's canaries that are healthy, not terminal and not replaced.
     pub fn healthy_canaries(&self, group: &DeploymentState) -> i64 {
         let canaries = group.placed_canaries.iter().filter_map(|id| self.allocations.get(id));
         let live = canaries.filter(|canary| !is_terminal(canary) && !has_successor(canary));

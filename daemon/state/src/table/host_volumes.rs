@@ -8,7 +8,7 @@ use nomadd_model::{Allocation, HostVolume, NodeId, TaskGroupHostVolumeClaim, Tex
 use crate::key::{JobKey, Pair};
 use crate::state::State;
 
-/// The access mode that admits one writing allocation.
+/// The access mode that allows only one writing allocation.
 const SINGLE_WRITER: &str = "single-node-single-writer";
 
 api_struct! {
@@ -67,13 +67,13 @@ impl State {
     pub fn host_volume_on(&self, node: NodeId, name: &str) -> Option<&Arc<StoredHostVolume>> {
         self.host_volumes.get(self.host_volumes_by_name.get(&(Text::from(name), node))?)
     }
-    /// The allocations that use a host volume and have not ended on their client.
+    /// The allocations that use a host volume and are not client-terminal.
     pub fn host_volume_users(&self, volume: &StoredHostVolume) -> impl Iterator<Item = &Arc<Allocation>> {
         let mut last = None;
         let uses = self.host_volume_uses(volume.node_id(), &volume.volume.namespace, &volume.volume.name);
         uses.map(|(allocation, _)| allocation).filter(move |user| last.replace(user.id) != Some(user.id))
     }
-    /// The requests for a host volume by the allocations on a node that have not ended on their client.
+    /// The requests for a host volume by the allocations on a node that are not client-terminal.
     pub fn host_volume_uses(
         &self,
         node: NodeId,

@@ -14,7 +14,7 @@ use crate::state::State;
 /// Everything stored under one job ID.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct JobRecord {
-    /// The number by which secondary indexes refer to the record.
+    /// The ID by which secondary indexes refer to the record.
     pub(crate) number: u64,
     pub(crate) job: Option<Arc<Job>>,
     /// Tracked and tagged versions, newest first; the first is `job`.

@@ -9,7 +9,7 @@ use nomadd_model::{AllocationId, InstanceCheck, NodeId, Provider, ServiceInstanc
 
 use crate::state::State;
 
-/// How many neighbouring rows are searched for parts to share.
+/// How many rows of the same service are searched for fields to share.
 const NEIGHBOURS: usize = 8;
 
 api_struct! {
@@ -43,11 +43,11 @@ impl ServiceKey {
     }
 }
 
-/// What the instances of a service usually have in common.
+/// The fields that the instances of a service usually have in common.
 #[derive(Debug, PartialEq)]
 struct Common {
     key: Arc<ServiceKey>,
-    /// The fields that have no place in [`ServiceRow`]; the others are zero in it.
+    /// The fields that [`ServiceRow`] does not store itself; the others are zero here.
     instance: ServiceInstance,
 }
 
@@ -125,7 +125,7 @@ impl ServiceTable {
         &rows[rows.partition_point(|row| row.key() < key)..rows.partition_point(|row| row.key() <= key)]
     }
 
-    /// Stores an instance in place of the one with the same name, allocation and ID. The caller sets the name's index.
+    /// Stores an instance, replacing the one with the same name, allocation and ID. The caller sets the name's index.
     pub(crate) fn insert(&mut self, instance: ServiceInstance) -> Arc<ServiceKey> {
         let row = Arc::new(self.compact(instance));
         let (key, id) = (row.key().clone(), row.alloc_id);
@@ -154,7 +154,7 @@ impl ServiceTable {
         }
     }
 
-    /// Records a change of a name, and forgets the name once it has no instances.
+    /// Records a change to a service, and removes its name once it has no instances.
     pub(crate) fn mark_changed(&mut self, key: &ServiceKey, index: u64) {
         if self.named(key).next().is_none() {
             self.names.remove(key);

@@ -100,8 +100,8 @@ impl State {
     pub const fn command_set(&self) -> CommandSet {
         self.command_set
     }
-    /// Whether a job version may only run on nodes that have its features. Versions from before the cluster reached the
-    /// second command set were admitted for clients without any.
+    /// Whether a job version may only run on nodes that advertise the features it uses. Versions from before the
+    /// cluster reached the second command set were admitted for clients that advertise none.
     pub fn requires_features(&self, job: &Job) -> bool {
         // A version that is only being planned has no index yet.
         let is_older = (1..self.second_set_index).contains(&job.job_modify_index);

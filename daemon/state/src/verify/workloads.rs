@@ -39,11 +39,11 @@ impl State {
             problems.push("the index of locked variables differs from the variables".to_owned());
         }
         for id in self.root_keys_in_use().into_iter().filter(|id| self.root_key(*id).is_none()) {
-            problems.push(format!("root key {id} encrypts data and is gone"));
+            problems.push(format!("root key {id} encrypts data but does not exist"));
         }
         for key in self.variables.keys().chain(self.csi_volumes.keys()).chain(self.host_volumes.keys()) {
             if self.namespace(&key.namespace).is_none() {
-                problems.push(format!("the namespace of {key} is gone"));
+                problems.push(format!("the namespace of {key} does not exist"));
             }
         }
     }

@@ -103,7 +103,7 @@ fn a_second_writer_waits_until_the_first_is_unpublished_and_detached() {
 
 #[test]
 fn access_modes_decide_who_may_share_a_volume() {
-    // The mode, whether the first claim only reads, and whether a further reader and a further writer are admitted.
+    // The mode, whether the first claim is read-only, and whether another reader and another writer are allowed.
     for (mode, first_reads, reader, writer) in [
         ("single-node-reader-only", true, false, false),
         (SINGLE, false, false, false),

@@ -202,7 +202,7 @@ fn an_allocation_adopted_by_a_new_job_is_counted_in_its_summary() {
         let counts = &cluster.state.job_summary("default", "j").unwrap().summary["web"];
         (counts.running, counts.complete)
     };
-    assert_eq!(counts(&cluster), (0, 0), "it is still the old job's");
+    assert_eq!(counts(&cluster), (0, 0), "the allocation still belongs to the purged job");
     let mut plan = cluster.plan(&[]);
     plan.in_place = vec![InPlaceUpdate { id: allocation(1), ..InPlaceUpdate::default() }];
     cluster.commit(plan);

@@ -204,7 +204,7 @@ pub fn has_hit_limit(mut pids_events: &File) -> io::Result<bool> {
     Ok(text.lines().any(|line| line.strip_prefix("max ").is_some_and(|count| count.trim() != "0")))
 }
 
-/// The result of looking for processes to kill.
+/// The result of trying to kill a set of processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Found {
     /// No processes.

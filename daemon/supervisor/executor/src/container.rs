@@ -274,7 +274,7 @@ pub struct Device {
     pub target: PathBuf,
 }
 
-/// Whether device nodes work on the container's mounts.
+/// Whether a container is privileged, which lets device nodes work on its mounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Privileged {
     /// Only the configured devices work.
