@@ -32,7 +32,7 @@ pub struct Config {
     pub name: String,
     /// The data directory; `None` only in development mode.
     pub data_dir: Option<PathBuf>,
-    /// Nomad's plugin directory. Plugins found there draw a warning and are not loaded.
+    /// Nomad's plugin directory. Plugins found there cause a warning and are not loaded.
     pub plugin_dir: Option<PathBuf>,
     /// Logging.
     pub log: Log,
@@ -146,7 +146,7 @@ pub struct Ports {
     pub rpc: u16,
     /// Gossip.
     pub serf: u16,
-    /// The host pool, in which every agent gossips; `None` picks a port. Nomad has no such key.
+    /// The gossip pool that every agent joins; `None` picks a port. Nomad has no such key.
     pub gossip: Option<u16>,
 }
 
@@ -386,7 +386,7 @@ pub struct Client {
     pub host_volumes_dir: Option<PathBuf>,
     /// The directory of host volume plugins; default `data_dir/host_volume_plugins`.
     pub host_volume_plugin_dir: Option<PathBuf>,
-    /// How often templates read a Vault secret without a lease again.
+    /// How often templates re-read a Vault secret that has no lease.
     pub vault_default_lease: Duration,
     /// The limits of artifact downloads.
     pub artifact: Artifact,

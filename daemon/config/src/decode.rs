@@ -30,7 +30,7 @@ use crate::tree::{self, Entry, Node};
 pub struct Loaded {
     /// The configuration.
     pub config: Config,
-    /// Unknown keys, keys without effect and doubtful values.
+    /// Unknown keys, keys without effect and suspicious values.
     pub warnings: Vec<Warning>,
     /// The merged keys before decoding, for comparison on reload.
     pub written: RawConfig,
@@ -333,7 +333,8 @@ impl Decoder {
             if fallback.is_none() {
                 self.error(
                     block.position(key),
-                    format!("\"advertise.{key}\": this host has no address that others reach. Defaulting advertise to localhost is unsafe, please set advertise manually"),
+                    format!("\"advertise.{key}\": this host has no routable address. Defaulting advertise to localhost \
+                         is unsafe, please set advertise manually"),
                 );
             }
             return fallback.map(|address| SocketAddr::new(address, port).to_string()).unwrap_or_default();

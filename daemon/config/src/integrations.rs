@@ -111,7 +111,7 @@ pub struct Consul {
     pub token: Secret,
     /// `USER:PASSWORD` for HTTP basic authentication; empty is none.
     pub auth: Secret,
-    /// The time limit of a request that does not block.
+    /// The timeout of a non-blocking request.
     pub timeout: Duration,
     /// Transport security.
     pub tls: UpstreamTls,
@@ -120,13 +120,13 @@ pub struct Consul {
 /// The limits of artifact downloads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Artifact {
-    /// The time limit of an HTTP download; zero is none.
+    /// The timeout of an HTTP download; zero disables it.
     pub http_read_timeout: Duration,
     /// The size limit of an HTTP download in bytes; zero is none.
     pub http_max_size: u64,
-    /// The time limit of a git clone; zero is none.
+    /// The timeout of a git clone; zero disables it.
     pub git_timeout: Duration,
-    /// The time limit of a download from S3; zero is none.
+    /// The timeout of a download from S3; zero disables it.
     pub s3_timeout: Duration,
     /// Whether the downloader may access the whole file system.
     pub disable_filesystem_isolation: bool,

@@ -1,6 +1,6 @@
 //! Every key of Nomad 2.0's agent configuration, with its type and whether nomadd supports it.
 //!
-//! An `Ignored` key draws a warning. A `Rejected` key enables a safeguard that nomadd lacks, so the agent does not
+//! An `Ignored` key causes a warning. A `Rejected` key enables a safeguard that nomadd lacks, so the agent does not
 //! start while it is set. A test checks that `docs/configuration.md` matches these tables.
 
 /// The type of a key's value.

@@ -61,7 +61,7 @@ fn a_server_advertises_an_address_that_other_hosts_reach_or_does_not_start() {
     let default = Interface { default_route: true, ..public };
     assert_eq!(advertised(&[&lo, &default, &other], SERVER).unwrap(), "10.1.2.3:4647", "the private one, as in Nomad");
     let error = advertised(&[&lo, &docker], SERVER).unwrap_err().to_string();
-    assert!(error.contains("\"advertise.serf\": this host has no address that others reach"), "{error}");
+    assert!(error.contains("\"advertise.serf\": this host has no routable address"), "{error}");
     assert_eq!(advertised(&[&lo], &format!("{SERVER}bind_addr = \"127.0.0.1\"\n")).unwrap(), "127.0.0.1:4647");
     let client = "data_dir = \"/opt/nomad\"\nclient {\n  enabled = true\n}\n";
     assert!(advertised(&[&lo], client).is_ok(), "a client must start without a network");
@@ -464,7 +464,7 @@ fn invalid_integration_settings_are_reported_with_their_position() {
         ("client { artifact { git_timeout = \"-1s\" } }", "must not be negative"),
         ("client { artifact { filesystem_isolation_extra_paths = [\"/etc\"] } }", "must be d or f"),
         ("ui { consul { ui_url = \"javascript:x\" } }", "must be a URL"),
-        ("ui { content_security_policy { img_src = [\"a; script-src *\"] } }", "is not one source"),
+        ("ui { content_security_policy { img_src = [\"a; script-src *\"] } }", "is not a single source"),
         ("vault { cert_file = \"/c\" }", "requires \"key_file\""),
         ("consul { address = \"ftp://c\" }", "must be HOST:PORT"),
         ("acl { token_max_expiration_ttl = \"1s\" }", "exceeds"),

@@ -29,9 +29,9 @@ impl Expression {
             let parser = CronParser::builder().seconds(Seconds::Required).year(Year::Required).fixed_time_rule(rule);
             parser.build().parse(&pattern).map_err(|error| invalid(reason_of(error)))
         };
-        // An expression that names its hours means wall clock times, and each of those launches once. An expression
-        // that matches every hour is an interval: it continues through a repeated hour and does not make up for a
-        // skipped one.
+        // An expression that lists specific hours means wall clock times, and each of those launches once. An
+        // expression that matches every hour is an interval: it continues through a repeated hour and does not catch up
+        // on a skipped one.
         let wall_clock = parse(FixedTimeRule::All)?;
         let is_interval = (0..24).all(|hour| wall_clock.pattern.hour_match(hour).unwrap_or(false));
         Ok(Self(if is_interval { parse(FixedTimeRule::SingleValue)? } else { wall_clock }))

@@ -1,4 +1,4 @@
-//! Launch times: the corpus of what Nomad computes, daylight saving, and invalid blocks.
+//! Tests of launch times: the corpus of Nomad's results, daylight saving, and invalid blocks.
 
 #![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
@@ -7,7 +7,7 @@ use std::path::Path;
 use nomadd_cron::{Error, Timestamp, next, validate, warnings};
 use nomadd_model::PeriodicConfig;
 
-/// The cases in which Nomad skips or doubles a launch, with the first three launches here.
+/// The cases in which Nomad skips or doubles a launch, with nomadd's first three launches.
 const DAYLIGHT_SAVING: [(&str, [&str; 3]); 4] = [
     (
         "30 2 * * *|America/New_York|2026-03-06T12:00:00Z",
@@ -56,7 +56,7 @@ fn the_corpus_has_the_launch_times_of_nomad() {
         let (config, after) = case(input);
         let times: Vec<_> =
             expected["next"].as_array().into_iter().flatten().map(|t| time(t.as_str().unwrap())).collect();
-        // What Nomad accepts and then never launches is an error here.
+        // An expression that Nomad accepts but never launches is an error in nomadd.
         assert_eq!(validate(&config).is_ok(), !times.is_empty(), "{input}: {:?}", validate(&config));
         if !times.is_empty() && DAYLIGHT_SAVING.iter().all(|(differs, _)| *differs != input) {
             assert_eq!(launches(&config, after, 6), times, "{input}");

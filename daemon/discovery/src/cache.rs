@@ -1,7 +1,8 @@
 //! The watch cache: one subscription to the servers per distinct key, shared by all readers on this agent.
 //!
-//! A value stays readable while no server answers. Keys that only DNS and HTTP callers asked for are limited in number,
-//! because those callers choose the names; the keys of templates do not count against that limit and are never evicted.
+//! A value stays readable while no server responds. On-demand keys, which only DNS and HTTP callers have requested, are
+//! limited in number, because those callers choose the names; the keys of templates do not count against that limit and
+//! are never evicted.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -17,9 +18,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// The most keys that DNS and HTTP callers can keep subscribed at a time.
+/// The maximum number of keys that DNS and HTTP callers can keep subscribed at a time.
 pub const MAX_ON_DEMAND_KEYS: usize = 2048;
-/// How long a subscription is kept after its last reader, so that restarting tasks and polling callers find it again.
+/// How long a subscription outlives its last reader, so that restarting tasks and polling callers reuse it.
 const LINGER: Duration = Duration::from_secs(60);
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
@@ -46,7 +47,7 @@ impl SourceError {
     }
 }
 
-/// Every key that callers may subscribe to is in use.
+/// The limit of on-demand keys is reached, and none is idle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this agent already watches {MAX_ON_DEMAND_KEYS} different names for DNS and HTTP callers; try again later")]
 pub struct CacheFull;
@@ -150,7 +151,7 @@ impl Watch {
         &self.key
     }
 
-    /// The value, or `None` until a server has answered once.
+    /// The value, or `None` until the first response from a server.
     pub fn current(&self) -> Option<Arc<DataValue>> {
         self.receiver.borrow().clone()
     }
@@ -160,14 +161,14 @@ impl Watch {
         self.receiver.borrow_and_update().clone()
     }
 
-    /// Waits for a value that this reader has not seen. It is cancel-safe, and waits forever once the cache is gone.
+    /// Waits for a value that this reader has not seen. It is cancel-safe, and never returns once the cache is dropped.
     pub async fn changed(&mut self) {
         if self.receiver.changed().await.is_err() {
             std::future::pending().await
         }
     }
 
-    /// The value, as soon as there is one.
+    /// Returns the value, waiting for the first one if necessary.
     pub async fn value(&mut self) -> Arc<DataValue> {
         loop {
             match self.latest() {

@@ -1,4 +1,4 @@
-//! The catalog that DNS and the Consul API answer from, and the rules that both apply to its instances.
+//! The catalog behind DNS and the Consul API, and the rules that both apply to its instances.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -15,7 +15,8 @@ const FIRST_VALUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Read access to services and nodes.
 #[async_trait]
 pub trait Catalog: Send + Sync + 'static {
-    /// The value of a key. With `blocking`, waits until the value is newer than the given index, or the time is up.
+    /// Returns the value of a key. With `blocking`, waits until the value is newer than the given index or the wait
+    /// time elapses.
     async fn read(&self, key: DataKey, blocking: Option<Blocking>) -> Result<Arc<DataValue>, CatalogError>;
 }
 
@@ -28,10 +29,10 @@ pub struct Blocking {
     pub wait: Duration,
 }
 
-/// Why the catalog has no answer.
+/// Why a catalog read failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogError {
-    /// The key is not cached, and no server answers.
+    /// The key is not cached, and no server responds.
     #[error("no server has responded yet; check this agent's connection to its servers")]
     Unavailable,
     /// Too many keys are in use.
@@ -39,7 +40,7 @@ pub enum CatalogError {
     Full(#[from] CacheFull),
 }
 
-/// Who this agent is in the catalog.
+/// How this agent appears in the catalog.
 #[derive(Clone, Debug, Default)]
 pub struct Identity {
     /// The agent's name.
@@ -70,7 +71,7 @@ impl Catalog for Cache {
             }
         };
         let Some(blocking) = blocking.filter(|blocking| value.index <= blocking.index) else { return Ok(value) };
-        // Any change ends the wait, also one to a lower index: that is what a restored snapshot looks like.
+        // Any change ends the wait, even to a lower index, which happens when a snapshot is restored.
         drop(tokio::time::timeout(blocking.wait, watch.changed()).await);
         Ok(watch.current().unwrap_or(value))
     }

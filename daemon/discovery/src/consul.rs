@@ -27,7 +27,7 @@ use self::backend::{Backend, BackendError, Permissions};
 use self::query::Query;
 use crate::catalog::{Catalog, CatalogError, Identity, InstanceWithNode, is_in};
 
-/// The most connections of one listener. Callers hold one for each service that they watch.
+/// The maximum number of connections per listener. Callers hold one for each service that they watch.
 pub(crate) const MAX_CONNECTIONS: usize = 2048;
 /// How long a connection may be idle or take to send a request's head. Go's clients keep idle ones for 90 seconds.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(120);
@@ -38,7 +38,7 @@ const SESSIONS_HINT: &str = "There are no sessions; for a lock, use nomadctl var
 
 type ApiResponse = Response<Full<Bytes>>;
 
-/// Why a request gets no data.
+/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 enum ApiError {
     #[error("{0}")]
@@ -204,7 +204,7 @@ impl Api {
     }
 
     async fn services(&self, query: &Query) -> Result<ApiResponse, ApiError> {
-        // The list of names is far smaller than the catalog, but it does not say where the instances are, nor whose.
+        // The list of names is far smaller than the catalog, but it has no nodes or namespaces to filter by.
         let is_unrestricted = self.permissions(query).await?.is_none();
         if is_unrestricted
             && query.node_meta.is_empty()
@@ -241,7 +241,8 @@ fn header_token(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
     token.map_err(|_| ApiError::BadRequest("the token is not UTF-8".to_owned()))
 }
 
-/// The part of a value that a token may read. Without access to nodes, it sees only those of its instances, without metadata.
+/// The part of a value that a token may read. Without node access, it sees only the nodes that run its visible
+/// instances, without metadata.
 fn visible(value: &DataValue, permissions: &dyn Permissions) -> DataValue {
     let allowed = value.instances.iter().filter(|instance| permissions.allows_services(&instance.namespace));
     let instances: Vec<_> = allowed.cloned().collect();
@@ -286,7 +287,7 @@ fn json_response(value: &DataValue, body: &impl Serialize) -> ApiResponse {
     }
 }
 
-/// Consul's Go client fails without these headers, and an index of 0 would make it poll without a pause.
+/// Consul's Go client fails without these headers, and an index of 0 would make it poll in a busy loop.
 fn with_index(index: u64, body: Vec<u8>) -> ApiResponse {
     let mut response = Response::new(Full::from(body));
     let headers = response.headers_mut();

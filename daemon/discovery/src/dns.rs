@@ -20,7 +20,7 @@ use self::records::{Answer, Question};
 use crate::catalog::{Catalog, CatalogError, Identity};
 
 const HEADER_SIZE: usize = 12;
-/// The largest UDP answer, whatever size a caller offers.
+/// The maximum size of a UDP response, whatever size a caller offers.
 const MAX_UDP_SIZE: u16 = 4096;
 /// Consul's limit for callers without EDNS.
 const MAX_PLAIN_UDP_ANSWERS: usize = 3;
@@ -34,14 +34,15 @@ pub(crate) enum Transport {
     Tcp,
 }
 
-/// What a caller may ask for.
+/// Where a query came from, which decides what it may resolve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// Another host. It gets the catalog's names only, so that the agent is no open resolver.
+    /// Another host. It gets the catalog's names only, so that the agent is not an open resolver.
     Remote,
     /// This host or one of its allocations.
     Local,
-    /// A task whose query was meant for the host's name servers. Their reverse names come before the catalog's.
+    /// A task whose query was addressed to the host's name servers. Their reverse lookups take precedence over the
+    /// catalog's.
     Redirected,
 }
 
@@ -54,7 +55,7 @@ pub(crate) struct Responder {
 }
 
 impl Responder {
-    /// The response to a packet; `None` for what is not a query at all.
+    /// Returns the response to a packet, or `None` if it is not a query.
     pub async fn respond(&self, packet: &[u8], transport: Transport, caller: Caller) -> Option<Vec<u8>> {
         // Answering a response could start an endless exchange with another server.
         if packet.len() < HEADER_SIZE || packet[2] & 0x80 != 0 {
@@ -102,7 +103,7 @@ impl Responder {
             return reply(Answer::error(ResponseCode::Refused));
         }
         let forwarded = self.forwarder.forward(packet, transport).await;
-        // Programs look addresses up all the time; that must not subscribe every node to the whole catalog.
+        // Reverse lookups are frequent, and must not subscribe every node to the whole catalog.
         if caller == Caller::Redirected
             && forwarded.as_deref().is_none_or(|response| forward::code(response) == ResponseCode::NXDomain)
             && let Some(answer) = self.reverse(&question, &[DataKey::Nodes]).await
@@ -112,7 +113,7 @@ impl Responder {
         forwarded.or_else(|| reply(Answer::error(ResponseCode::ServFail)))
     }
 
-    /// The data that the answer is made from.
+    /// Reads the catalog data that a lookup needs.
     async fn read(&self, lookup: &Lookup) -> Result<Arc<DataValue>, CatalogError> {
         let key = match lookup {
             Lookup::Service { name, namespace: None, .. } => DataKey::ConsulService { name: name.as_str().into() },
@@ -141,7 +142,7 @@ impl Responder {
         }
     }
 
-    /// The name of the node or service at an address, if that is what is asked and one of these keys has it.
+    /// For a PTR query, returns the name of the node or service at the address, if one of `keys` has it.
     async fn reverse(&self, question: &Question<'_>, keys: &[DataKey]) -> Option<Answer> {
         let address = (question.kind == RecordType::PTR).then(|| name::reverse_address(question.name))??;
         for key in keys {

@@ -1,4 +1,5 @@
-//! The sockets of DNS and the Consul API: where they are bound, whom they answer, and how they give way to a job.
+//! The sockets of DNS and the Consul API: where they are bound, which peers they serve, and how their ports are
+//! released to a job.
 
 use std::fmt;
 use std::io;
@@ -17,15 +18,15 @@ use crate::consul::backend::Backend;
 use crate::consul::{self, Api};
 use crate::dns::{Caller, Forwarder, Responder, transport};
 
-/// How often a port that the kernel chose for TCP is given up because it is taken for UDP.
+/// The number of retries when the port that the kernel chose for TCP is in use for UDP.
 const EPHEMERAL_ATTEMPTS: usize = 8;
-/// The pause after `accept` fails, as it does while the agent is out of file descriptors.
+/// The delay after `accept` fails, as it does while the agent is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// What an agent serves.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
-    /// Who the agent is.
+    /// How the agent appears in the catalog.
     pub identity: Identity,
     /// Where DNS is served, if at all.
     pub dns: Option<SocketAddr>,
@@ -62,19 +63,19 @@ pub enum Service {
     ConsulApi,
 }
 
-/// Whom a socket answers.
+/// Which peers a socket serves, and as which kind of caller.
 #[derive(Clone, Copy)]
 enum Peers {
-    /// Everyone who reaches it.
+    /// Any peer.
     All(Caller),
     /// Only these addresses. Linux accepts packets for any of the host's addresses on any interface.
     Only(Ipv4Net, Caller),
-    /// Everyone, but only this host and its bridge count as local.
+    /// Any peer, but only this host and its bridge count as local.
     Mixed { own_address: IpAddr, bridge: Option<Ipv4Net> },
 }
 
 impl Listeners {
-    /// Binds and serves. An address that cannot be bound is reported once, and the agent goes on without that listener.
+    /// Binds and serves. An address that cannot be bound is logged once, and the agent continues without that listener.
     pub fn start(config: Config, catalog: Arc<dyn Catalog>, runtime: &Runtime) -> Self {
         let Config { identity, dns, consul_api, recursors, bridge } = config;
         let api = Arc::new(Api { catalog: Arc::clone(&catalog), identity: identity.clone(), backend: OnceLock::new() });
@@ -104,8 +105,9 @@ impl Listeners {
         bound.iter().find(|bound| bound.service == service).map(|bound| bound.address)
     }
 
-    /// Serves DNS for redirected queries on a free port of a local address, and returns the port. `peers` limits the callers.
-    /// These sockets are separate so that tasks keep their names when the main listener gives way.
+    /// Serves DNS for redirected queries on a free port of a local address, and returns the port. `peers` limits the
+    /// callers. These sockets are separate so that tasks can still resolve names after the main listener's port is
+    /// released to a job.
     pub fn serve_redirected(&self, address: Ipv4Addr, peers: Option<Ipv4Net>) -> io::Result<u16> {
         let peers = peers.map_or(Peers::All(Caller::Redirected), |peers| Peers::Only(peers, Caller::Redirected));
         self.serve_dns((address, 0).into(), peers, &self.runtime.tasks).map(|address| address.port())

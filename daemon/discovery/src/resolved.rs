@@ -1,7 +1,7 @@
-//! Has systemd-resolved route `.consul` and `.nomad` to the agent.
+//! Configures systemd-resolved to route `.consul` and `.nomad` to the agent.
 //!
-//! resolved keeps name servers per link, and ignores links that are loopback or have no address of global scope. The agent
-//! therefore adds a link of its own. Removing the link removes resolved's settings for it.
+//! resolved keeps name servers per link, and ignores links that are loopback or have no address of global scope. The
+//! agent therefore adds a link of its own. Removing the link removes resolved's settings for it.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -25,18 +25,18 @@ const AF_INET: i32 = 2;
 /// Why the domains are not routed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The link or the socket.
+    /// Setting up the link or the socket failed.
     #[error("cannot set up the link {LINK}: {0}")]
     Link(#[from] io::Error),
-    /// resolved itself.
+    /// A D-Bus call to resolved failed.
     #[error("systemd-resolved rejected the settings: {0}")]
     Bus(#[from] Box<zbus::Error>),
-    /// One of the steps hangs.
+    /// One of the steps timed out.
     #[error("no response within {} s", TIMEOUT.as_secs())]
     Timeout,
 }
 
-/// A route that is in place.
+/// An installed route.
 #[derive(Debug)]
 pub struct Route(());
 
@@ -73,7 +73,7 @@ async fn configure(listeners: &Listeners) -> Result<Option<Route>, Error> {
     // An agent that was killed leaves its link behind.
     Route(()).remove().await;
     if ip(&["link", "add", LINK, "type", "dummy"]).await.is_err() {
-        // Some kernels are built without dummy links; a bridge without ports serves as well.
+        // Some kernels are built without dummy links; a bridge without ports works too.
         ip(&["link", "add", LINK, "type", "bridge"]).await?;
     }
     ip(&["address", "add", &format!("{ADDRESS}/32"), "scope", "global", "dev", LINK]).await?;

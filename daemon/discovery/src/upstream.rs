@@ -45,14 +45,14 @@ pub struct Consul {
     timeout: Duration,
 }
 
-/// Why Consul has no answer.
+/// Why a request to Consul failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsulError {
     /// No response arrived.
     #[error(transparent)]
     Http(#[from] HttpError),
-    /// Consul refused the request.
-    #[error("Consul answered {0}: {1}")]
+    /// Consul returned an error status.
+    #[error("Consul returned {0}: {1}")]
     Status(u16, String),
     /// The body is not what Consul sends. The parser's message is left out, because it may quote a value.
     #[error("the response is not that of a Consul agent; check consul.address")]
@@ -89,12 +89,13 @@ impl Consul {
         Ok(Self { http: HttpClient::new(&config.endpoint)?, headers: Redacted(headers), timeout: config.timeout })
     }
 
-    /// A source that reads the catalog of provider consul and the key-value store from Consul, and the rest from `others`.
+    /// A source that reads the catalog of provider consul and the key-value store from Consul, and all other keys from
+    /// the given fallback.
     pub fn source(&self, others: Arc<dyn Source>) -> Arc<dyn Source> {
         Arc::new(source::ConsulSource::new(self.clone(), others))
     }
 
-    /// Asks the agent who it is.
+    /// Returns what the Consul agent reports about itself.
     pub async fn agent(&self) -> Result<AgentInfo, ConsulError> {
         #[derive(serde::Deserialize)]
         struct Answer {

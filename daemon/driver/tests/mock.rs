@@ -1,6 +1,6 @@
 //! The mock driver under a paused clock, and real processes through the registry.
 
-#![expect(clippy::unwrap_used, reason = "in tests a panic is the report")]
+#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

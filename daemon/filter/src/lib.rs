@@ -58,7 +58,7 @@ pub enum FilterError {
         /// A "did you mean" suffix, or empty.
         hint: String,
     },
-    /// The operator does not fit the field.
+    /// The operator does not apply to the field's type.
     #[error("{operator} cannot be used with {path}, which is {found}")]
     Mismatch {
         /// The operator.

@@ -55,7 +55,7 @@ pub struct Timing {
     pub leave: Duration,
     /// The timeout of one TCP exchange.
     pub exchange: Duration,
-    /// The maximum number of members. Without a keyring anyone could invent members.
+    /// The maximum number of members. Without a keyring, any sender could forge members.
     pub members: usize,
 }
 
@@ -78,7 +78,7 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// For the host pool, which may have thousands of members and should cost each of them little.
+    /// For the host pool, which every agent joins. It may have thousands of members, so the load on each must stay low.
     pub fn hosts() -> Self {
         Self {
             probe: Duration::from_millis(1500),
@@ -117,7 +117,7 @@ impl Timing {
         self.suspicion.mul_f64(members.log10() / 50_f64.log10())
     }
 
-    /// How often a broadcast is retransmitted in a pool of `members`.
+    /// How many times a broadcast is retransmitted in a pool of `members`.
     pub(crate) fn transmissions(&self, members: usize) -> u8 {
         // Ten at 50 members, 18 at 5,000: enough that one lost packet in ten does not matter.
         let wanted = (members.max(3) as f64 + 1.0).log10() * 4.0 + 3.0;

@@ -360,14 +360,14 @@ impl Core {
         known.len() < self.timing.members || known.any(|member| member.id().address == address)
     }
 
-    /// The address of a present member with the same name, if it differs from this identity's.
+    /// The address of a present (alive or leaving) member with the same name, if it differs from this identity's.
     fn conflicting_address(&self, identity: &Identity) -> Option<SocketAddr> {
         let record = self.table.get(&identity.name)?;
         let is_conflict = record.identity.address != identity.address && record.status.is_present();
         is_conflict.then_some(record.identity.address)
     }
 
-    /// The address of the member that keeps this name against `sender`, because it had the name first.
+    /// The address of the member that wins a name conflict with `sender`, because it had the name first.
     fn prior_name_holder(&self, sender: &Identity) -> Option<SocketAddr> {
         let record = self.table.get(&sender.name)?;
         let has_priority =

@@ -50,7 +50,7 @@ pub enum KeyringError {
     /// The key is not in the ring.
     #[error("the requested key is not in the keyring: install it first")]
     Unknown,
-    /// Using the key could cut a member off.
+    /// Switching to the key could isolate a member.
     #[error("{member} might be cut off, so nothing was changed: {reason}")]
     CutOff {
         /// The member's name.
@@ -135,7 +135,7 @@ pub enum JoinError {
         /// The connection error.
         reason: String,
     },
-    /// A member of this name is there already.
+    /// Another member already has this name.
     #[error(
         "the name {name} is taken: the member at {holder} has it, and this agent at {own} may not join under it; change `name` of one of the two"
     )]

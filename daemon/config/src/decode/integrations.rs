@@ -38,7 +38,7 @@ impl Decoder {
             let is_valid =
                 |source: &&String| source.bytes().all(|byte| byte.is_ascii_graphic() && !b";,".contains(&byte));
             if let Some(source) = sources.iter().find(|source| !is_valid(source)) {
-                let message = format!("{key:?}: {source:?} is not one source; list each source as a string of its own");
+                let message = format!("{key:?}: {source:?} is not a single source; list each source as a separate string");
                 self.error(policy.position(key), message);
             }
             if sources.is_empty() {

@@ -25,7 +25,7 @@ const PATH_KEYS: [&str; 9] = [
     "tls.key_file",
 ];
 
-/// Durations at which zero makes a loop run without a useful pause.
+/// Intervals at which zero would cause a busy loop.
 const INTERVAL_KEYS: [&str; 6] = [
     "client.gc_interval",
     "client.server_join.retry_interval",

@@ -12,7 +12,7 @@ use crate::catalog::Blocking;
 pub trait Backend: Send + Sync + 'static {
     /// What a token may read of the catalog; `None` is everything.
     async fn permissions(&self, token: &str) -> Result<Option<Arc<dyn Permissions>>, BackendError>;
-    /// Reads a key, or with `recurse` all keys with that prefix. The answer holds only what the token may read.
+    /// Reads a key, or with `recurse` all keys with that prefix. The result contains only what the token may read.
     async fn read_kv(
         &self,
         token: &str,
@@ -41,7 +41,7 @@ pub struct KvListing {
     pub entries: Vec<KvEntry>,
 }
 
-/// A refusal or failure, as the caller gets it.
+/// An error that is returned to the HTTP caller unchanged.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct BackendError {

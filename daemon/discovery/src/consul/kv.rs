@@ -65,7 +65,7 @@ async fn read_value(body: Incoming) -> Result<Vec<u8>, ApiError> {
 
 fn respond(key: &str, query: &Query, KvListing { index, entries }: KvListing) -> ApiResponse {
     match &entries[..] {
-        // Consul answers the listing of an empty store with an empty list.
+        // Consul returns an empty list when the keys of an empty store are listed.
         [] if !(query.keys && key.is_empty()) => {
             let mut response = with_index(index, Vec::new());
             *response.status_mut() = StatusCode::NOT_FOUND;
@@ -85,7 +85,7 @@ fn respond(key: &str, query: &Query, KvListing { index, entries }: KvListing) ->
     }
 }
 
-/// The keys, each cut after the first separator that follows the prefix.
+/// The keys, each truncated after the first separator that follows the prefix.
 fn keys<'a>(entries: &'a [KvEntry], prefix: &str, separator: &str) -> Vec<&'a str> {
     let cut = |entry: &'a KvEntry| {
         let found =

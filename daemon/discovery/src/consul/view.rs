@@ -103,7 +103,7 @@ pub struct CatalogService<'a> {
     modify_index: u64,
 }
 
-/// The answer of `/v1/catalog/node/NAME`.
+/// The response of `/v1/catalog/node/NAME`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct NodeServices<'a> {

@@ -1,7 +1,7 @@
-//! Forwards queries for other names to the recursors, unchanged but for their ID.
+//! Forwards queries for other names to the recursors, unchanged except for their ID.
 //!
-//! Equal queries share one exchange. That also ends a loop: a query that a recursor sends back waits for itself, and the
-//! original moves on to the next recursor when its time is up.
+//! Identical queries share one exchange. That also breaks forwarding loops: a query that a recursor sends back waits
+//! for itself, and the original moves on to the next recursor when it times out.
 
 use std::collections::HashMap;
 use std::io;
@@ -17,11 +17,11 @@ use tokio::time::Instant;
 use super::transport::{read_frame, write_frame};
 use super::{HEADER_SIZE, Transport};
 
-/// The IP time to live of forwarded UDP queries, by which a firewall rule can tell them from those of tasks. Unlike a
-/// socket mark it cannot change how they are routed.
+/// The IP time to live of forwarded UDP queries, by which a firewall rule can distinguish them from those of tasks.
+/// Unlike a socket mark it cannot change how they are routed.
 pub const FORWARDED_TTL: u8 = 77;
 const RECURSOR_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most different queries that wait for a recursor at a time.
+/// The maximum number of distinct queries that wait for a recursor at a time.
 const MAX_IN_FLIGHT: usize = 512;
 /// How long the host's list of name servers is used before it is read again.
 const RESOLV_CONF_TTL: Duration = Duration::from_secs(5);
@@ -35,15 +35,15 @@ type Exchange = Arc<OnceCell<Option<Vec<u8>>>>;
 /// The client side of the DNS server.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarder {
-    /// `None` stands for the servers of `/etc/resolv.conf`.
+    /// `None` means the servers of `/etc/resolv.conf`.
     configured: Option<Vec<SocketAddr>>,
-    /// The agent's own listener, which is never asked.
+    /// The agent's own listener, which is never queried.
     own_address: Option<SocketAddr>,
     host_servers: tokio::sync::Mutex<Option<(Instant, Vec<SocketAddr>)>>,
     in_flight: Mutex<HashMap<QueryKey, Exchange>>,
 }
 
-/// Removes an exchange from the table when the query that began it is answered or cancelled.
+/// Removes an exchange from the table when the query that started it is answered or cancelled.
 struct Registration<'a>(&'a Forwarder, QueryKey);
 
 impl Drop for Registration<'_> {
@@ -134,7 +134,7 @@ async fn exchange(recursor: SocketAddr, query: &[u8], transport: Transport) -> i
     Ok(response)
 }
 
-/// The name servers of a `resolv.conf`. Without any, the C library asks the local host.
+/// The name servers of a `resolv.conf`. Without any, the C library queries the local host.
 fn name_servers(text: &str) -> Vec<SocketAddr> {
     let addresses = text.lines().filter_map(|line| {
         let mut words = line.split_ascii_whitespace();

@@ -1,4 +1,4 @@
-//! What a name below `.consul` or `.nomad` asks for.
+//! Parses a name below `.consul` or `.nomad` into a lookup.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -45,7 +45,7 @@ pub enum Lookup {
     Unknown,
 }
 
-/// Reads a name; `None` if it is in neither zone.
+/// Parses a name; `None` if it is in neither zone.
 pub fn parse(name: &Name) -> Option<(Zone, Lookup)> {
     let last = name.iter().next_back()?;
     let zone =

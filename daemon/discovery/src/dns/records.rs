@@ -11,14 +11,14 @@ use nomadd_model::{CatalogNode, CheckState, DataValue};
 use super::name::{Lookup, Zone, to_hex};
 use crate::catalog::{Identity, InstanceWithNode, is_in};
 
-/// The most bytes in one string of a TXT record.
+/// The maximum length in bytes of one string of a TXT record.
 const MAX_TXT_STRING: usize = 255;
 
 /// A query, and everything besides catalog data that its answer depends on.
 pub struct Question<'a> {
     pub name: &'a Name,
     pub kind: RecordType,
-    /// The most records in the answer section.
+    /// The maximum number of records in the answer section.
     pub limit: usize,
     /// Decides the order of instances.
     pub seed: u64,
@@ -68,7 +68,7 @@ impl Question<'_> {
             Lookup::Node { name, datacenter } => {
                 let datacenter = self.identity.foreign_datacenter(datacenter.as_deref());
                 let named = value.nodes.iter().filter(|node| node.name.eq_ignore_ascii_case(name));
-                // A host that was set up again has two nodes of one name until the old one is collected.
+                // A reinstalled host has two nodes with the same name until the old one is garbage-collected.
                 named.filter(|node| is_in(node, datacenter)).max_by_key(|node| node.alive).map(|node| self.node(node))
             }
             Lookup::Empty => Some(Answer::default()),
@@ -166,12 +166,12 @@ impl Question<'_> {
     }
 }
 
-/// A record that nobody may cache, because health can change at any moment.
+/// A record with a TTL of 0, because health can change at any moment.
 fn record(name: Name, data: RData) -> Record {
     Record::from_rdata(name, 0, data)
 }
 
-/// The name that these parts make, each of which may have several labels; `None` if it is not a valid one.
+/// Joins parts, each of which may have several labels, into a name; `None` if the result is invalid.
 fn join(parts: &[&str]) -> Option<Name> {
     Name::from_labels(parts.iter().flat_map(|part| part.trim_end_matches('.').split('.')).map(str::as_bytes)).ok()
 }

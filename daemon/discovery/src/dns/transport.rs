@@ -14,13 +14,14 @@ use tokio::time::timeout;
 
 use super::{Caller, MAX_UDP_SIZE, Responder, Transport};
 
-/// The most UDP queries of one socket that wait for a server or a recursor. More are dropped, and their callers retry.
+/// The maximum number of UDP queries per socket that wait for a server or a recursor. More are dropped, and their
+/// callers retry.
 const MAX_PENDING_QUERIES: usize = 1024;
-/// The most TCP connections of one listener.
+/// The maximum number of TCP connections per listener.
 pub const MAX_CONNECTIONS: usize = 256;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Answers the packets of a socket. `classify` says what a peer may ask for, if anything.
+/// Answers the queries that arrive on a socket. Peers for which `classify` returns `None` are ignored.
 pub async fn serve_udp(
     socket: UdpSocket,
     responder: Arc<Responder>,

@@ -34,10 +34,10 @@ pub struct Endpoint {
 /// Why an endpoint cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
-    /// The address.
+    /// The address is invalid.
     #[error("the address is not an http://, https:// or unix:// URL")]
     Address,
-    /// A certificate or a key.
+    /// A certificate or key file cannot be read.
     #[error("cannot read {}: {reason}", path.display())]
     File {
         /// The file.
@@ -45,7 +45,7 @@ pub enum SetupError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The combination of settings.
+    /// The TLS settings are invalid.
     #[error("cannot set up TLS: {0}")]
     Tls(String),
 }
@@ -53,14 +53,14 @@ pub enum SetupError {
 /// Why a request has no response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum HttpError {
-    /// The path would be changed on its way.
+    /// The path has a `.` or `..` segment, which URL normalization would remove.
     #[error("a path must not have . or .. as a segment")]
     Path,
     /// No connection was made, or it broke.
     #[error("cannot reach {0}: {1}")]
     Unreachable(String, String),
     /// The response took too long.
-    #[error("{0} did not answer within {1:?}")]
+    #[error("{0} did not respond within {1:?}")]
     Timeout(String, Duration),
     /// The response is too large.
     #[error("the response is larger than {} MiB", MAX_BODY_BYTES >> 20)]

@@ -17,7 +17,7 @@ const ID_PREFIX: &str = "_nomad-task-";
 /// It outlasts a restart of the agent, and is renewed by each [`Registrar::repair`].
 const CHECK_TTL: Duration = Duration::from_secs(120);
 
-/// A service as the Consul agent gets it.
+/// A service to register with the Consul agent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AgentService {
     /// The instance; its own list of checks is not used.
@@ -28,7 +28,7 @@ pub struct AgentService {
     pub checks: Vec<AgentCheck>,
 }
 
-/// A check as the Consul agent gets it.
+/// A check to register with the Consul agent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AgentCheck {
     /// Unique on the node.
@@ -45,7 +45,7 @@ pub struct AgentCheck {
     pub tls_skip_verify: bool,
     /// The name to expect in the certificate, or "".
     pub tls_server_name: String,
-    /// The results in a row that lead to passing, warning and critical; 0 is Consul's default.
+    /// The number of consecutive results that lead to passing, warning and critical; 0 is Consul's default.
     pub thresholds: [u32; 3],
     /// Its state on this node, in which it also starts in Consul.
     pub state: CheckState,
@@ -74,11 +74,11 @@ pub enum CheckTarget {
         /// Whether it uses TLS.
         use_tls: bool,
     },
-    /// Nothing: this node reports the state.
+    /// A TTL check: Consul probes nothing, and this node reports the state.
     Reported,
 }
 
-/// What Consul should have of this node.
+/// The registrations that Consul should have for this node.
 #[derive(Debug, Default)]
 pub struct Desired {
     /// The services that are registered.
@@ -98,12 +98,13 @@ pub struct Registrar {
 }
 
 impl Registrar {
-    /// Knows nothing of what Consul has until the first [`Self::repair`].
+    /// The registrations that Consul already has are unknown until the first [`Self::repair`].
     pub fn new(consul: Consul, node: NodeId) -> Self {
         Self { consul, node: node.to_string(), registered: BTreeMap::new(), reported: BTreeMap::new() }
     }
 
-    /// Reads what the Consul agent has. The next [`Self::sync`] restores what it lost, and removes what an earlier agent left.
+    /// Reads this node's registrations from the Consul agent. The next [`Self::sync`] restores those that Consul lost,
+    /// and removes those that an earlier agent process left.
     pub async fn repair(&mut self) -> Result<(), ConsulError> {
         let get = |path| self.consul.send(self.consul.request(Method::GET, path));
         let services: BTreeMap<String, wire::Service> = parse(&get("agent/services").await?)?;
@@ -114,7 +115,7 @@ impl Registrar {
         Ok(())
     }
 
-    /// Sends the differences. A service that Consul refuses does not hold up the others, and is returned with the reason.
+    /// Sends the differences. A service that Consul rejects does not block the others, and is returned with the reason.
     pub async fn sync<'a>(
         &mut self,
         desired: &'a Desired,
@@ -221,7 +222,7 @@ impl AgentCheck {
         ];
         if let Some(fields) = check.as_object_mut() {
             fields.extend(settings.map(|(name, value)| (name.to_owned(), value)));
-            // Older versions of Consul refuse the keys that they do not know, even at their default.
+            // Older versions of Consul reject unknown keys, even with their default value.
             fields.retain(|_, value| *value != "" && *value != 0);
         }
         check

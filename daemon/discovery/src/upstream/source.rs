@@ -1,4 +1,4 @@
-//! Follows keys of the watch cache with Consul's blocking queries. A name of the form `NAME@DC` asks another datacenter.
+//! Watches keys of the cache with Consul's blocking queries. A name of the form `NAME@DC` queries another datacenter.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -130,6 +130,6 @@ fn warn(last: &Mutex<Option<Instant>>, path: &str, error: &ConsulError) {
     let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
     if last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
         *last = Some(Instant::now());
-        tracing::warn!(path, %error, "cannot read from Consul; templates and DNS keep the last answer");
+        tracing::warn!(path, %error, "cannot read from Consul; templates and DNS keep the last value");
     }
 }

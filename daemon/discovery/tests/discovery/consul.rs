@@ -12,7 +12,8 @@ use tokio::net::TcpStream;
 
 use crate::support::{agent, key, value, web};
 
-/// Four keys. A token is the namespace whose services it may read; none may read everything.
+/// A backend with four keys. A token is the name of the namespace whose services it may read; the empty token may read
+/// everything.
 struct FakeBackend;
 
 struct OneNamespace(String);

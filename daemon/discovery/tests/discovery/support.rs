@@ -12,7 +12,7 @@ use nomadd_model::{CatalogNode, CheckState, DataKey, DataValue, InstanceCheck, N
 use nomadd_runtime::Runtime;
 use tokio::sync::watch;
 
-/// Stands in for the servers. `None` in a channel means that they are down.
+/// A fake for the servers. `None` in a channel means that they are down.
 #[derive(Default)]
 pub struct Servers {
     values: Mutex<HashMap<DataKey, watch::Sender<Option<DataValue>>>>,

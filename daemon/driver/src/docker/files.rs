@@ -40,7 +40,7 @@ impl Names {
         self
     }
 
-    /// Builds `/etc/hosts`. `hostname` maps to `own_address` unless `base` already has an entry for it.
+    /// Builds `/etc/hosts`. `hostname` maps to the container's address unless `base` already has an entry for it.
     fn hosts(&self, base: &str, hostname: &str, own_address: &str) -> String {
         let mut text = base.to_owned();
         if !text.ends_with('\n') && !text.is_empty() {
@@ -87,7 +87,7 @@ impl Names {
         hostname: &str,
         address: Option<&str>,
     ) -> io::Result<Vec<Mount>> {
-        // A Latin-1 comment must not cost the container the whole file.
+        // A Latin-1 comment must not cause the whole file to be dropped.
         let read_host_file = |path: &str| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
         let own_address = address.map_or("127.0.1.1", |address| if address.is_empty() { "127.0.0.1" } else { address });
         let base = match find(network_files, HOSTS_FILE) {

@@ -45,7 +45,7 @@ pub fn unmount_all(store: &Store, id: &str) -> io::Result<()> {
     let Ok(entries) = fs::read_dir(&directory) else { return Ok(()) };
     for entry in entries {
         let path = entry?.path();
-        // A lazy unmount does not wait for a server that is gone.
+        // A lazy unmount does not wait for an unreachable server.
         match rustix::mount::unmount(&path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
             Ok(()) | Err(Errno::INVAL) => fs::remove_dir(&path)?,
             Err(error) => return Err(error.into()),

@@ -120,8 +120,8 @@ impl SpecInputs<'_> {
             requested_mounts.push(self.mount(key, &wanted, &sources, (&id.cgroup_name(), number))?);
         }
         requested_mounts.extend(volume_mounts(volumes)?);
-        // As in Docker, the generated files cover those of a mounted /etc, unless that is read-only and may lack the
-        // mount points.
+        // As in Docker, the generated files are mounted over those of a mounted /etc, unless that is read-only and may
+        // lack the mount points.
         if !requested_mounts.iter().any(|mount| mount.target == Path::new("/etc") && mount.access == Access::ReadOnly) {
             all_mounts.extend(files);
         }

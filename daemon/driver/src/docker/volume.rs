@@ -14,8 +14,8 @@ use std::os::fd::AsRawFd as _;
 
 use super::settings::{DOCKER_SETTINGS, read_docker_file};
 
-/// Returns a named volume's directory, creating it if necessary. A new one is filled from the path `copy` in the
-/// container's `root`.
+/// Returns a named volume's directory, creating it if necessary. A new one is filled from the given path, if any, in
+/// the container's `root`.
 pub fn open(store: &Store, name: &str, root: &Path, copy: Option<&Path>, helper: &Path) -> io::Result<PathBuf> {
     let path = store.volume(name);
     if path.is_dir() {
@@ -79,7 +79,7 @@ pub fn anonymous(path: &Path, root: &Path, copy: Option<&Path>, helper: &Path) -
     fill_if_empty(path, root, copy, helper)
 }
 
-/// Copies the image's content at `copy` into `path`, if that is empty and writable.
+/// Copies the image's content at the given mount point into `path`, if that is empty and writable.
 pub fn fill_if_empty(path: &Path, root: &Path, copy: Option<&Path>, helper: &Path) -> io::Result<()> {
     let Some(target) = copy else { return Ok(()) };
     if rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_err() || fs::read_dir(path)?.next().is_some() {

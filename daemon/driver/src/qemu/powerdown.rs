@@ -32,7 +32,7 @@ impl Machine {
 
     /// Requests a guest shutdown and returns whether the request was delivered.
     async fn request_shutdown(&self, kill_timeout: Duration) -> bool {
-        // A silent guest agent must leave the guest time to react to the power button.
+        // An unresponsive guest agent must leave the guest time to react to the power button.
         let limit = REQUEST_TIMEOUT.min(kill_timeout / 3);
         matches!(timeout(limit, self.shut_down_by_agent()).await, Ok(Ok(())))
             || matches!(timeout(limit, self.press_power_button()).await, Ok(Ok(())))

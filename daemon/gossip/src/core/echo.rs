@@ -8,7 +8,7 @@ use super::{Core, ECHO_REPLY, ECHO_REQUEST};
 use crate::wire::{decode, encode};
 
 impl Core {
-    /// Asks the member at `to` for a reply.
+    /// Sends an echo request to the member at `to`.
     pub fn send_echo(&mut self, to: SocketAddr) {
         self.echoes.entry(to).or_insert(false);
         self.send_own_address(to, ECHO_REQUEST);

@@ -1,4 +1,4 @@
-//! Membership changes: foca's notifications, broadcasts, tags, leaving, and refuting a false death.
+//! Membership changes: foca's notifications, broadcasts, tags, leaving, and refuting a false failure report.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl Core {
 
     fn on_member_up(&mut self, now: Now, identity: Identity) {
         if let Some(holder) = self.prior_name_holder(&identity) {
-            // Drop it from foca without telling other members.
+            // Drop it from foca without notifying other members.
             self.dropped.conflict += 1;
             self.note_conflict(&identity.name, holder, identity.address);
             self.forget_in_foca(now, identity);
@@ -137,8 +137,8 @@ impl Core {
 
     /// Starts a new generation, because other members declared this one dead or remember a later generation.
     pub(super) fn start_generation(&mut self, now: Now, generation: u64) {
-        // Increase it as little as possible: in a name conflict the lower generation wins, and a false death must not
-        // cost a member its name.
+        // Increase it as little as possible: in a name conflict the lower generation wins, and a member that was
+        // falsely declared dead must not lose its name.
         let generation = generation.max(self.identity.generation + 1);
         if generation == u64::MAX {
             return;

@@ -1,8 +1,8 @@
 //! Merges another member's list into this one's.
 //!
 //! A higher generation supersedes a lower one. Within a generation, a member that left or failed does not return, but a
-//! "failed" entry counts only as a suspicion, which the member may refute. A present member never loses its name to a
-//! newer one.
+//! "failed" entry counts only as a suspicion, which the member may refute. A present (alive or leaving) member never
+//! loses its name to a newer one.
 
 use nomadd_model::Time;
 
@@ -115,7 +115,7 @@ impl Core {
             return;
         }
         if identity.address != known.identity.address && present && !is_present(*state) {
-            // An entry about the end of another generation at another address, while this one is alive.
+            // The entry reports another generation at another address as down, while this one is alive.
             return;
         }
         match state {

@@ -21,7 +21,7 @@ struct Window {
 /// Why a packet is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplayError {
-    /// It was seen before, or is too old to tell.
+    /// It was seen before, or is older than the window.
     Replayed,
     /// Its sender has since started a new generation.
     Stale,

@@ -96,7 +96,7 @@ impl Table {
             self.tombstones.pop_first();
         }
     }
-    /// Forgets the members that went down or were pruned at or before `since`.
+    /// Forgets the members that went down or were pruned at or before the cutoff.
     pub fn reap(&mut self, since: Time) {
         let before = self.records.len();
         self.records.retain(|_, record| record.status.is_present() || record.since > since);

@@ -44,7 +44,7 @@ impl Ord for Timer {
     }
 }
 
-/// The heap.
+/// The pending timers.
 #[derive(Debug, Default)]
 pub struct Timers {
     heap: BinaryHeap<Reverse<Timer>>,
@@ -56,11 +56,11 @@ impl Timers {
         self.sequence += 1;
         self.heap.push(Reverse(Timer { at, sequence: self.sequence, due }));
     }
-    /// When the next one is due.
+    /// The deadline of the earliest timer.
     pub fn next(&self) -> Option<Duration> {
         self.heap.peek().map(|Reverse(timer)| timer.at)
     }
-    /// Takes the next one if it is due.
+    /// Removes and returns the earliest timer if it has expired.
     pub fn pop(&mut self, now: Duration) -> Option<Due> {
         if self.next()? > now {
             return None;
