@@ -220,7 +220,7 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
     if let Some(role) = &client {
         role.client.begin_shutdown();
     }
-    // An agent that is being restarted, as by a package upgrade, neither drains nor leaves.
+    // An agent that is being restarted, as by a package upgrade, neither drains nor leaves the cluster.
     let leaves = gracefully && !stop_reason::is_restart().await;
     if let (true, Some(role), Some(drain)) = (leaves, &client, config.client.drain_on_shutdown) {
         // A second signal stops the wait; the servers continue the drain.
@@ -258,7 +258,8 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
         }
         runtime.tasks.shutdown().await;
     };
-    // A development agent stops its tasks in two waves: CSI plugins last, after the others have unmounted their volumes.
+    // A development agent stops its tasks in two phases: CSI plugins last, after the others have unmounted their
+    // volumes.
     let task_waves =
         if is_development { 2 * (config.client.max_kill_timeout.to_std() + KILL_GRACE) } else { Duration::ZERO };
     let timeout = SHUTDOWN_TIMEOUT + task_waves;
@@ -334,7 +335,8 @@ fn app(
     }
 }
 
-/// Waits for a stop signal or the failure of a critical task. Returns the exit code and whether to leave gracefully.
+/// Waits for a stop signal or the failure of a critical task. Returns the exit code and whether to leave the cluster
+/// gracefully.
 async fn wait(reload: &Reload, signals: &mut Signals, runtime: &Runtime) -> (ExitCode, bool) {
     let config = &reload.config;
     let interval = sd_notify::watchdog_interval();
@@ -343,7 +345,7 @@ async fn wait(reload: &Reload, signals: &mut Signals, runtime: &Runtime) -> (Exi
     loop {
         let action = tokio::select! {
             action = signals.next() => action,
-            // Reaching this branch shows that the reactor is alive.
+            // Reaching this branch shows that the tokio runtime is responsive.
             _ = watchdog.tick(), if interval.is_some() => {
                 sd_notify::notify("WATCHDOG=1");
                 continue;

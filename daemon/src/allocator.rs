@@ -67,7 +67,7 @@ fn unmap_code() {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
     if let Some(code) = maps.lines().filter_map(code_range).find(|code| code.contains(&own_address)) {
         let start = std::ptr::without_provenance_mut(code.start);
-        // SAFETY: code of this program is never written, and has the same content when it is mapped again.
+        // SAFETY: code of this binary is never written, and has the same content when it is mapped again.
         let _still_mapped = unsafe { rustix::mm::madvise(start, code.len(), Advice::LinuxDontNeed) };
     }
 }

@@ -17,7 +17,7 @@ use nomadd_runtime::Runtime;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// How long a server may take to answer, which covers an election.
+/// How long a server may take to respond, which covers an election.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long the first request waits to learn whether the servers have ACLs on.
 const FIRST_GRANT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,7 +43,7 @@ pub struct ConsulBackend {
 struct CatalogAcl(Arc<Acl>);
 
 impl ConsulBackend {
-    /// `connection` leads to a server.
+    /// `connection` is a connection to a server.
     pub fn new(
         config: &nomadd_config::Config,
         cache: Cache,
@@ -77,7 +77,7 @@ impl ConsulBackend {
         anonymous.is_some_and(|value| value.grant.as_ref().is_some_and(|grant| !grant.management))
     }
 
-    /// Without ACLs a token is ignored, such as one that a program still has for a real Consul.
+    /// Without ACLs a token is ignored, such as one that an application still has for a real Consul.
     async fn effective_token(&self, token: &str) -> Redacted<String> {
         Redacted(if self.enforces_acls().await { token.to_owned() } else { String::new() })
     }

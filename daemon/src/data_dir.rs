@@ -52,8 +52,8 @@ impl DataDirs {
         }
     }
 
-    /// The directories with persistent state. An agent that finds them empty starts afresh, without its jobs, their
-    /// files and container volumes.
+    /// The directories with persistent state. An agent that finds them empty starts from scratch, without its jobs,
+    /// their files and container volumes.
     fn state_dirs(&self, config: &Config) -> Vec<PathBuf> {
         let volumes = images(&self.allocations).join("volumes");
         let client_dirs = [self.allocations.clone(), self.state.clone(), volumes];

@@ -1,7 +1,7 @@
-//! Node liveness: heartbeat deadlines, and the status that a silent node gets.
+//! Node liveness: heartbeat deadlines, and the status that an unresponsive node gets.
 //!
-//! This is a pure state machine. Its inputs are heartbeats, reports of silent nodes and the time, and its output is the
-//! nodes to mark down. `leader::heartbeats` runs the loop around it.
+//! This is a pure state machine. Its inputs are heartbeats, reports of missed keepalives and the time, and its output
+//! is the nodes to mark down. `leader::heartbeats` runs the loop around it.
 
 mod outage;
 mod suspects;
@@ -35,7 +35,7 @@ const MAX_FLAP_HOLD: Duration = Duration::from_secs(300);
 pub struct Liveness {
     due: BTreeMap<NodeId, Time>,
     order: BTreeSet<(Time, NodeId)>,
-    /// The time at which each down node was first heard from again.
+    /// The time of each down node's first heartbeat after it went down.
     reconnected_at: BTreeMap<NodeId, Time>,
     suspects: Suspects,
 }
@@ -78,7 +78,7 @@ impl Liveness {
         self.suspects.postpone_deadlines(by);
     }
 
-    /// Sets a node's deadline to `span` from now.
+    /// Sets a node's deadline relative to `now`.
     pub fn extend_deadline(&mut self, id: NodeId, span: Duration, now: Time) {
         self.set(id, now.plus(span));
     }
@@ -92,7 +92,7 @@ impl Liveness {
         self.suspects.clear_suspicion(id);
     }
 
-    /// The time since a down node was first heard from again, counted from the first call.
+    /// The time since a down node reconnected, counted from the first call.
     pub fn time_since_reconnect(&mut self, id: NodeId, now: Time) -> Duration {
         now.since(*self.reconnected_at.entry(id).or_insert(now))
     }
@@ -165,13 +165,13 @@ pub fn grace_period(node: &Node, config: &HeartbeatConfig, now: Time) -> Duratio
         .map_or(config.grace, |remaining| remaining.max(config.grace))
 }
 
-/// Whether a node's agent announced its shutdown so recently that its silence is expected.
+/// Whether a node's agent announced its shutdown so recently that missed heartbeats are expected.
 pub fn is_announced(node: &Node, config: &HeartbeatConfig, now: Time) -> bool {
     let last = node.events.last().filter(|event| event.message == AGENT_STOPS);
     last.is_some_and(|event| remaining_shutdown_grace(event, config, now).is_some())
 }
 
-/// How much longer an agent that announced its shutdown may stay silent.
+/// How much longer an agent that announced its shutdown may be unresponsive.
 fn remaining_shutdown_grace(announced: &NodeEvent, config: &HeartbeatConfig, now: Time) -> Option<Duration> {
     let full_grace = Duration(config.min_ttl.0.saturating_add(config.grace.0));
     let remaining = announced.timestamp.plus(full_grace).since(now);
@@ -185,8 +185,8 @@ pub fn disconnect_rules(state: &State, allocation: &Allocation) -> DisconnectRul
     reschedule::group_of(state, allocation).map(TaskGroup::disconnect_rules).unwrap_or_default()
 }
 
-/// The status for a silent node: `disconnected` while one of its allocations is within its `lost_after`, otherwise
-/// `down`.
+/// The status for an unresponsive node: `disconnected` while one of its allocations is within its `lost_after`,
+/// otherwise `down`.
 pub fn status_of_silent(state: &State, id: NodeId, now: Time) -> NodeStatus {
     let is_within_lost_after = state.allocations_by_node(id).any(|allocation| {
         if allocation.desired_status != DesiredStatus::Run || allocation.client_status.is_terminal() {
@@ -231,7 +231,7 @@ mod tests {
         let config = HeartbeatConfig::default();
         let mut liveness = Liveness::default();
         liveness.record_heartbeat(A, &config, 0.5, at(100));
-        assert_eq!(liveness.next_due(), Some(at(125)), "10 s, half of it again, and the grace");
+        assert_eq!(liveness.next_due(), Some(at(125)), "10 s TTL + 5 s jitter + 10 s grace");
         liveness.record_heartbeat(A, &config, 0.0, at(110));
         assert_eq!(liveness.next_due(), Some(at(130)));
         liveness.forget(A);

@@ -98,7 +98,7 @@ pub async fn keys(server: &Server, _caller: &Caller) -> EndpointResult<Keys> {
     keys_from_report(gossip(server)?.keyring_list().await)
 }
 
-/// Changes the keyring of gossip on every server.
+/// Changes the gossip keyring on every server.
 pub async fn change_keys(server: &Server, _caller: &Caller, change: KeyringChange, key: &str) -> EndpointResult<Keys> {
     let gossip = gossip(server)?;
     GossipKey::from_base64(key).map_err(|error| EndpointError::bad_request(error.to_string()))?;

@@ -35,7 +35,7 @@ use crate::server::Server;
 pub use drain::drain;
 pub use service::NodeService;
 
-/// Sets whether a node takes allocations: `eligible` or `ineligible`.
+/// Sets whether a node accepts allocations: `eligible` or `ineligible`.
 pub async fn set_eligibility(
     server: &Server,
     _caller: &Caller,

@@ -45,7 +45,7 @@ pub struct Peer {
     pub leader: bool,
 }
 
-/// A server's state about its peers.
+/// What a server tracks about its peers.
 #[derive(Debug)]
 pub(crate) struct Peers {
     dial: Option<Arc<dyn Dial>>,
@@ -56,7 +56,7 @@ pub(crate) struct Peers {
     promised: Mutex<Option<(NodeId, Time)>>,
     cluster: OnceLock<Cluster>,
     witnesses: Witnesses,
-    /// Held while wrappings of root keys are written.
+    /// Held while wrapped root keys are written.
     pub(crate) keyring: tokio::sync::Mutex<()>,
 }
 
@@ -81,8 +81,8 @@ impl Peers {
     }
 }
 
-/// Whether probing an address says anything about the host that advertised it. A loopback address reaches this server's
-/// own host, which is right only if the whole cluster runs there.
+/// Whether probing an address reveals anything about the host that advertised it. A loopback address reaches this
+/// server's own host, which is right only if the whole cluster runs there.
 fn is_probe_meaningful(address: &str, local_address: &str) -> bool {
     let is_loopback = |text: &str| text.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
     !address.is_empty() && (!is_loopback(address) || is_loopback(local_address))
@@ -129,7 +129,7 @@ impl Server {
         self.peers().dial.as_ref().map(|dial| dial.dial(address)).ok_or(RpcError::Unreachable)
     }
 
-    /// Opens a TCP connection to `HOST:PORT`, and reports whether the host accepts it, refuses it or is silent.
+    /// Opens a TCP connection to `HOST:PORT`, and reports whether the host accepts it, refuses it or does not respond.
     pub(crate) async fn probe(&self, address: &str) -> Reachability {
         match &self.peers().dial {
             Some(dial) if is_probe_meaningful(address, &self.config().rpc_address) => dial.probe(address).await,
@@ -222,7 +222,7 @@ impl Server {
         self.state().autopilot_configuration().map_or(self.config().autopilot, Settings::from)
     }
 
-    /// Finds the other server that holds a node's control stream, if any.
+    /// Finds the other server that has a node's control stream, if any.
     pub async fn find_server_for_node(&self, node_id: NodeId) -> Option<Peer> {
         let (sender, mut responses) = tokio::sync::mpsc::channel(1);
         for other in self.peer_servers() {
@@ -285,11 +285,11 @@ mod tests {
         clock.set(clock.now().plus(Span::from_secs(3600)));
         assert!(
             server.promise_bootstrap(one) && !server.promise_bootstrap(other),
-            "an hour ahead, but no time has passed"
+            "the promise holds although the wall clock was set forward"
         );
         clock.set(clock.now().plus(Span::from_secs(-3600)));
         clock.advance(BOOTSTRAP_PROMISE_TTL);
-        assert!(server.promise_bootstrap(other), "the clock went back, but the time is over");
+        assert!(server.promise_bootstrap(other), "the promise expires although the wall clock was set back");
     }
 
     #[test]

@@ -64,7 +64,7 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// An empty queue of a server that does not lead.
+    /// An empty queue, as on a server that is not the leader.
     pub fn new(limits: Limits, clock: Clock) -> Self {
         let inner = Inner {
             leading: false,
@@ -85,9 +85,9 @@ impl Queue {
         }
     }
 
-    /// Resets the queue to the state's open evaluations, on a new leader or after a restore. `schedulable_nodes` gives
-    /// each node's class and the index of its last change; a blocked evaluation that predates a relevant change is
-    /// unblocked at once.
+    /// Resets the queue to the state's non-terminal evaluations, on a new leader or after a restore.
+    /// `schedulable_nodes` gives each node's class and the index of its last change; a blocked evaluation that predates
+    /// a relevant change is unblocked at once.
     pub fn restore<'a>(
         &self,
         open: impl Iterator<Item = &'a Arc<Evaluation>>,

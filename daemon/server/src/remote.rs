@@ -16,7 +16,7 @@ use crate::worker::reblock_if_unchanged;
 
 /// The longest that a dequeue request waits for an evaluation.
 const MAX_DEQUEUE_WAIT: Duration = Duration::from_secs(5);
-/// A token on the wire carries the Raft term above these bits, so that a token from another leadership is rejected.
+/// A token on the wire carries the Raft term above these bits, so that a token from another term is rejected.
 const TERM_SHIFT: u32 = 40;
 
 /// Handles a Raft message.
@@ -102,7 +102,7 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
 /// Handles a request for root keys.
 pub(crate) async fn keyring(server: &Server, request: &[u8]) -> Result<Vec<u8>, RpcError> {
     let request: KeyringWrapRequest = decode(request)?;
-    // Any server returns keys, because a new leader may lack one. Only the leader stores wrappings.
+    // Any server returns keys, because a new leader may lack one. Only the leader stores wrapped keys.
     if !request.wrapped.is_empty() && !server.leads() {
         return Err(RpcError::NoLeader);
     }

@@ -39,10 +39,10 @@ pub struct Object<'a> {
     pub id: &'a str,
 }
 
-/// Says whether the caller may see an object.
+/// Returns whether the caller may see an object.
 pub type Visible<'a> = &'a dyn Fn(&Object<'_>) -> bool;
 
-/// The objects of one context that are searched: those of the wanted namespace that the caller may see.
+/// The objects of one context that are searched: those of the requested namespace that the caller may see.
 #[derive(Clone, Copy)]
 struct Scope<'a> {
     context: &'a str,
@@ -225,7 +225,7 @@ mod tests {
         );
         let all = ask("all", "web").unwrap();
         assert_eq!((all.matches.len(), all.truncations.len()), (12, 12));
-        assert!(all.matches["nodes"].is_none(), "a name is no id");
+        assert!(all.matches["nodes"].is_none(), "nodes are not matched by name");
         assert_eq!(ask("jbos", "x").unwrap_err().status, 400);
     }
 

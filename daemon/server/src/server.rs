@@ -136,7 +136,7 @@ impl Server {
         server.start_loop("node-inboxes", inbox::fill);
         runtime.tasks.spawn_critical(TaskKind::LeaderDuty, "leadership", leader::follow_leadership(server.clone()));
         if server.can_dial_peers() {
-            server.start_loop("silent-nodes", keepalive::watch);
+            server.start_loop("keepalive-watcher", keepalive::watch);
             server.start_loop("root-key-replication", keyring::replication::run);
             runtime.tasks.spawn_critical(
                 TaskKind::Worker,
@@ -321,7 +321,8 @@ impl Server {
         let (index, now) = (self.state().index(), self.monotonic_now());
         self.outage_tracker().record_leader_seen(index, now);
     }
-    /// The modify index up to which a silent node may still be returning from an outage; see `liveness::OutageTracker`.
+    /// The modify index up to which an unresponsive node may still be returning from an outage; see
+    /// `liveness::OutageTracker`.
     pub(crate) fn outage_grace_index(&self) -> u64 {
         self.outage_tracker().outage_grace_index(self.0.config.heartbeats.failover_ttl, self.monotonic_now())
     }
@@ -347,7 +348,7 @@ impl Server {
     pub(crate) fn watch_state_replaced(&self) -> watch::Receiver<u64> {
         self.0.replaced.subscribe()
     }
-    /// The tasks of the current leadership.
+    /// The leader's tasks of the current term.
     pub(crate) fn leader_tasks(&self) -> Arc<Tasks> {
         self.0.leader_tasks.load_full()
     }

@@ -22,16 +22,16 @@ const TUNNEL_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of outstanding tunnel requests.
 const MAX_PENDING_TUNNELS: usize = 4096;
 
-/// A node is silent after this long without a keepalive. It sends one every second.
+/// A node is unresponsive after this long without a keepalive. It sends one every second.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1900);
 /// A node that closed its stream is reported unless it opens another within this time.
 const REOPEN_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How often a silent node is reported.
+/// How often an unresponsive node is reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node is reported after its stream has ended.
 const LOST_RETENTION: Duration = Duration::from_secs(30);
 
-/// A silent node that is or was connected to this server.
+/// A node that is or was connected to this server and sends no keepalives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SilentNode {
     pub node: NodeId,
@@ -55,7 +55,7 @@ struct Lost {
     last_reported: Option<Instant>,
 }
 
-/// The control streams that this server holds.
+/// The control streams of the nodes that are connected to this server.
 #[derive(Default)]
 pub struct Streams(Mutex<Inner>);
 
@@ -67,7 +67,7 @@ struct Inner {
     lost: BTreeMap<NodeId, Lost>,
     /// Nodes whose HTTP port was reachable from here when they opened their stream.
     reachable: BTreeSet<NodeId>,
-    /// The end of this process's last stall. Silence before that time does not count.
+    /// The end of this process's last stall. Keepalives missed before that time do not count.
     stalled_until: Option<Instant>,
     pending_tunnels: BTreeMap<[u8; 16], (NodeId, oneshot::Sender<Tunnel>)>,
     operations: BTreeMap<[u8; 16], (NodeId, oneshot::Sender<OperationResult>)>,
@@ -96,7 +96,7 @@ impl Streams {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers a node's stream, replacing an older one. Returns the stream's number.
+    /// Registers a node's stream, replacing an older one. Returns the stream's ID.
     pub(crate) fn open(&self, node: NodeId, orders: mpsc::Sender<Vec<u8>>, link: Link) -> u64 {
         let mut inner = self.lock();
         inner.last += 1;
@@ -149,7 +149,7 @@ impl Streams {
         self.lock().stalled_until = Some(Instant::now());
     }
 
-    /// Returns up to `limit` silent nodes that are due to be reported.
+    /// Returns up to `limit` unresponsive nodes that are due to be reported.
     pub(crate) fn take_silent_nodes(&self, limit: usize) -> Vec<SilentNode> {
         let now = Instant::now();
         let mut inner = self.lock();
@@ -263,7 +263,7 @@ mod tests {
         assert_eq!(order, NodeOrder::OpenTunnel { id: [1; 16] });
         let tunnel = || Box::new(tokio::io::duplex(16).0) as Tunnel;
         assert!(streams.accept_tunnel(NODE, [2; 16], tunnel()).is_err(), "not requested");
-        assert!(streams.accept_tunnel(NodeId([4; 16]), [1; 16], tunnel()).is_err(), "another node's");
+        assert!(streams.accept_tunnel(NodeId([4; 16]), [1; 16], tunnel()).is_err(), "requested from another node");
         streams.accept_tunnel(NODE, [1; 16], tunnel()).unwrap();
         ordering.await.unwrap().unwrap();
         assert!(streams.accept_tunnel(NODE, [1; 16], tunnel()).is_err(), "only once");
@@ -306,7 +306,7 @@ mod tests {
         assert_eq!(reports(), [Some(LinkEnd::Silent)]);
         let number = streams.open(NODE, mpsc::channel(1).0, link());
         tokio::time::advance(REPORT_INTERVAL).await;
-        assert_eq!(reports(), [], "it is back");
+        assert_eq!(reports(), [], "the node has reconnected");
         streams.close(NODE, number);
         streams.record_disconnect(NODE, LinkEnd::Closed, Duration::ZERO);
         assert_eq!(reports(), []);

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use crate::config::Config;
 use crate::server::Server;
 
-/// Opens a server on a simulated runtime. `change` adjusts the Raft and server configurations. The data directory
+/// Opens a server on a simulated runtime. `configure` adjusts the Raft and server configurations. The data directory
 /// exists until the `TempDir` is dropped.
 pub(crate) async fn open(change: impl FnOnce(&mut nomadd_raft::Config, &mut Config)) -> (TempDir, Server) {
     let (directory, runtime) = (tempfile::tempdir().unwrap(), Runtime::simulated(1));

@@ -27,7 +27,7 @@ pub enum Written {
     Conflict {
         /// The index at which the conflict was found.
         index: u64,
-        /// The variable that is there; only its namespace and path if there is none, or if it is locked.
+        /// The stored variable; only its namespace and path if there is none, or if it is locked.
         current: Variable,
     },
 }

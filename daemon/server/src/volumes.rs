@@ -26,7 +26,7 @@ use crate::server::Server;
 /// Whether to proceed without a node's confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Force {
-    /// The call fails instead.
+    /// The call fails if the node does not confirm.
     No,
     /// The operator knows that the node no longer uses the volume.
     Yes,
@@ -42,7 +42,7 @@ pub(crate) struct Coordinator {
     claims: claims::InFlight,
 }
 
-/// The result of work that involves plugins. Its error says whether it is retryable.
+/// The result of work that involves plugins. Its error records whether it is retryable.
 type VolumeResult<T> = Result<T, VolumeError>;
 
 impl From<VolumeError> for EndpointError {
@@ -74,7 +74,7 @@ async fn commit(server: &Server, command: Command) -> VolumeResult<u64> {
     }
 }
 
-/// A stored volume as plugins need it.
+/// A stored volume with its secrets decrypted, as plugins need it.
 fn with_secrets(server: &Server, state: &State, stored: &StoredCsiVolume) -> VolumeResult<CSIVolume> {
     let owner = Owner::CsiVolume { namespace: &stored.volume.namespace, id: &stored.volume.id };
     let secrets = keyring::decrypt(server, state, owner, stored.secrets.as_ref()).map_err(retryable)?;

@@ -1,5 +1,6 @@
-//! Subscriptions to services, nodes, variables, KV and grants: the data behind templates, DNS, the catalog API and the access
-//! control of client agents. With ACLs on, a node gets only the secrets that a task which it runs may read.
+//! Subscriptions to services, nodes, variables, KV and grants (resolved ACL tokens): the data behind templates, DNS,
+//! the catalog API and the access control of client agents. With ACLs on, a node gets only the secrets that one of its
+//! tasks may read.
 
 use std::sync::Arc;
 

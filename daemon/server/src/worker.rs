@@ -3,7 +3,7 @@
 //!
 //! Workers run on the leader and on followers. After a partial commit, the plan is recomputed from the newer state, a
 //! limited number of times. The scheduler runs on the compute pool. On the leader, outcomes are committed and
-//! acknowledged in the background (`Evaluations`), so the worker can take the next evaluation at once.
+//! acknowledged in the background (`Evaluations`), so the worker can dequeue the next evaluation at once.
 
 pub(crate) mod pool;
 

@@ -408,7 +408,7 @@ fn open_files(limit: Limit) -> Finding {
 
 fn secrets(facts: &Facts) -> Vec<Finding> {
     if facts.exposed.is_empty() {
-        // Only a valid configuration tells which files hold secrets.
+        // Only a valid configuration shows which files hold secrets.
         let is_known = matches!(facts.configuration, Configuration::Valid { .. } | Configuration::None);
         let passed = || Finding::passed("secrets", "no file with a secret can be read by other users");
         return is_known.then(passed).into_iter().collect();

@@ -1,4 +1,4 @@
-//! Marks unresponsive nodes `down`, or `disconnected` if their allocations may outlast the silence.
+//! Marks unresponsive nodes `down`, or `disconnected` if their allocations have a `lost_after`.
 //!
 //! This is the leader's loop around `liveness`. It probes suspect nodes, expires heartbeats, and commits status changes
 //! within the rate limit.
@@ -96,7 +96,7 @@ fn step(server: &Server, contact: Contact, now: Time) -> Vec<NodeId> {
     let is_counted = |node: &&Arc<Node>| node.status != NodeStatus::Down || node.status_updated_at >= recent_cutoff;
     let cluster_size = state.nodes().filter(is_counted).count();
     let dead = suspects.take_dead(cluster_size, contact, heartbeats.grace, now);
-    // They are committed one at a time. A node that sends a heartbeat from now on is skipped.
+    // The status changes are committed one at a time. A node that sends a heartbeat from now on is skipped.
     dead.iter().for_each(|id| liveness.forget(*id));
     drop(liveness);
     for id in due_probes {

@@ -46,7 +46,7 @@ async fn revoke(server: &Server, leader_tasks: &Tasks) {
     leader_tasks.shutdown().await;
     server.queue().clear();
     server.liveness().clear();
-    // A gauge keeps its last value, so this server would go on reporting the queue lengths of its leadership.
+    // A gauge keeps its last value, so this server would keep reporting the queue lengths that it had as leader.
     gauges::set(server);
 }
 
@@ -63,13 +63,13 @@ async fn establish(server: &Server) -> Tasks {
     }
     warn_of_ignored_defaults(server);
     let loops = Loops { server, tasks: &leader_tasks };
-    loops.start("evaluation-feeder", enqueue::watch);
+    loops.start("evaluation-enqueuer", enqueue::watch);
     loops.start("broker-timers", run_timers);
     loops.start("evaluation-outbox", outbox::write);
     loops.start("heartbeat-expiry", heartbeats::watch);
-    loops.start("heartbeat-review", evaluate_down_nodes_once);
+    loops.start("down-node-evaluator", evaluate_down_nodes_once);
     if server.can_dial_peers() {
-        loops.start("unheard-nodes", keepalive::watch_unconnected);
+        loops.start("unconnected-node-watcher", keepalive::watch_unconnected);
     }
     loops.start("deployment-watcher", deployments::watch);
     loops.start("periodic-launcher", periodic::run);
@@ -90,7 +90,7 @@ async fn establish(server: &Server) -> Tasks {
     leader_tasks
 }
 
-/// Starts the loops of one leadership.
+/// Starts the leader's loops for one term.
 struct Loops<'a> {
     server: &'a Server,
     tasks: &'a Tasks,
@@ -144,7 +144,8 @@ async fn initialize_cluster(server: &Server) -> EndpointResult<()> {
     keyring::ensure(server).await
 }
 
-/// Two blocks of the agent's configuration only seed a new cluster. Warns if one of them is set and is not in force.
+/// The scheduler and Autopilot blocks of the agent's configuration only initialize a new cluster. Warns if one of them
+/// is set and differs from the cluster's.
 fn warn_of_ignored_defaults(server: &Server) {
     let (config, state) = (server.config(), server.state());
     let stored = SchedulerConfiguration { create_index: 0, modify_index: 0, ..state.scheduler_configuration().clone() };
@@ -160,7 +161,7 @@ fn warn_of_ignored_defaults(server: &Server) {
     }
 }
 
-/// This runs once per leadership. It then stays idle, because a loop that returns is restarted.
+/// This runs once per term. It then stays idle, because a loop that returns is restarted.
 async fn evaluate_down_nodes_once(server: Server) {
     heartbeats::evaluate_down_nodes(server).await;
     std::future::pending().await

@@ -16,7 +16,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn write(server: Server) {
     loop {
         let entries = server.queue().take_outbox().await;
-        // The broker has dropped them while the state still has them open, so they are stuck until this commit
+        // The broker has dropped them while they are not yet terminal in the state, so they are stuck until this commit
         // succeeds.
         while let Err(error) = write_once(&server, &entries).await {
             tracing::warn!(%error, "failed to commit canceled or failed evaluations; retrying");

@@ -1,7 +1,7 @@
 //! The periodic launcher: proposes a launch for each periodic job that is due.
 //!
-//! The state holds each job's last launch, and `apply` takes only later times. A launch that two leaders propose, or that is
-//! retried after an uncertain write, therefore makes one child.
+//! The state holds each job's last launch, and `apply` accepts only later times. A launch that two leaders propose, or
+//! that is retried after a write with an unknown outcome, therefore creates only one child.
 
 mod timers;
 

@@ -1,8 +1,8 @@
-//! Tracks the time after a period without a leader, such as a power cut. Nodes may come back later than the servers, so
-//! their silence means nothing yet.
+//! Tracks the grace period after an outage: a period without a leader, such as a power cut. Nodes may come back later
+//! than the servers, so missed heartbeats are ignored for a while.
 //!
 //! This is a pure state machine. Every server keeps one (`nodes::keepalive`), because any of them may lead next. The
-//! leader shares its state with the others, since a restarted server cannot tell whether the cluster was up meanwhile.
+//! leader shares its state with the others, since a restarted server cannot know whether the cluster was up meanwhile.
 
 use nomadd_model::{Duration, Time};
 
@@ -32,8 +32,8 @@ impl OutageTracker {
         self.ended = Some((now, index));
     }
 
-    /// The modify index up to which silent nodes are still waited for, or 0 once `grace_period` has elapsed. A node
-    /// with a higher index has already been back since the outage.
+    /// The modify index up to which unresponsive nodes are not yet marked down, or 0 once `grace_period` has elapsed. A
+    /// node with a higher index has already reconnected since the outage.
     pub fn outage_grace_index(&self, grace_period: Duration, now: Time) -> u64 {
         match self.ended {
             None => u64::MAX,

@@ -1,8 +1,8 @@
 //! Suspect nodes: the probes that precede marking a node dead, and the rate limit on doing so.
 //!
-//! This is a pure state machine, owned by `Liveness`; `leader::heartbeats` runs the probes. Only complete silence
-//! counts as death at once. A host that refuses connections, or whose agent closed its stream, is alive and first gets
-//! the grace period.
+//! This is a pure state machine, owned by `Liveness`; `leader::heartbeats` runs the probes. Only a node whose probes
+//! all time out is marked dead at once. A host that refuses connections, or whose agent closed its stream, is alive and
+//! first gets the grace period.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +17,7 @@ const MASS_FAILURE_WINDOW: Duration = Duration::from_secs(10);
 /// The minimum number of nodes in a mass failure.
 const MIN_MASS_FAILURE: usize = 3;
 
-/// A server's report about a node whose control stream it holds or held.
+/// Why a server reports a node whose control stream it has or had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Report {
     /// The node sends no keepalives.
@@ -48,14 +48,14 @@ pub struct Contact {
     pub in_contact: usize,
 }
 
-/// A silent agent that accepts connections is probed again after this time, because its host may still fail.
+/// An unresponsive agent that accepts connections is probed again after this time, because its host may still fail.
 const REPROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// The agent closed its stream, and its grace period lasts until this time.
     Closed { until: Time },
-    /// To be probed at `from`. `grace_elapsed` says whether the grace period is over by then.
+    /// To be probed at `from`. `grace_elapsed` is whether the grace period has elapsed by then.
     Due { from: Time, grace_elapsed: bool },
     /// A probe is in progress.
     Probing { grace_elapsed: bool },
@@ -83,14 +83,14 @@ impl Suspects {
             Report::Closed => Phase::Closed { until: now.plus(grace_period) },
         };
         // Servers repeat their reports, so an existing phase is not restarted. The exception is a node that moved to
-        // another server and fell silent there: it is not restarting, and gets no grace period.
+        // another server and missed keepalives there: it is not restarting, and gets no grace period.
         let current = self.phases.entry(id).or_insert(phase);
         if matches!((&current, report), (Phase::Closed { .. }, Report::Silent)) {
             *current = phase;
         }
     }
 
-    /// Clears the suspicion of a node that was heard from.
+    /// Stops suspecting a node that has shown that it is alive.
     pub fn clear_suspicion(&mut self, id: NodeId) {
         match self.phases.remove(&id) {
             Some(Phase::Probing { .. }) => self.probing -= 1,
@@ -119,7 +119,7 @@ impl Suspects {
 
     /// Records the result of a probe.
     pub fn record_probe(&mut self, id: NodeId, verdict: ProbeResult, grace_period: Duration, now: Time) {
-        // The node was heard from meanwhile, so the result is stale.
+        // The suspicion was cleared meanwhile, so the result is stale.
         let Some(Phase::Probing { grace_elapsed }) = self.phases.get(&id).copied() else { return };
         self.probing -= 1;
         self.phases.remove(&id);
@@ -147,10 +147,10 @@ impl Suspects {
         self.recent_failures.push_back(now);
     }
 
-    /// Removes and returns the dead nodes that the rate limit allows. `nodes` is the size of the cluster.
+    /// Removes and returns the dead nodes that the rate limit allows.
     ///
-    /// If a third of the nodes fail while the leader has also lost contact with servers, the leader is more likely
-    /// partitioned. The nodes then get `grace_period` first.
+    /// If a third of the cluster's nodes fail while the leader has also lost contact with servers, the leader is more
+    /// likely partitioned. The nodes then get `grace_period` first.
     pub fn take_dead(&mut self, nodes: usize, contact: Contact, grace_period: Duration, now: Time) -> Vec<NodeId> {
         while self.recent_failures.front().is_some_and(|at| at.plus(MASS_FAILURE_WINDOW) < now) {
             self.recent_failures.pop_front();
@@ -303,7 +303,7 @@ mod tests {
             }
             due_probes.contains(&last)
         });
-        assert_eq!(probed, Some(12), "after the hundred that came before it");
+        assert_eq!(probed, Some(12), "it is probed after the 100 earlier suspects");
     }
 
     #[test]
@@ -352,8 +352,8 @@ mod tests {
     }
 
     proptest! {
-        /// No node is marked dead that was heard from after the last evidence, or twice for one reason. No more than
-        /// the rate plus one full burst are marked per second, and the count of probes stays exact.
+        /// No node is marked dead that sent a heartbeat after the last evidence of failure, or twice for one reason. No
+        /// more than the rate plus one full burst are marked per second, and the count of probes stays exact.
         #[test]
         fn only_suspects_are_marked_dead_and_within_the_rate_limit(steps in steps()) {
             let mut suspects = Suspects::default();
@@ -392,7 +392,7 @@ mod tests {
                 prop_assert!(suspects.probing <= 5);
                 prop_assert_eq!(suspects.probing, probed.len());
                 for id in suspects.take_dead(40, FULL_CONTACT, GRACE, at(now)) {
-                    prop_assert!(evidence.remove(&id), "without evidence");
+                    prop_assert!(evidence.remove(&id), "marked dead without evidence of failure");
                     marked_at.push_back(now);
                 }
                 while marked_at.front().is_some_and(|at| *at + 1_000 <= now) {

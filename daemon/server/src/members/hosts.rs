@@ -1,5 +1,5 @@
-//! The server's part in the host pool: it issues the pool's credentials to registered nodes, and lists the hosts that
-//! it knows.
+//! The server's part in the host pool, the gossip pool that clients and servers share: it issues the pool's credentials
+//! to registered nodes, and lists the known hosts.
 //!
 //! Any server responds from its own state, even without a leader. Servers trust no message from that pool.
 
@@ -22,14 +22,14 @@ use crate::server::Server;
 
 /// How often a node gets fresh seeds, with which a split pool merges again.
 const RESEED_INTERVAL: Duration = Duration::from_secs(60);
-/// How many servers and how many nodes are among the seeds.
+/// The maximum number of servers, and of nodes, among the seeds.
 const SEEDS: usize = 4;
 
 /// Recomputes the credentials from the keyring and the root keys, and sends changes to the subscribed nodes.
 pub fn refresh_credentials(server: &Server) -> PoolCredentials {
     let gossip = server.cluster().map(|cluster| cluster.gossip());
     let keys = gossip.and_then(|gossip| gossip.keyring()).map(Keyring::keys).unwrap_or_default();
-    // All servers derive the same pair from the active root key, so it outlasts each of them.
+    // All servers derive the same key pair from the active root key, so it survives the loss of any server.
     let pair = keyring::derive(server, b"host pool server records")
         .and_then(|seed| Ed25519KeyPair::from_seed_unchecked(&seed).ok());
     let verify_keys = pair.iter().map(|pair| Bytes(pair.public_key().as_ref().to_vec())).collect();
@@ -47,7 +47,8 @@ pub fn refresh_credentials(server: &Server) -> PoolCredentials {
     credentials
 }
 
-/// A few members of the host pool: servers first, then nodes, since a firewall may keep the servers and the nodes apart.
+/// A few members of the host pool: servers first, then nodes, since a firewall may block gossip between servers and
+/// nodes.
 pub fn seeds(server: &Server) -> Vec<SocketAddr> {
     let servers = servers_of_region(server).into_iter().filter(|member| member.status == Status::Alive);
     let mut seeds: Vec<SocketAddr> = servers.filter_map(|member| pool_address(&member)).take(SEEDS).collect();

@@ -1,11 +1,11 @@
-//! Witnesses for a node whose HTTP port the servers cannot reach.
+//! Indirect probes of a node whose HTTP port the servers cannot reach. A witness is a node that probes it for a server.
 //!
-//! Without them, such a node's silence could be a slow agent, so it would get the heartbeat grace. While the node is
-//! healthy, the server that holds its stream finds observers that can reach its gossip port: itself, or else other
-//! nodes. When the node falls silent, the same observers probe again.
+//! Without witnesses, such a node's missed keepalives could mean a slow agent, so it would get the heartbeat grace.
+//! While the node is healthy, the server that has its stream finds observers that can reach its gossip port: itself, or
+//! else witnesses. When the node misses keepalives, the same observers probe again.
 //!
-//! Their reports only shorten the wait for a node that no server hears from. They arrive over RPC with the witness's
-//! node secret, so the host pool's key is not enough to forge one.
+//! Their reports only shorten the wait for a node that no server has contact with. They arrive over RPC with the
+//! witness's node secret, so the key of the hosts' gossip pool is not enough to forge one.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,9 +26,9 @@ use crate::nodes::probe::{self, MIN_PROBE_TIMEOUT, PROBE_OFFSETS, PROBE_TIMEOUT}
 use crate::peers::{Peer, with_timeout};
 use crate::server::Server;
 
-/// How many witnesses a node has, and how many each server asks when they are chosen.
+/// The maximum number of witnesses of a node, and of candidates that each server queries when they are chosen.
 const MAX_WITNESSES: usize = 3;
-/// How many other servers are asked.
+/// The maximum number of other servers that are queried.
 const MAX_SERVERS: usize = 8;
 /// The time allowed for each hop of a probe request and its report.
 const HOP: Duration = Duration::from_millis(200);
@@ -69,7 +69,7 @@ impl Witnesses {
         }
     }
 
-    /// Accepts the result of a probe, but only from the node that was asked.
+    /// Accepts the result of a probe, but only from the node that the request was sent to.
     pub(super) fn report(&self, witness: NodeId, id: u64, sighting: Option<Sighting>) {
         let mut inner = self.lock();
         if inner.pending.get(&id).is_some_and(|(asked, _)| *asked == witness)
@@ -153,7 +153,7 @@ pub(crate) async fn find_observers(server: &Server, target: NodeId) {
     };
 }
 
-/// Whether the observers of a silent node also find its host unreachable.
+/// Whether the observers of an unresponsive node also find its host unreachable.
 pub(crate) async fn confirm_silence(server: &Server, target: NodeId) -> bool {
     let observers = server.witnesses().lock().observers.get(&target).cloned();
     match observers {
@@ -172,7 +172,7 @@ pub(crate) async fn confirm_silence(server: &Server, target: NodeId) -> bool {
     }
 }
 
-/// Asks the witnesses that are connected to this server.
+/// Requests a probe from the witnesses that are connected to this server.
 pub(super) async fn ask_local(server: &Server, request: &WitnessRequest) -> Vec<Observation> {
     let deadline = Instant::now() + Duration::from_millis(request.probe.timeout_ms.into()) + HOP;
     let mut observations = Vec::new();
@@ -202,7 +202,7 @@ async fn ask_everywhere(server: &Server, request: WitnessRequest) -> Vec<Observa
     observations
 }
 
-/// One sign of life outweighs any number of failed probes, and no report is no evidence.
+/// One response outweighs any number of failed probes, and the absence of reports proves nothing.
 fn is_unreachable(observations: &[Observation]) -> bool {
     !observations.is_empty() && observations.iter().all(|seen| seen.sighting == Sighting::Silent)
 }
@@ -247,9 +247,9 @@ mod tests {
         let mut orders = witnesses.send_probes(&WitnessRequest { target: TARGET, probe, witnesses: None }, 7);
         assert!(target_stream.try_recv().is_err());
         let Ok(Push::Probe { id, .. }) = nomadd_rpc::decode(&witness_stream.try_recv().unwrap()) else {
-            panic!("no order")
+            panic!("no probe request")
         };
-        let [(WITNESS, report)] = &mut orders[..] else { panic!("other witnesses were asked") };
+        let [(WITNESS, report)] = &mut orders[..] else { panic!("other witnesses were queried") };
         witnesses.report(BYSTANDER, id, Some(Sighting::Silent));
         assert!(report.try_recv().is_err());
         witnesses.report(WITNESS, id, Some(Sighting::Answers));

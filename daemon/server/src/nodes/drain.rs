@@ -52,7 +52,8 @@ pub async fn drain(
         (Some(_), None) => Some("Node drain disabled"),
         (None, None) => None,
     };
-    // The drainer marks only what still runs, so a forced drain reaches allocations that are already stopping here.
+    // The drainer marks only running allocations, so those that are already stopping are marked here when the drain is
+    // forced.
     let is_forced = strategy.as_ref().is_some_and(|strategy| strategy.deadline.0 < 0);
     let force_stop = allocations::force_stop_flag(&state).filter(|_| is_forced);
     let transition = DesiredTransition { force_stop, ..DesiredTransition::default() };
@@ -90,7 +91,7 @@ fn strategy(old: Option<&DrainStrategy>, spec: &DrainSpec, now: Time) -> DrainSt
     }
 }
 
-/// The node's `LastDrain` metadata for a drain at this stage. Times are whole seconds, as in Nomad.
+/// The node's `LastDrain` metadata for a drain with this status. Times are whole seconds, as in Nomad.
 pub(crate) fn drain_metadata(node: &Node, strategy: Option<&DrainStrategy>, stage: Stage, now: Time) -> DrainMetadata {
     let truncate = |time: Time| Time(time.0 - time.0.rem_euclid(1_000_000_000));
     let ongoing = node.drain_strategy.as_ref().and(node.last_drain.clone());

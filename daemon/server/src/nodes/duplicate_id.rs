@@ -32,7 +32,7 @@ pub(super) async fn reject_duplicate(server: &Server, new: &Node) -> EndpointRes
         tokio::time::sleep(LIVENESS_LAG).await;
         probe_result = probe::probe_node(server, new.id).await;
     }
-    // An agent that responds at the known address may be reconnecting to another server.
+    // An agent that responds at the registered address may be reconnecting to another server.
     for _ in 0..MAX_RECONNECT_SECONDS {
         if probe_result != ProbeResult::Answers
             || !has_other_address(&known, &new.http_addr)
@@ -51,12 +51,12 @@ pub(super) fn is_other_agent(state: &State, id: NodeId, address: &str) -> bool {
     state.node(id).is_some_and(|known| has_other_address(known, address))
 }
 
-/// Whether the registering agent's address or MAC addresses differ from the known node's.
+/// Whether the registering agent's address or MAC addresses differ from the registered node's.
 fn seems_moved(known: &Node, new: &Node) -> bool {
     has_other_address(known, &new.http_addr) || has_other_hardware(known, new)
 }
 
-/// An agent that reports no address counts as the known one.
+/// An agent that reports no address counts as the registered one.
 fn has_other_address(known: &Node, address: &str) -> bool {
     !known.http_addr.is_empty() && !address.is_empty() && known.http_addr != address
 }
@@ -98,11 +98,11 @@ mod tests {
     fn a_node_seems_moved_when_its_address_or_mac_addresses_differ() {
         let known = node("10.0.0.1:4646", "52:54:00:00:00:01");
         for (what, address, mac, moved) in [
-            ("as it was", "10.0.0.1:4646", "52:54:00:00:00:01", false),
+            ("unchanged", "10.0.0.1:4646", "52:54:00:00:00:01", false),
             ("another address", "10.0.0.2:4646", "52:54:00:00:00:01", true),
-            ("copied machines that have one address behind their NATs", "10.0.0.1:4646", "52:54:00:00:00:02", true),
-            ("it does not say where it is", "", "52:54:00:00:00:01", false),
-            ("a host whose devices are not known", "10.0.0.1:4646", "", false),
+            ("cloned machines with the same address behind different NATs", "10.0.0.1:4646", "52:54:00:00:00:02", true),
+            ("no address", "", "52:54:00:00:00:01", false),
+            ("no MAC address", "10.0.0.1:4646", "", false),
         ] {
             assert_eq!(seems_moved(&known, &node(address, mac)), moved, "{what}");
         }

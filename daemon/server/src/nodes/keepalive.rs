@@ -1,5 +1,4 @@
-//! Detects missed keepalives on the control streams that this server holds, and reports them to the leader until they
-//! resume.
+//! Detects missed keepalives on the control streams of this server, and reports them to the leader until they resume.
 //!
 //! This runs on every server. The leader handles the reports in `liveness` and `probe`.
 
@@ -34,7 +33,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// The initial backoff between reachability probes of a node.
 const MIN_PROBE_BACKOFF: Duration = Duration::from_secs(3);
 const MAX_PROBE_BACKOFF: Duration = Duration::from_secs(300);
-/// How long after its streams a connection's end may become known.
+/// How long to wait for a connection to close after its control stream has ended.
 const LINK_END_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Reports nodes that miss their keepalives. Never returns.
@@ -66,14 +65,14 @@ pub(crate) async fn watch(server: Server) {
                 node_id: silent.node,
                 last_heard: server.now().plus(Span(-i64::try_from(silent.quiet.as_nanos()).unwrap_or(0))),
                 // If the node's HTTP port is unreachable from here, a slow agent looks like a dead host. It then gets
-                // the grace period, unless its witnesses confirm the silence.
+                // the grace period, unless the nodes that probe it indirectly (`witnesses`) cannot reach it either.
                 closed: silent.end == Some(LinkEnd::Closed) || !server.streams().is_reachable(silent.node),
             };
             if request.closed && silent.end != Some(LinkEnd::Closed) && server.witnesses().has_observers(silent.node) {
                 let (server, confirmed) = (server.clone(), NodeSilentRequest { closed: false, ..request.clone() });
                 server.clone().runtime().tasks.spawn(TaskKind::Request, async move {
                     if witnesses::confirm_silence(&server, confirmed.node_id).await {
-                        tracing::debug!(node = %confirmed.node_id, "witnesses cannot reach a silent node either");
+                        tracing::debug!(node = %confirmed.node_id, "witnesses cannot reach the unresponsive node either");
                         report(&server, confirmed);
                     }
                 });
@@ -83,7 +82,7 @@ pub(crate) async fn watch(server: Server) {
     }
 }
 
-/// Reports a silent node to the leader. A lost report is harmless, because it is repeated every second.
+/// Reports an unresponsive node to the leader. A lost report is harmless, because it is repeated every second.
 fn report(server: &Server, request: NodeSilentRequest) {
     if server.leads() {
         return mark_suspect(server, &request);
@@ -133,11 +132,11 @@ async fn unconnected_nodes(server: &Server) -> Option<BTreeSet<NodeId>> {
     Some(state.nodes().filter(is_unconnected).map(|node| node.id).collect())
 }
 
-/// Finds out whether this server can probe a node that has opened its stream. Until it can, a failed probe means
+/// Determines whether this server can probe a node that has opened its stream. Until it can, a failed probe proves
 /// nothing, and the node gets the grace period even if its host is dead.
 ///
 /// The probe is retried, because a packet may be lost or this server may be busy. Only a fast response counts: a host
-/// with high latency, as over a satellite link, would otherwise look dead whenever it is briefly silent.
+/// with high latency, as over a satellite link, would otherwise look dead whenever it misses a few keepalives.
 pub(crate) async fn probe_reachability(server: &Server, node: NodeId) {
     let mut pause = MIN_PROBE_BACKOFF;
     loop {

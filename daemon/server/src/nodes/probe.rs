@@ -1,7 +1,8 @@
-//! Probes a suspect node: connects to its host, and asks the other servers whether they have a stream from it or can reach it.
+//! Probes a suspect node: connects to its host, and queries whether other servers have a stream from it or can reach
+//! it.
 //!
-//! A probe is a TCP connection attempt: `Answers` if it is accepted, `Refuses` if it is reset, which shows that the host is up
-//! but not that the agent is, and `Silent` if it times out.
+//! A probe is a TCP connection attempt. It is accepted, times out, or is refused, which shows that the host is up but
+//! not that the agent is.
 
 use std::time::Duration;
 
@@ -22,14 +23,14 @@ pub(crate) const PROBE_OFFSETS: [Duration; 3] =
     [Duration::ZERO, Duration::from_millis(150), Duration::from_millis(300)];
 /// The timeout of all attempts together.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(600);
-/// The time that the last attempt has. A slower host is not reached by every attempt.
+/// The timeout of the last attempt. A slower host is not reached by every attempt.
 pub(crate) const MIN_PROBE_TIMEOUT: Duration = PROBE_TIMEOUT.saturating_sub(PROBE_OFFSETS[2]);
 /// The timeout for the other servers, which run their own probes.
 const PEER_PROBE_TIMEOUT: Duration = Duration::from_millis(800);
-/// The maximum number of other servers that are asked.
+/// The maximum number of other servers that are queried.
 const MAX_PEERS: usize = 8;
 
-/// Probes a node from all servers. One sign of life from any of them decides.
+/// Probes a node from all servers. The most favorable result is returned.
 pub(crate) async fn probe_node(server: &Server, id: NodeId) -> ProbeResult {
     if server.streams().is_live(id) {
         return ProbeResult::Connected;
@@ -80,7 +81,8 @@ pub(crate) async fn probe_node(server: &Server, id: NodeId) -> ProbeResult {
     }
 }
 
-/// Whether another ready node has this node's address, in which case a response there is no sign of life from this one.
+/// Whether another ready node has this node's address, in which case a response there does not prove that this one is
+/// alive.
 fn shares_address(state: &State, id: NodeId) -> bool {
     state.node(id).is_some_and(|known| {
         let mut others = state.nodes().filter(|node| node.id != id && node.status == NodeStatus::Ready);
@@ -120,7 +122,7 @@ pub(crate) async fn serve(server: &Server, request: NodeHereRequest) -> Result<N
     }))
 }
 
-/// Makes several overlapping connection attempts to a host. The first sign of life decides.
+/// Makes several overlapping connection attempts to a host. The first that is accepted or refused decides.
 pub(crate) async fn probe_host(server: &Server, address: &str) -> Reachability {
     let (sender, mut results) = mpsc::channel(PROBE_OFFSETS.len());
     for wait in PROBE_OFFSETS {

@@ -11,7 +11,7 @@ use crate::liveness::flap_hold;
 use crate::nodes::{duplicate_id, event, log, write};
 use crate::server::Server;
 
-/// The shortest heartbeat TTL for a node that is held back.
+/// The shortest heartbeat TTL for a node that is kept down although it sends heartbeats.
 const MIN_HOLD: Duration = Duration::from_millis(500);
 /// How long a reconnected node may take to report its allocations. This exceeds the clients' retry interval.
 const RECONNECT_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,7 +56,7 @@ fn remaining_hold(server: &Server, node: &Node) -> Option<Duration> {
     if !is_down_or_disconnected(node) {
         return None;
     }
-    // A disconnected node is never held for flapping, so that its allocations resume as soon as it is back.
+    // A disconnected node is never kept down for flapping, so that its allocations resume as soon as it reconnects.
     let flaps = flap_hold(node, server.now()).filter(|_| node.status == NodeStatus::Down);
     let remaining = flaps.or_else(|| has_unreported_batch_work(server, node.id).then_some(MIN_HOLD))?;
     Some(remaining.max(MIN_HOLD))

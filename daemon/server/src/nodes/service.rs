@@ -92,7 +92,7 @@ impl Service for NodeService {
                     self.0.barrier().await.map_err(rpc_error)?;
                 }
                 let report = Report { node_id, updates, number };
-                // Decide this before the commit: the report says nothing about a node that went down during it.
+                // Decide this before the commit: the report proves nothing about a node that went down during it.
                 let has_reconnected =
                     !report.is_stale(&self.0.state()) && registration::is_out_of_contact(&self.0, node_id);
                 let has_services = report.updates.iter().any(|update| update.services.is_some());
@@ -145,7 +145,7 @@ impl Service for NodeService {
             return Err(RpcError::Refused(format!("{method:?} is a call, not a subscription")));
         }
         let NodeAllocationsRequest { node_id, secret, lean, address, known } = decode(request)?;
-        // A lagging or partitioned server could tell a node to run allocations that were stopped long ago.
+        // A lagging or partitioned server could make a node run allocations that were stopped long ago.
         self.0.catch_up().await?;
         self.authenticate(node_id, SecretId(secret.0))?;
         if duplicate_id::is_other_agent(&self.0.state(), node_id, &address) {

@@ -54,7 +54,7 @@ struct Subscriber<'s> {
 }
 
 /// Pushes until the node disconnects, another agent registers as the node, or the state is replaced. `lean` selects the
-/// message form that the node requested, and `known` lists the allocations that it has.
+/// message form without placement metrics and repeated jobs, and `known` lists the allocations that the node has.
 pub(super) async fn push(
     server: Server,
     id: NodeId,
@@ -127,7 +127,7 @@ impl Subscriber<'_> {
 
     /// Encodes the initial message with all allocations of the node. Terminal allocations that the node does not list
     /// are sent as IDs: it ignores those that it no longer has, and a day of short jobs would exceed one message. The
-    /// oldest is sent whole, to show how far back this state goes.
+    /// oldest is sent in full, to show how far back this state goes.
     async fn all(&mut self, known: Vec<KnownAllocation>) -> Result<Option<Vec<u8>>, CodecError> {
         let known: BTreeMap<AllocationId, KnownAllocation> = known.into_iter().map(|known| (known.id, known)).collect();
         let _permit = self.server.inboxes().acquire_scan_permit().await;

@@ -19,7 +19,7 @@ use crate::evaluation;
 use crate::liveness::disconnect_rules;
 use crate::reschedule;
 
-/// The report of one node.
+/// The allocation updates that one node sends in one request.
 pub(crate) struct Report {
     pub(crate) node_id: NodeId,
     pub(crate) updates: Vec<AllocationUpdate>,

@@ -1,6 +1,6 @@
 //! Variable locks. The state records the holder. The time of the last renewal is only in the leader's memory, so a new
-//! leader gives each holder its full time. A lock can be renewed for twice its TTL, and is released after its lock
-//! delay on top of that.
+//! leader restarts every lock's timer. A lock can be renewed for twice its TTL, and is released after its lock delay on
+//! top of that.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -48,7 +48,7 @@ impl Timers {
         (expiry, expiry.plus(delay))
     }
 
-    /// The locks to free now, and when the next one is due. Locks that are gone are forgotten.
+    /// The locks to release now, and when the next one is due. Timers of locks that no longer exist are dropped.
     fn decide(&mut self, state: &State, now: Time) -> (Vec<VariableLockRelease>, Option<Time>) {
         let mut previous = std::mem::take(&mut self.renewed);
         let (mut expired, mut next) = (Vec::new(), None);
@@ -70,7 +70,8 @@ impl Timers {
     }
 }
 
-/// Takes the lock on a variable, which is created if it does not exist. Items in the request replace the stored ones.
+/// Acquires the lock on a variable, which is created if it does not exist. Items in the request replace the stored
+/// ones.
 pub async fn acquire_lock(server: &Server, _caller: &Caller, request: Variable) -> EndpointResult<Written> {
     validate::location(&server.state(), &request)?;
     validate::items(&request.items)?;
@@ -86,7 +87,7 @@ pub async fn acquire_lock(server: &Server, _caller: &Caller, request: Variable) 
     write(server, Command::VariableLockAcquire(acquire), request).await
 }
 
-/// Frees a lock at once and keeps the variable.
+/// Releases a lock at once and keeps the variable.
 pub async fn release_lock(server: &Server, _caller: &Caller, request: Variable) -> EndpointResult<Written> {
     require_lock_id(&request)?;
     if !request.items.is_empty() {
@@ -100,10 +101,10 @@ pub async fn release_lock(server: &Server, _caller: &Caller, request: Variable) 
     write(server, Command::VariableLockRelease(release), request).await
 }
 
-/// Restarts the time of a lock. Nothing is written.
+/// Restarts a lock's timer. Nothing is committed.
 pub async fn renew_lock(server: &Server, _caller: &Caller, request: Variable) -> EndpointResult<Written> {
     require_lock_id(&request)?;
-    // A deposed leader must not confirm a lock that its successor may free.
+    // A deposed leader must not confirm a lock that its successor may release.
     server.barrier().await?;
     let state = server.state();
     let stored = state.variable(&request.namespace, &request.path);
@@ -123,7 +124,7 @@ pub async fn renew_lock(server: &Server, _caller: &Caller, request: Variable) ->
     Ok(Written::Done { index: meta.modify_index, variable: Variable::new(meta.clone(), SecretMap::default()) })
 }
 
-/// Frees the locks that were not renewed in time.
+/// Releases the locks that were not renewed in time.
 pub(crate) async fn expire(server: Server) {
     let watcher = server.watch([WatchKey::Table(Table::Variables)]);
     loop {

@@ -62,7 +62,7 @@ async fn join_or_start(
     alloc_id: AllocationId,
     label: Text,
 ) -> VolumeResult<VolumeClaimResponse> {
-    // The node may have heard of the allocation from a server that applied it sooner.
+    // The node may have received the allocation from a server that applied it sooner.
     server.barrier().await.map_err(retryable)?;
     let (allocation, request) = find_request(server, node, alloc_id, &label)?;
     let key = (alloc_id, label);

@@ -59,7 +59,7 @@ pub async fn deregister(
     Ok(server.commit(Command::CsiVolumeDeregister(deregister)).await?.index)
 }
 
-/// Deletes a volume and its data. It is first marked in the state, which fails while it has claims and keeps new ones away.
+/// Deletes a volume and its data. It is first marked in the state, which fails while it has claims and blocks new ones.
 pub async fn delete(
     server: &Server,
     _caller: &Caller,
@@ -153,7 +153,7 @@ async fn define_all(
     .await
 }
 
-/// Creates, registers or updates one checked volume. The caller holds its lock.
+/// Creates, registers or updates one validated volume. The caller holds its lock.
 pub(super) async fn define(server: &Server, mut volume: CSIVolume, origin: Origin) -> VolumeResult<u64> {
     let state = server.state();
     let old = state.csi_volume(&volume.namespace, &volume.id).cloned();

@@ -1,4 +1,4 @@
-//! Runs a volume operation on a node, whichever server holds the node's control stream.
+//! Runs a volume operation on a node, whichever server has the node's control stream.
 
 use nomadd_model::{NodeId, VolumeOperation};
 use nomadd_rpc::{Method, NodeVolumeResult, RpcError, VolumeRelayRequest, VolumeRelayResponse, encode};

@@ -1,7 +1,7 @@
 //! Dynamic host volumes: placement on a node, create, register, update and delete.
 //!
-//! A new volume is stored without a path before its node is asked. That reserves its name and fixes its ID, so a request that
-//! is repeated after a crash finishes the same volume.
+//! A new volume is stored without a path before its node is called. That reserves its name and fixes its ID, so a
+//! request that is repeated after a crash finishes the same volume.
 
 use nomadd_model::{Feature, HostVolume, Node, NodeId, NodeStatus, ObjectId, VolumeOperation};
 use nomadd_scheduler::constraint;
@@ -78,7 +78,7 @@ pub(super) async fn ensure(server: &Server, node: NodeId, volume: HostVolume) ->
             return Err(super::retryable(format!("host volume {:?} is being deleted", volume.name)));
         }
         Some(stored) if !stored.volume.host_path.is_empty() => {
-            // The node asks because it does not have the volume, as after the loss of its state.
+            // The node sends this request because it does not have the volume, as after the loss of its state.
             dispatch::run(server, node, operation_for(&stored.volume)).await?;
             return Ok(stored.volume.clone());
         }
@@ -221,7 +221,7 @@ async fn provision(server: &Server, mut volume: HostVolume) -> VolumeResult<(u64
         Ok(_) if volume.plugin_id.is_empty() => {}
         Ok(created) => (volume.host_path, volume.capacity_bytes) = (created.host_path, created.capacity),
         Err(error) => {
-            // After a retryable error the node may have made the volume, so its record stays.
+            // After a retryable error the node may have created the volume, so its record stays.
             if earlier.is_none()
                 && !error.retryable
                 && let Err(error) = remove(server, &volume).await

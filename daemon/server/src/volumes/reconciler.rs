@@ -1,6 +1,7 @@
-//! The leader loop that releases the claims of ended allocations, and finishes deletions that an earlier leader began.
+//! The leader loop that releases the claims of ended allocations, and finishes deletions that an earlier leader
+//! started.
 //!
-//! `decide` is a pure function of the state and the time. Each piece of work runs in a task of its own, so a plugin that hangs
+//! `decide` is a pure function of the state and the time. Each work item runs in its own task, so a plugin that hangs
 //! delays only its own volumes.
 
 use std::collections::BTreeMap;
@@ -85,7 +86,7 @@ pub(crate) async fn run(server: Server) {
     }
 }
 
-/// Retries a piece of work with backoff until it succeeds or cannot proceed.
+/// Retries a work item with backoff until it succeeds or cannot proceed.
 async fn perform(server: Server, work: Work, finished: mpsc::Sender<Work>) {
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&server.runtime().seeds, 0.25);
     let mut logged = None;

@@ -9,10 +9,11 @@ use crate::server::Server;
 
 /// The longest error text that a claim stores, in characters.
 const MAX_ERROR: usize = 512;
-/// A release has fewer steps than this; the bound keeps a step that changes nothing from being repeated without a pause.
+/// A release has fewer steps than this; the bound keeps a step that changes nothing from being repeated without
+/// backoff.
 const MAX_STEPS: usize = 8;
 
-/// Names a claim.
+/// Identifies a claim.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ClaimKey {
     pub(super) volume: JobKey,
@@ -29,7 +30,7 @@ pub(super) fn usage_of(claim: &StoredClaim, volume: &CSIVolume) -> VolumeUsage {
     }
 }
 
-/// Takes every step that is possible now. Returns what the claim waits for, or `None` when it is gone.
+/// Performs every step that is possible now. Returns what the claim waits for, or `None` once it is released.
 pub(super) async fn advance(server: &Server, key: &ClaimKey) -> VolumeResult<Option<ReleaseAction>> {
     for _ in 0..MAX_STEPS {
         // A claim on the same node must not be attached between the decision to detach and the detach.

@@ -20,7 +20,7 @@ pub async fn start_with_acls() -> Host {
         config.acl.min_token_ttl = nomadd_model::Duration::from_millis(10);
     })
     .await;
-    host.until("a root key", |state| state.root_keys().next().map(drop)).await;
+    host.until("a root key exists", |state| state.root_keys().next().map(drop)).await;
     host
 }
 
@@ -55,7 +55,7 @@ async fn writes_are_refused_without_acls_and_outside_the_authoritative_region() 
 
     let east =
         Host::start(|config| (config.acl.enabled, config.acl.authoritative_region) = (true, "west".into())).await;
-    east.until("a root key", |state| state.root_keys().next().map(drop)).await;
+    east.until("a root key exists", |state| state.root_keys().next().map(drop)).await;
     let misdirected = acl::put_policy(&east.server, policy()).await.unwrap_err();
     assert_eq!((misdirected.status, misdirected.message.as_str()), (acl::MISDIRECTED, "west"));
     let token = |global: bool| acl::put_token(&east.server, object(json!({"Type": "management", "Global": global})));
@@ -189,7 +189,7 @@ async fn every_method_of_nodes_needs_the_secret_of_the_node() {
 async fn only_a_management_token_registers_while_registrations_are_rejected() {
     let host =
         Host::start(|config| (config.acl.enabled, config.scheduler.reject_job_registration) = (true, true)).await;
-    host.until("a root key", |state| state.root_keys().next().map(drop)).await;
+    host.until("a root key exists", |state| state.root_keys().next().map(drop)).await;
     let (_, root) = acl::bootstrap(&host.server, BootstrapRequest::default()).await.unwrap();
     let client = token_with(&host, "p", "namespace \"*\" { policy = \"write\" }").await;
     for (token, status) in [(client, Some(403)), (root, None)] {

@@ -16,7 +16,7 @@ async fn deploy(host: &Host, name: &str, version: u64) -> DeploymentId {
     let submission = Some(JobSubmission { source: name.into(), format: "hcl2".into(), ..JobSubmission::default() });
     let request = JobRegisterRequest { job: Some(spec), submission, ..JobRegisterRequest::default() };
     jobs::register(&host.server, &Caller::anonymous(), request).await.unwrap();
-    host.until("a deployment", |state| {
+    host.until("the deployment is created", |state| {
         state.deployments().find(|found| found.job_version == version).map(|found| found.id)
     })
     .await
@@ -27,11 +27,11 @@ async fn a_broken_version_is_reverted_once_and_keeps_its_source() {
     let host = Host::start(|_| ()).await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     deploy(&host, "good", 0).await;
-    host.until("a stable version", |state| state.job("default", "web")?.stable.then_some(())).await;
+    host.until("the version is stable", |state| state.job("default", "web")?.stable.then_some(())).await;
     node.set_behaviour(Behaviour::Fail);
     deploy(&host, "bad", 1).await;
     let failure = |version| {
-        host.until("a failure", move |state| {
+        host.until("the deployment fails", move |state| {
             let found = state.deployments().find(|found| found.job_version == version)?;
             (found.status == DeploymentStatus::Failed).then(|| found.status_description.clone())
         })

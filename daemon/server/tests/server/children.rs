@@ -1,4 +1,4 @@
-//! Periodic and dispatched jobs: launches by the clock, idempotency, and garbage collection.
+//! Periodic and dispatched jobs: scheduled launches, idempotency, and garbage collection.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -73,7 +73,7 @@ async fn simultaneous_dispatches_with_one_token_make_one_child_until_it_is_colle
     assert_eq!((ids.len(), evaluations), (1, 1));
 
     let first = ids.pop_first().unwrap();
-    host.until("the child has ended", |state| (state.job("default", &first)?.status == JobStatus::Dead).then_some(()))
+    host.until("the child job is dead", |state| (state.job("default", &first)?.status == JobStatus::Dead).then_some(()))
         .await;
     system::collect_garbage(&host.server, &Caller::anonymous()).await.unwrap();
     let state = host.server.state();

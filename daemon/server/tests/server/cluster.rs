@@ -51,7 +51,7 @@ async fn start() -> Vec<Host> {
     }
     hosts[0].server.raft().bootstrap(members).await.unwrap();
     for host in &hosts {
-        host.until("a root key", |state| state.root_keys().next().map(drop)).await;
+        host.until("a root key exists", |state| state.root_keys().next().map(drop)).await;
     }
     hosts.sort_by_key(|host| !host.server.leads());
     hosts
@@ -59,7 +59,7 @@ async fn start() -> Vec<Host> {
 
 async fn readable_everywhere(hosts: &[Host], path: &str, expected: &str) {
     for host in hosts {
-        assert_eq!(host.until("a readable variable", |_| value(host, path).ok().flatten()).await, expected);
+        assert_eq!(host.until("the variable is readable", |_| value(host, path).ok().flatten()).await, expected);
     }
 }
 
@@ -77,7 +77,7 @@ async fn a_backup_and_its_keys_bring_a_variable_to_new_servers() {
     put(&hosts[0], "new", "value").await;
     assert!(
         leader.state().root_key(rotated.key_id).unwrap().wrappings.len() >= 2,
-        "a majority has the key before it is used"
+        "a quorum has the key before it is used"
     );
     readable_everywhere(&hosts, "new", "value").await;
 }
@@ -90,7 +90,7 @@ async fn a_node_on_a_follower_is_reached_and_the_next_leader_finishes_its_releas
     node.fail(Some(("detach", true)));
     node.end(id, ClientStatus::Complete).await;
     hosts[0]
-        .until("the error", |state| state.csi_claims().any(|(_, claim)| !claim.error.is_empty()).then_some(()))
+        .until("the claim records the error", |state| state.csi_claims().any(|(_, claim)| !claim.error.is_empty()).then_some(()))
         .await;
     hosts[0].server.raft().transfer(Some(hosts[2].server.raft().id())).await.unwrap();
     node.fail(None);

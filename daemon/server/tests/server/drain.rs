@@ -51,7 +51,7 @@ async fn allocations_of_a_drained_node_migrate_to_another_node() {
     }))
     .await;
     host.register(job("agent", |job| job["Type"] = "system".into())).await;
-    host.until("all run", |state| (running(state, "web") == 5 && running(state, "agent") == 1).then_some(())).await;
+    host.until("all allocations run", |state| (running(state, "web") == 5 && running(state, "agent") == 1).then_some(())).await;
     let old: Vec<AllocationId> = live(&host.server.state(), "web").iter().map(|found| found.id).collect();
     let second = FakeNode::start(&host, 2, Behaviour::Run).await;
     drain(&host, first.id, HOUR).await;
@@ -60,7 +60,7 @@ async fn allocations_of_a_drained_node_migrate_to_another_node() {
     assert_eq!(drain_events(&node), ["Node drain strategy set", "Node drain complete"]);
     let last = node.last_drain.unwrap();
     assert_eq!((last.status.as_str(), last.meta["message"].as_str()), ("complete", "new kernel"));
-    host.until("all run on the other node", |state| {
+    host.until("all allocations run on the other node", |state| {
         let live = live(state, "web");
         let all_moved = live.len() == 5 && live.iter().all(|found| found.node_id == second.id);
         (all_moved && running(state, "web") == 5).then_some(())
@@ -73,16 +73,16 @@ async fn allocations_of_a_drained_node_migrate_to_another_node() {
         assert_eq!(found.desired_transition.migrate, Some(true));
     }
     let replaced = state.allocations_by_job("default", "web").filter(|found| found.previous_allocation.is_some());
-    assert_eq!(replaced.count(), 5, "each replaces one");
+    assert_eq!(replaced.count(), 5, "each new allocation replaces an old one");
     assert!(state.evaluations().any(|found| found.triggered_by == Trigger::NodeDrain));
     // The system job stops last, and returns when the node is eligible again.
-    host.until("the system job left", |state| {
+    host.until("the system job has stopped on the drained node", |state| {
         let mut all = state.allocations_by_node(first.id);
         all.all(|found| found.client_status.is_terminal()).then_some(())
     })
     .await;
     nodes::set_eligibility(&host.server, &Caller::anonymous(), first.id, "eligible").await.unwrap();
-    host.until("the system job is back", |state| (running(state, "agent") == 2).then_some(())).await;
+    host.until("the system job runs on both nodes", |state| (running(state, "agent") == 2).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,17 +91,17 @@ async fn without_another_node_the_rest_goes_at_the_deadline_and_the_job_says_why
     let only = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("web", |job| job["TaskGroups"][0]["Count"] = 2.into())).await;
     host.register(job("sums", |job| job["Type"] = "batch".into())).await;
-    host.until("all run", |state| (running(state, "web") == 2 && running(state, "sums") == 1).then_some(())).await;
+    host.until("all allocations run", |state| (running(state, "web") == 2 && running(state, "sums") == 1).then_some(())).await;
     drain(&host, only.id, HOUR).await;
-    host.until("one has left", |state| (live(state, "web").len() == 1).then_some(())).await;
-    assert_eq!(running(&host.server.state(), "sums"), 1, "a batch job may end by itself");
+    host.until("one allocation has stopped", |state| (live(state, "web").len() == 1).then_some(())).await;
+    assert_eq!(running(&host.server.state(), "sums"), 1, "a batch job may run until the deadline");
     drain(&host, only.id, 1).await;
     let node = drained(&host, only.id).await;
     let event = node.events.last().unwrap();
     assert_eq!(event.message, "Node drain complete");
     assert_eq!(event.details.get("deadline_reached").map(String::as_str), Some("true"));
     for id in ["web", "sums"] {
-        host.until("nothing is left and the job is blocked", |state| {
+        host.until("the job has no live allocations and is blocked", |state| {
             let blocked =
                 state.evaluations().find(|found| found.job_id == id && found.status == EvaluationStatus::Blocked)?;
             let why = blocked.failed_tg_allocs.get("g")?;
@@ -110,7 +110,7 @@ async fn without_another_node_the_rest_goes_at_the_deadline_and_the_job_says_why
         .await;
     }
     cancel(&host, only.id, true).await;
-    host.until("all are back", |state| (running(state, "web") == 2 && running(state, "sums") == 1).then_some(())).await;
+    host.until("all allocations run again", |state| (running(state, "web") == 2 && running(state, "sums") == 1).then_some(())).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -118,7 +118,7 @@ async fn a_deadline_is_noticed_soon_after_the_clock_is_corrected() {
     let host = Host::simulated().await;
     let only = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("sums", |job| job["Type"] = "batch".into())).await;
-    host.until("it runs", |state| (running(state, "sums") == 1).then_some(())).await;
+    host.until("the allocation runs", |state| (running(state, "sums") == 1).then_some(())).await;
     drain(&host, only.id, 30).await;
     host.set_clock_back_for(std::time::Duration::from_secs(40)).await;
     drained(&host, only.id).await;
@@ -129,7 +129,7 @@ async fn a_drain_can_be_changed_and_cancelled() {
     let host = Host::start(|_| ()).await;
     let only = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("sums", |job| job["Type"] = "batch".into())).await;
-    host.until("it runs", |state| (running(state, "sums") == 1).then_some(())).await;
+    host.until("the allocation runs", |state| (running(state, "sums") == 1).then_some(())).await;
     drain(&host, only.id, HOUR).await;
     let original = host.server.state().node(only.id).unwrap().drain_strategy.clone().unwrap();
     drain(&host, only.id, 2 * HOUR).await;
@@ -138,7 +138,7 @@ async fn a_drain_can_be_changed_and_cancelled() {
     assert_eq!((changed.started_at, changed.deadline), (original.started_at, Duration::from_secs(2 * HOUR)));
     assert!(changed.force_deadline > original.force_deadline);
     let refused = nodes::set_eligibility(&host.server, &Caller::anonymous(), only.id, "eligible").await;
-    assert!(refused.is_err(), "a node that is drained cannot be made eligible");
+    assert!(refused.is_err(), "a draining node cannot be made eligible");
     cancel(&host, only.id, false).await;
     let state = host.server.state();
     let node = state.node(only.id).unwrap();
@@ -158,7 +158,7 @@ async fn the_drain_of_a_node_that_goes_down_completes() {
     let host = Host::simulated().await;
     let only = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("sums", |job| job["Type"] = "batch".into())).await;
-    host.until("it runs", |state| (running(state, "sums") == 1).then_some(())).await;
+    host.until("the allocation runs", |state| (running(state, "sums") == 1).then_some(())).await;
     drain(&host, only.id, 0).await;
     only.stop();
     let node = drained(&host, only.id).await;

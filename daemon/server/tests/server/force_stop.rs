@@ -1,4 +1,4 @@
-//! Overrides that reach an allocation whose client does not finish stopping it, as with a poststop task that hangs.
+//! Forced stops of an allocation whose client does not finish stopping it, as with a poststop task that hangs.
 
 use nomadd_model::{AllocationId, DesiredStatus, DrainSpec, Duration, NodeUpdateDrainRequest};
 use nomadd_server::jobs::{self, StopOptions};
@@ -11,7 +11,7 @@ async fn unresponsive() -> (Host, FakeNode, AllocationId) {
     let host = Host::start(|_| ()).await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("web", |_| ())).await;
-    host.until("it runs", |state| (running(state, "web") == 1).then_some(())).await;
+    host.until("the allocation runs", |state| (running(state, "web") == 1).then_some(())).await;
     let id = live(&host.server.state(), "web")[0].id;
     node.stop();
     (host, node, id)
@@ -19,7 +19,7 @@ async fn unresponsive() -> (Host, FakeNode, AllocationId) {
 
 async fn stop(host: &Host, id: AllocationId, options: StopOptions) {
     jobs::deregister(&host.server, &Caller::anonymous(), "default", "web", options).await.unwrap();
-    host.until("it is stopping", |state| (state.allocation(id)?.desired_status == DesiredStatus::Stop).then_some(()))
+    host.until("the allocation is stopping", |state| (state.allocation(id)?.desired_status == DesiredStatus::Stop).then_some(()))
         .await;
 }
 
@@ -47,7 +47,7 @@ async fn only_a_forced_drain_reaches_an_allocation_that_is_already_stopping() {
 async fn a_forced_drain_forces_the_allocations_that_it_stops() {
     let (host, node, id) = unresponsive().await;
     drain(&host, &node, Duration(-1)).await;
-    host.until("it is forced", |state| state.allocation(id)?.desired_transition.force_stop.filter(|forced| *forced))
+    host.until("the stop is forced", |state| state.allocation(id)?.desired_transition.force_stop.filter(|forced| *forced))
         .await;
 }
 

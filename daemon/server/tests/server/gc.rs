@@ -14,14 +14,14 @@ async fn garbage_collection_takes_stopped_jobs_whole_and_leaves_the_others() {
     host.register(job("dead", |_| ())).await;
     host.register(job("live", |_| ())).await;
     host.register(job("idle", |job| job["TaskGroups"][0]["Count"] = 0.into())).await;
-    host.until("both are deployed", |state| {
+    host.until("both jobs are deployed", |state| {
         let deployed =
             |id| (state.latest_deployment("default", id)?.status == DeploymentStatus::Successful).then_some(());
         deployed("dead").and(deployed("live"))
     })
     .await;
     jobs::deregister(&host.server, &caller, "default", "dead", StopOptions::default()).await.unwrap();
-    host.until("a dead job without open evaluations", |state| {
+    host.until("the job is dead and all evaluations are terminal", |state| {
         let is_settled = state.evaluations().all(|found| found.status.is_terminal())
             && state.allocations_by_job("default", "dead").all(|found| found.client_status.is_terminal());
         (is_settled && state.job("default", "dead")?.status == JobStatus::Dead).then_some(())
@@ -34,7 +34,7 @@ async fn garbage_collection_takes_stopped_jobs_whole_and_leaves_the_others() {
     assert_eq!(state.evaluations_by_job("default", "dead").count(), 0);
     assert_eq!(state.deployments_by_job("default", "dead").count(), 0);
     assert!(state.job("default", "live").is_some());
-    assert!(state.job("default", "idle").is_some(), "nobody stopped it");
+    assert!(state.job("default", "idle").is_some(), "a job with count 0 is not stopped");
     assert_eq!(running(&state, "live"), 1);
     assert!(state.node_count() == 1);
 }
@@ -49,7 +49,7 @@ async fn sysbatch_results_survive_garbage_collection() {
     let status = |state: &nomadd_state::State, wanted| {
         state.allocations_by_job("default", "wipe").find(|found| found.client_status == wanted).map(|found| found.id)
     };
-    host.until("one has ended and one runs", |state| {
+    host.until("one allocation is complete and one runs", |state| {
         state.evaluation(registered.eval_id)?.status.is_terminal().then_some(())?;
         status(state, ClientStatus::Running).and(status(state, ClientStatus::Complete))
     })
@@ -71,13 +71,13 @@ async fn evaluations_are_deleted_only_while_the_broker_is_paused() {
     let host = Host::start(|_| ()).await;
     let caller = Caller::anonymous();
     let registered = host.register(job("web", |_| ())).await;
-    host.until("it is done", |state| state.evaluation(registered.eval_id)?.status.is_terminal().then_some(())).await;
+    host.until("the evaluation is terminal", |state| state.evaluation(registered.eval_id)?.status.is_terminal().then_some(())).await;
     let error = evaluations::delete(&host.server, &caller, &[registered.eval_id]).await.unwrap_err();
     assert_eq!(error.message, "eval broker is enabled; eval broker must be paused to delete evals");
     let mut config = host.server.state().scheduler_configuration().clone();
     config.pause_eval_broker = true;
     let (_, set) = operator::set_scheduler_configuration(&host.server, &caller, config.clone(), Some(1)).await.unwrap();
-    assert!(!set, "somebody else changed it");
+    assert!(!set, "the check-and-set index is stale");
     let index = config.modify_index;
     let (_, set) =
         operator::set_scheduler_configuration(&host.server, &caller, config.clone(), Some(index)).await.unwrap();

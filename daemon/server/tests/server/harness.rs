@@ -45,7 +45,7 @@ impl Host {
         Self::open_in(Runtime::real(2), directory, change).await
     }
 
-    /// A host in virtual time, for tests that begin with time paused.
+    /// A host in virtual time, for tests that start with time paused.
     pub async fn simulated() -> Self {
         let runtime = Runtime::simulated(1);
         runtime.clock.set(nomadd_runtime::Clock::system().now());
@@ -57,7 +57,7 @@ impl Host {
         Self::open_with(runtime, directory, |_| (), change).await
     }
 
-    /// A host whose Raft configuration is changed, too.
+    /// Opens a host, and adjusts its Raft configuration as well.
     pub async fn open_with(
         runtime: Runtime,
         directory: TempDir,
@@ -90,7 +90,7 @@ impl Host {
         self.directory.path()
     }
 
-    /// Steps a simulated host's clock back by an hour, and corrects it after `wrong_for`.
+    /// Steps a simulated host's clock back by an hour, and corrects it after `duration`.
     pub async fn set_clock_back_for(&self, wrong_for: Duration) {
         let (clock, hour) = (&self.runtime.clock, 3600);
         // By then every loop has read the clock.
@@ -195,7 +195,7 @@ pub fn job(id: &str, change: impl FnOnce(&mut serde_json::Value)) -> spec::Job {
 /// How a fake node reports its allocations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behaviour {
-    /// Reports them as running and healthy, and as complete once they are to stop.
+    /// Reports them as running and healthy, and as complete once their desired status is `stop`.
     Run,
     /// Reports them as failed.
     Fail,

@@ -17,7 +17,7 @@ use crate::kv::set;
 use crate::variables::put;
 
 async fn placed(host: &Host, job: &str) -> AllocationId {
-    host.until("it is placed", |state| live(state, job).first().map(|found| found.id)).await
+    host.until("the allocation is placed", |state| live(state, job).first().map(|found| found.id)).await
 }
 
 async fn sign(node: &FakeNode, allocation: AllocationId, name: &str) -> Result<String, RpcError> {
@@ -57,7 +57,7 @@ async fn an_identity_names_its_workload_and_ends_with_its_allocation() {
     let (server, caller) = (&host.server, &Caller::anonymous());
     let claims = json!({"Name": "default", "RequiredExtraClaims": {"step": "${task.name}"}, "OptionalExtraClaims": {"unused": "x"}});
     let namespaces = vec![object(claims)];
-    host.until("a root key", |state| state.root_keys().next().map(drop)).await;
+    host.until("a root key exists", |state| state.root_keys().next().map(drop)).await;
     nomadd_server::namespaces::upsert(server, caller, namespaces).await.unwrap();
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let mut with_vault = crate::harness::node(1);

@@ -27,7 +27,7 @@ async fn a_job_is_placed_runs_is_deployed_and_stops() {
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let response = host.register(job("web", |job| job["TaskGroups"][0]["Count"] = 3.into())).await;
     assert!(response.eval_id.is_some() && response.job_modify_index > 0);
-    host.until("three running allocations", |state| (running(state, "web") == 3).then_some(())).await;
+    host.until("three allocations run", |state| (running(state, "web") == 3).then_some(())).await;
     let deployment = host
         .until("a successful deployment", |state| {
             let latest = state.latest_deployment("default", "web")?;
@@ -36,7 +36,7 @@ async fn a_job_is_placed_runs_is_deployed_and_stops() {
         .await;
     assert_eq!(deployment.task_groups["g"].healthy_allocs, 3);
     // The evaluation completes after its allocations may already be running.
-    host.until("the evaluation is over", |state| {
+    host.until("the evaluation is complete", |state| {
         (state.evaluation(response.eval_id)?.status == EvaluationStatus::Complete).then_some(())
     })
     .await;
@@ -76,7 +76,7 @@ async fn a_job_whose_plan_exceeds_one_log_entry_is_placed() {
         group["Tasks"] = (0..100).map(task).collect();
     });
     host.register(wide).await;
-    host.until("all of it is placed", |state| (live(state, "wide").len() == COUNT).then_some(())).await;
+    host.until("all allocations are placed", |state| (live(state, "wide").len() == COUNT).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,7 +96,7 @@ async fn a_purged_job_is_reevaluated_when_its_evaluation_fails() {
     let done = EvaluationDoneRequest { id, token: delivery.token };
     let _: Acknowledged = call(&leader, Method::EvaluationRefuse, &done).await.unwrap();
     let failed = host
-        .until("it has failed", |state| {
+        .until("the status is failed", |state| {
             state.evaluation(id).filter(|found| found.status == EvaluationStatus::Failed).cloned()
         })
         .await;
@@ -120,7 +120,7 @@ async fn the_result_of_a_stale_delivery_is_not_written() {
     let id = host.register(job("web", |_| ())).await.eval_id;
     let leader = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
     let delivery = dequeue(&leader).await;
-    assert!(delivery.now.0 > 0, "the worker goes by the leader's clock");
+    assert!(delivery.now.0 > 0, "the delivery carries the leader's time");
     let token = delivery.token;
     let _: Acknowledged = call(&leader, Method::EvaluationRefuse, &EvaluationDoneRequest { id, token }).await.unwrap();
     let mut evaluation = delivery.evaluation.unwrap();
@@ -162,8 +162,8 @@ async fn a_job_without_a_node_waits_until_one_comes() {
         })
         .await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.until("it runs", |state| (running(state, "early") == 1).then_some(())).await;
-    host.until("the blocked evaluation is done", |state| {
+    host.until("the allocation runs", |state| (running(state, "early") == 1).then_some(())).await;
+    host.until("the blocked evaluation is complete", |state| {
         (state.evaluation(blocked.id)?.status == EvaluationStatus::Complete).then_some(())
     })
     .await;
@@ -181,13 +181,13 @@ async fn a_blocked_job_is_placed_when_preemption_is_enabled() {
         })
     };
     host.register(large("low", 20)).await;
-    host.until("it runs", |state| (running(state, "low") == 1).then_some(())).await;
+    host.until("the allocation runs", |state| (running(state, "low") == 1).then_some(())).await;
     let blocked = host.register(large("high", 80)).await.eval_id;
-    host.until("the other one waits", |state| state.evaluation(blocked)?.blocked_eval.is_some().then_some(())).await;
+    host.until("the high-priority job is blocked", |state| state.evaluation(blocked)?.blocked_eval.is_some().then_some(())).await;
     let mut config = host.server.state().scheduler_configuration().clone();
     config.preemption_config.service_scheduler_enabled = true;
     operator::set_scheduler_configuration(&host.server, &caller(), config, None).await.unwrap();
-    host.until("that runs", |state| (running(state, "high") == 1).then_some(())).await;
+    host.until("the high-priority job runs", |state| (running(state, "high") == 1).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -213,10 +213,10 @@ async fn a_failed_batch_allocation_is_placed_again_and_a_finished_one_is_not() {
         })
         .await;
     let state = host.server.state();
-    let followup = state.evaluation(first.followup_eval_id).expect("what a plan refers to is written with it");
+    let followup = state.evaluation(first.followup_eval_id).expect("the follow-up evaluation is committed with the plan");
     assert!(followup.wait_until.unix_nanos() > 0);
     node.set_behaviour(Behaviour::Complete);
-    // On a slow machine the first of them may have failed, too.
+    // On a slow machine the first replacement may have failed, too.
     host.until("a replacement that completes", |state| {
         let mut all = state.allocations_by_job("default", "again");
         all.find(|found| found.previous_allocation.is_some() && found.client_status == ClientStatus::Complete)
@@ -256,7 +256,7 @@ async fn a_deployment_without_progress_fails_soon_after_the_clock_is_corrected()
         // Longer than the 10 minutes that a deployment may go without progress.
         host.set_clock_back_for(std::time::Duration::from_secs(660)).await;
         assert_eq!(status(&host.server.state()), Some(DeploymentStatus::Running));
-        host.until("it has failed", |state| (status(state)? == DeploymentStatus::Failed).then_some(())).await;
+        host.until("the status is failed", |state| (status(state)? == DeploymentStatus::Failed).then_some(())).await;
     };
     tokio::select! {
         () = node.send_heartbeats() => (),
@@ -337,7 +337,7 @@ async fn a_version_of_a_purged_job_is_not_reverted_to() {
     let purge = StopOptions { purge: true, ..StopOptions::default() };
     jobs::deregister(&host.server, &caller(), "default", "web", purge).await.unwrap();
     host.register(version("3")).await;
-    assert!(host.server.state().job_version("default", "web", 1).is_some(), "the allocation keeps it");
+    assert!(host.server.state().job_version("default", "web", 1).is_some(), "the allocation retains the old version");
     let revert = JobRevertRequest { job_id: "web".into(), job_version: 1, ..JobRevertRequest::default() };
     let error = jobs::revert(&host.server, &caller(), revert).await.unwrap_err();
     assert_eq!(error.message, "job \"web\" in namespace \"default\" at version 1 not found");
@@ -372,7 +372,7 @@ async fn scaling_enforces_its_bounds_and_records_events() {
     }
     let (_, response) = jobs::scale(&host.server, &caller(), "default", "web", request(Some(3), "g")).await.unwrap();
     assert!(response.eval_id.is_some());
-    host.until("three running", |state| (running(state, "web") == 3).then_some(())).await;
+    host.until("three allocations run", |state| (running(state, "web") == 3).then_some(())).await;
     let status = jobs::scale_status(&host.server.state(), "default", "web").unwrap();
     let group = &status.task_groups["g"];
     assert_eq!((group.desired, group.running), (3, 3));
@@ -400,7 +400,7 @@ async fn a_plan_reports_the_changes_and_writes_nothing() {
     let host = Host::start(|_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("web", |_| ())).await;
-    host.until("it runs", |state| (running(state, "web") == 1).then_some(())).await;
+    host.until("the allocation runs", |state| (running(state, "web") == 1).then_some(())).await;
     let request = JobPlanRequest {
         diff: true,
         job: Some(job("web", |job| job["TaskGroups"][0]["Count"] = 3.into())),
@@ -448,13 +448,13 @@ async fn an_invalid_job_is_rejected_and_nothing_is_written() {
     let (index, gone) =
         jobs::deregister(&host.server, &caller(), "default", "x", StopOptions::default()).await.unwrap();
     assert_eq!((index, gone.eval_id.to_string()), (0, String::new()));
-    assert!(host.server.state().index() <= before + 1, "only the refused registration is in the log");
+    assert!(host.server.state().index() <= before + 1, "only the rejected registration is in the log");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deployment_can_be_paused_resumed_and_failed_but_not_promoted() {
     use nomadd_server::deployments::{self, Progress};
-    // Nothing reports health here: the deployment stays open.
+    // Nothing reports health here, so the deployment stays active.
     let host = Host::start(|_| ()).await;
     host.register(job("web", |job| {
         job["TaskGroups"][0]["Networks"] = serde_json::json!([{ "DynamicPorts": [{ "Label": "http" }] }]);

@@ -21,7 +21,7 @@ pub fn contains_bytes(directory: &Path, secret: &[u8]) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_private_key_is_in_no_file_of_log_or_snapshots() {
     let host = Host::start(|_| ()).await;
-    host.until("a root key", |state| state.root_keys().next().map(|_| ())).await;
+    host.until("a root key exists", |state| state.root_keys().next().map(|_| ())).await;
     host.register(job("web", |_| ())).await;
     host.server.raft().snapshot_now().await.unwrap();
     let path = host.directory().join("saved");
@@ -30,7 +30,7 @@ async fn a_private_key_is_in_no_file_of_log_or_snapshots() {
     assert_eq!(secrets.len(), 2);
     for secret in &secrets {
         assert_eq!(secret.len(), 32);
-        assert!(!contains_bytes(host.directory(), secret), "a private key lies on the disk in the clear");
+        assert!(!contains_bytes(host.directory(), secret), "a private key is stored on disk in plaintext");
     }
     let public = {
         use base64::Engine as _;
@@ -39,18 +39,18 @@ async fn a_private_key_is_in_no_file_of_log_or_snapshots() {
         assert_eq!(jwks["keys"][0]["alg"], "EdDSA");
         base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(x).unwrap()
     };
-    assert!(contains_bytes(host.directory(), &public), "the search finds what is there");
+    assert!(contains_bytes(host.directory(), &public), "the same search finds the public key");
     assert!(keyring::list(&host.server).iter().all(|report| report.lost.is_none()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_without_its_keystore_reports_lost_keys_and_generates_a_new_one() {
     let host = Host::start(|_| ()).await;
-    let old = host.until("a root key", |state| state.root_keys().next().map(|key| key.meta.key_id)).await;
+    let old = host.until("a root key exists", |state| state.root_keys().next().map(|key| key.meta.key_id)).await;
     let directory = host.stop().await;
     std::fs::remove_file(directory.path().join("server/keystore")).unwrap();
     let host = Host::open(directory, |_| ()).await;
-    host.until("a second root key", |state| (state.root_keys().count() == 2).then_some(())).await;
+    host.until("a second root key exists", |state| (state.root_keys().count() == 2).then_some(())).await;
     let reports = keyring::list(&host.server);
     for report in reports {
         let is_old = report.meta.key_id == old;

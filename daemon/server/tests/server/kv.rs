@@ -28,7 +28,7 @@ async fn a_value_is_stored_encrypted_and_survives_a_full_rotation() {
     keyring::rotate(server, caller, Rotation::NewKey).await.unwrap();
     assert_eq!(keyring::delete(server, caller, stored.key_id).await.unwrap_err().status, 400);
     keyring::rotate(server, caller, Rotation::Full).await.unwrap();
-    host.until("it is re-encrypted", |state| (state.kv("app/db")?.value.key_id != stored.key_id).then_some(())).await;
+    host.until("the value is re-encrypted", |state| (state.kv("app/db")?.value.key_id != stored.key_id).then_some(())).await;
     keyring::delete(server, caller, stored.key_id).await.unwrap();
     assert_eq!(kv::read(server, &server.state(), "app/db").unwrap().unwrap().value.0.0, b"hunter3");
 }

@@ -27,7 +27,7 @@ async fn a_silent_node_is_marked_down_and_its_allocations_are_replaced() {
     let host = Host::simulated().await;
     let first = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("web", |job| job["TaskGroups"][0]["Count"] = 2.into())).await;
-    host.until("both run", |state| (running(state, "web") == 2).then_some(())).await;
+    host.until("both allocations run", |state| (running(state, "web") == 2).then_some(())).await;
     let second = FakeNode::start(&host, 2, Behaviour::Run).await;
     first.stop();
     host.until("the node is down", |state| (state.node(first.id)?.status == NodeStatus::Down).then_some(())).await;
@@ -40,7 +40,7 @@ async fn a_silent_node_is_marked_down_and_its_allocations_are_replaced() {
     let node = state.node(first.id).unwrap();
     assert!(node.events.iter().any(|event| event.message == "Node heartbeat missed"), "{:?}", node.events);
     assert!(first.heartbeat().await.heartbeat_ttl.0 > 0);
-    host.until("it is back", |state| (state.node(first.id)?.status == NodeStatus::Ready).then_some(())).await;
+    host.until("the node is ready again", |state| (state.node(first.id)?.status == NodeStatus::Ready).then_some(())).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -63,7 +63,7 @@ async fn complete_while_node_is(status: NodeStatus) {
         host.until("the other job runs", |state| (running(state, "web") == 1).then_some(())).await;
     }
     host.register(job("backup", |job| job["Type"] = "batch".into())).await;
-    let id = host.until("it runs", |state| (running(state, "backup") == 1).then(|| live(state, "backup")[0].id)).await;
+    let id = host.until("the allocation runs", |state| (running(state, "backup") == 1).then(|| live(state, "backup")[0].id)).await;
     only.stop();
     host.until("the job waits for a node", |state| {
         let mut evaluations = state.evaluations_by_job("default", "backup");
@@ -80,7 +80,7 @@ async fn complete_while_node_is(status: NodeStatus) {
     );
     let reported = async {
         only.report(vec![update(id, ClientStatus::Complete, None)]).await;
-        host.until("the node is back and the job is over", |state| {
+        host.until("the node is ready and the job is dead", |state| {
             let is_over = state.job("default", "backup")?.status == JobStatus::Dead;
             (is_over && state.node(only.id)?.status == NodeStatus::Ready).then_some(())
         })
@@ -99,7 +99,7 @@ async fn an_allocation_report_makes_a_node_ready_and_its_allocations_continue() 
     let first = FakeNode::start(&host, 1, Behaviour::Run).await;
     let disconnect = serde_json::json!({ "LostAfter": HOUR, "Reconcile": "keep_original" });
     host.register(job("web", |job| job["TaskGroups"][0]["Disconnect"] = disconnect)).await;
-    let id = host.until("it runs", |state| (running(state, "web") == 1).then(|| live(state, "web")[0].id)).await;
+    let id = host.until("the allocation runs", |state| (running(state, "web") == 1).then(|| live(state, "web")[0].id)).await;
     let _second = FakeNode::start(&host, 2, Behaviour::Run).await;
     let report = async |number: u64| {
         let updates = vec![update(id, ClientStatus::Running, Some(true))];
@@ -109,7 +109,7 @@ async fn an_allocation_report_makes_a_node_ready_and_its_allocations_continue() 
     };
     report(7).await;
     first.stop();
-    host.until("another runs, too", |state| {
+    host.until("a replacement runs as well", |state| {
         (running(state, "web") == 1 && live(state, "web").len() == 2).then_some(())
     })
     .await;
@@ -165,12 +165,12 @@ async fn a_node_that_heartbeats_while_others_are_marked_down_stays_ready() {
     .await;
     let is_down =
         |number: u8| move |state: &State| (state.node(node(number).id)?.status == NodeStatus::Down).then_some(());
-    host.until("the first is down", is_down(1)).await;
+    host.until("the first node is down", is_down(1)).await;
     let (node_id, secret) = (node(3).id, NodeSecret([3; 16]));
     let request = NodeHeartbeatRequest { node_id, secret, status: NodeStatus::Ready };
     let _: NodeHeartbeatResponse = call(&*host.connection, Method::NodeHeartbeat, &request).await.unwrap();
     // At most three nodes are marked down at once, so the third has been handled by then.
-    host.until("the fourth is down", is_down(4)).await;
+    host.until("the fourth node is down", is_down(4)).await;
     // On a slow machine the node was marked down before its heartbeat, and then it comes back.
     host.until("the third node is ready", |state| (state.node(node_id)?.status == NodeStatus::Ready).then_some(()))
         .await;
@@ -188,7 +188,7 @@ async fn an_allocation_placed_during_a_node_purge_is_evaluated() {
     let (placed, purged) = tokio::join!(host.server.raft().propose(place), purge);
     placed.unwrap();
     purged.unwrap();
-    host.until("it is lost", |state| (state.allocation(id)?.client_status == ClientStatus::Lost).then_some(())).await;
+    host.until("the allocation is lost", |state| (state.allocation(id)?.client_status == ClientStatus::Lost).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -202,7 +202,7 @@ async fn a_new_leader_evaluates_allocations_left_on_down_nodes() {
     let status = NodeStatusSet { id: lost, status: NodeStatus::Down, ..NodeStatusSet::default() };
     host.server.raft().propose(Command::NodeStatus(status)).await.unwrap();
     let host = Host::open(host.stop().await, |_| ()).await;
-    host.until("it is lost", |state| (state.allocation(id)?.client_status == ClientStatus::Lost).then_some(())).await;
+    host.until("the allocation is lost", |state| (state.allocation(id)?.client_status == ClientStatus::Lost).then_some(())).await;
 }
 
 /// Accepts connections at every address.
@@ -237,7 +237,7 @@ async fn a_lost_node_is_down_although_another_agent_answers_at_its_address() {
     let connection = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
     let request = NodeSilentRequest { node_id: lost, ..NodeSilentRequest::default() };
     let _: Acknowledged = call(&connection, Method::NodeSilent, &request).await.unwrap();
-    host.until("it is down", |state| (state.node(lost)?.status == NodeStatus::Down).then_some(())).await;
+    host.until("the node is down", |state| (state.node(lost)?.status == NodeStatus::Down).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -245,9 +245,9 @@ async fn a_system_job_runs_on_a_node_that_comes_later() {
     let host = Host::start(|_| ()).await;
     let _first = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("everywhere", |job| job["Type"] = "system".into())).await;
-    host.until("one runs", |state| (running(state, "everywhere") == 1).then_some(())).await;
+    host.until("one allocation runs", |state| (running(state, "everywhere") == 1).then_some(())).await;
     let _second = FakeNode::start(&host, 2, Behaviour::Run).await;
-    host.until("two run", |state| (running(state, "everywhere") == 2).then_some(())).await;
+    host.until("two allocations run", |state| (running(state, "everywhere") == 2).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -263,16 +263,16 @@ async fn a_system_job_runs_on_a_node_that_gets_what_it_lacked() {
     for job in jobs {
         let id = host.register(job).await.eval_id;
         let is_over = |state: &State| (state.evaluation(id)?.status == EvaluationStatus::Complete).then_some(());
-        host.until("no node was found", is_over).await;
+        host.until("the evaluation completes without a placement", is_over).await;
     }
     let mut node = node(1);
     node.meta.insert("unique.role".into(), "edge".into());
     fake.register(node.clone()).await;
-    host.until("the one for the role runs", |state| (running(state, "role") == 1).then_some(())).await;
+    host.until("the job with the meta constraint runs", |state| (running(state, "role") == 1).then_some(())).await;
     let network = NodeNetworkResource { mode: "cni/edge".into(), ..NodeNetworkResource::default() };
     node.node_resources.node_networks.push(network);
     fake.register(node).await;
-    host.until("the one for the network runs", |state| (running(state, "network") == 1).then_some(())).await;
+    host.until("the job with the CNI network runs", |state| (running(state, "network") == 1).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -292,7 +292,7 @@ async fn a_node_can_update_only_its_own_allocations() {
     let host = Host::start(|_| ()).await;
     let _first = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("web", |_| ())).await;
-    let id = host.until("it runs", |state| (running(state, "web") == 1).then(|| live(state, "web")[0].id)).await;
+    let id = host.until("the allocation runs", |state| (running(state, "web") == 1).then(|| live(state, "web")[0].id)).await;
     let second = FakeNode::start(&host, 2, Behaviour::Run).await;
     second.report(vec![update(id, ClientStatus::Failed, None)]).await;
     assert_eq!(host.server.state().allocation(id).unwrap().client_status, ClientStatus::Running);
@@ -316,13 +316,13 @@ async fn the_reconcile_setting_picks_the_survivor_after_a_reconnect() {
     let all = |state: &State, live_each: usize| {
         jobs.iter().all(|(id, ..)| running(state, id) == 1 && live(state, id).len() == live_each).then_some(())
     };
-    host.until("all run", |state| all(state, 1)).await;
+    host.until("all allocations run", |state| all(state, 1)).await;
     let originals = jobs.map(|(id, ..)| live(&host.server.state(), id)[0].id);
     let _second = FakeNode::start(&host, 2, Behaviour::Run).await;
     first.stop();
     host.until("replacements run", |state| all(state, 2)).await;
     let reconnect = async {
-        host.until("it is back", |state| (state.node(first.id)?.status == NodeStatus::Ready).then_some(())).await;
+        host.until("the node is ready again", |state| (state.node(first.id)?.status == NodeStatus::Ready).then_some(())).await;
         let reported = jobs.iter().zip(originals).map(|((_, _, hours, _), original)| {
             let mut reported = update(original, ClientStatus::Running, Some(true));
             reported.task_states.values_mut().for_each(|task| task.started_at.0 += hours * HOUR);
@@ -346,14 +346,14 @@ async fn a_stopped_allocation_is_placed_again_and_an_ineligible_node_takes_none(
     let first = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("web", |_| ())).await;
     let old =
-        host.until("it runs", |state| live(state, "web").first().filter(|_| running(state, "web") == 1).cloned()).await;
+        host.until("the allocation runs", |state| live(state, "web").first().filter(|_| running(state, "web") == 1).cloned()).await;
     let second = FakeNode::start(&host, 2, Behaviour::Run).await;
     let caller = Caller::anonymous();
     nomadd_server::nodes::set_eligibility(&host.server, &caller, first.id, "ineligible").await.unwrap();
     let stopped = allocations::stop(&host.server, &caller, old.id, StopOptions::default()).await.unwrap();
     assert!(stopped.1.eval_id.is_some());
     let new = host
-        .until("another runs", |state| {
+        .until("a replacement runs", |state| {
             live(state, "web").into_iter().find(|found| found.id != old.id && running(state, "web") == 1)
         })
         .await;
@@ -381,9 +381,9 @@ async fn garbage_collection_takes_nodes_that_are_down_and_empty_and_no_others() 
     };
     host.register(pinned("one", 1)).await;
     host.register(pinned("two", 2)).await;
-    host.until("both run", |state| (running(state, "one") + running(state, "two") == 2).then_some(())).await;
+    host.until("both allocations run", |state| (running(state, "one") + running(state, "two") == 2).then_some(())).await;
     first.stop();
-    host.until("what ran there is lost", |state| {
+    host.until("the node is down and its allocation is lost", |state| {
         let gone = state.node(first.id)?.status == NodeStatus::Down && live(state, "one").is_empty();
         gone.then_some(())
     })
@@ -392,7 +392,7 @@ async fn garbage_collection_takes_nodes_that_are_down_and_empty_and_no_others() 
     let state = host.server.state();
     assert!(state.node(first.id).is_none() && state.node(second.id).is_some());
     assert_eq!(running(&state, "two"), 1);
-    assert!(first.heartbeat().await.unknown, "if it comes back it has to register anew");
+    assert!(first.heartbeat().await.unknown, "a collected node must register again");
 }
 
 #[tokio::test(start_paused = true)]
@@ -422,7 +422,7 @@ async fn simultaneous_node_events_are_batched_and_none_is_lost() {
         one.await.unwrap();
     }
     let entries = host.server.state().index() - before;
-    assert!(entries < 100, "{entries} entries of the log for 100 events");
+    assert!(entries < 100, "{entries} log entries for 100 events");
 }
 
 #[tokio::test(start_paused = true)]

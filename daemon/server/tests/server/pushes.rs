@@ -48,14 +48,14 @@ async fn a_node_receives_server_changes_with_each_job_once_and_not_its_own_updat
     assert_eq!(sent.iter().map(|job| (&*job.id, job.version)).collect::<Vec<_>>(), [("web", 0)]);
     assert_eq!(sent[0].create_index, placed.changed[0].allocation.job_create_index);
 
-    host.until("all run", |state| (running(state, "web") == 3).then_some(())).await;
+    host.until("all allocations run", |state| (running(state, "web") == 3).then_some(())).await;
     jobs::deregister(&host.server, &caller, "default", "web", StopOptions::default()).await.unwrap();
     let stopped = next(&mut updates).await;
-    assert_eq!(ids(&stopped), ids(&placed), "nothing came in between");
+    assert_eq!(ids(&stopped), ids(&placed), "no message was sent in between");
     assert!(stopped.changed.iter().all(|reported| reported.allocation.desired_status == DesiredStatus::Stop));
     assert!(stopped.jobs.is_empty(), "the node has that version already");
 
-    host.until("nothing runs or waits", |state| {
+    host.until("all evaluations and allocations are terminal", |state| {
         let is_settled = state.evaluations().all(|found| found.status.is_terminal())
             && state.allocations().all(|found| found.client_status.is_terminal());
         is_settled.then_some(())
@@ -72,7 +72,7 @@ async fn a_node_receives_server_changes_with_each_job_once_and_not_its_own_updat
     assert_eq!(removed, ids(&placed));
 
     host.register(job("again", |_| ())).await;
-    host.until("it runs", |state| (running(state, "again") == 1).then_some(())).await;
+    host.until("the allocation runs", |state| (running(state, "again") == 1).then_some(())).await;
     let resubscribed = next(&mut listen(&host, &node).await).await;
     assert!(
         resubscribed.full && resubscribed.changed.len() == 1 && resubscribed.jobs.len() == 1,
@@ -95,7 +95,7 @@ async fn a_node_that_lists_its_allocations_receives_only_the_differences() {
         job["TaskGroups"][0]["Count"] = 4.into();
     };
     host.register(job("four", four)).await;
-    host.until("all run", |state| (running(state, "four") == 4).then_some(())).await;
+    host.until("all allocations run", |state| (running(state, "four") == 4).then_some(())).await;
 
     let all = known(&host, &node);
     let ids_of = |known: &[KnownAllocation]| known.iter().map(|one| one.id).collect::<Vec<_>>();
@@ -114,7 +114,7 @@ async fn a_node_that_lists_its_allocations_receives_only_the_differences() {
         (ids_of(&all[..3]), ids_of(&all[3..])),
         "allocations unknown to the servers are left out"
     );
-    assert_eq!(rest.jobs.len(), 1, "with the job");
+    assert_eq!(rest.jobs.len(), 1, "the job is sent too");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -123,7 +123,7 @@ async fn unlisted_terminal_allocations_are_sent_as_ids_except_the_oldest() {
     let node = FakeNode::start(&host, 1, Behaviour::Complete).await;
     for id in ["first", "second", "third"] {
         host.register(job(id, |job| job["Type"] = "batch".into())).await;
-        host.until("it is over", |state| {
+        host.until("the allocation is complete", |state| {
             let mut all = state.allocations_by_job("default", id);
             all.any(|found| found.client_status == ClientStatus::Complete).then_some(())
         })
@@ -131,7 +131,7 @@ async fn unlisted_terminal_allocations_are_sent_as_ids_except_the_oldest() {
     }
     node.set_behaviour(Behaviour::Run);
     host.register(job("last", |job| job["Type"] = "batch".into())).await;
-    host.until("it runs", |state| (running(state, "last") == 1).then_some(())).await;
+    host.until("the allocation runs", |state| (running(state, "last") == 1).then_some(())).await;
 
     let mut named = known(&host, &node);
     named.retain(|one| one.client_status == ClientStatus::Running);
@@ -139,7 +139,7 @@ async fn unlisted_terminal_allocations_are_sent_as_ids_except_the_oldest() {
     let whole: Vec<&str> = message.changed.iter().map(|reported| &*reported.allocation.job_id).collect();
     assert_eq!((whole, message.same.len()), (vec!["first"], 3));
     let message = next(&mut listen(&host, &node).await).await;
-    assert_eq!((message.changed.len(), message.same.len()), (4, 0), "an earlier release names nothing and is sent all");
+    assert_eq!((message.changed.len(), message.same.len()), (4, 0), "an earlier release lists no allocations and receives all of them");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -148,7 +148,7 @@ async fn jobs_that_are_too_large_for_a_message_come_one_after_the_other() {
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     for id in ["older", "newer"] {
         host.register(job(id, |job| job["Meta"] = serde_json::json!({ "x": "x".repeat(9 << 20) }))).await;
-        host.until("it runs", |state| (running(state, id) == 1).then_some(())).await;
+        host.until("the allocation runs", |state| (running(state, id) == 1).then_some(())).await;
     }
     let mut updates = listen(&host, &node).await;
     let (first, second) = (next(&mut updates).await, next(&mut updates).await);
@@ -156,7 +156,7 @@ async fn jobs_that_are_too_large_for_a_message_come_one_after_the_other() {
         let sent: Vec<Job> = message.jobs.iter().map(|job| decode(&job.0).unwrap()).collect();
         assert_eq!(sent.iter().map(|job| &*job.id).collect::<Vec<_>>(), [id]);
     }
-    assert!(first.full && second.full, "each lists everything");
+    assert!(first.full && second.full, "each message lists all allocations");
     assert_eq!(
         (&first.same, &second.same),
         (&ids(&second), &ids(&first)),
@@ -170,7 +170,7 @@ async fn a_restore_makes_a_node_resend_lost_updates() {
     let (caller, path) = (Caller::anonymous(), host.directory().join("snapshot"));
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("once", |job| job["Type"] = "batch".into())).await;
-    host.until("it runs", |state| (running(state, "once") == 1).then_some(())).await;
+    host.until("the allocation runs", |state| (running(state, "once") == 1).then_some(())).await;
     operator::save_snapshot(&host.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
 
     let id = known(&host, &node)[0].id;
@@ -190,7 +190,7 @@ async fn an_allocation_without_deployment_health_is_resent() {
     let host = Host::start(|_| ()).await;
     let fake = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("healthy", |_| ())).await;
-    host.until("it runs", |state| (running(state, "healthy") == 1).then_some(())).await;
+    host.until("the allocation runs", |state| (running(state, "healthy") == 1).then_some(())).await;
     let in_sync = next(&mut listen_with(&host, &fake, known(&host, &fake)).await).await;
     assert_eq!((in_sync.changed.len(), in_sync.same.len()), (0, 1));
 
@@ -202,7 +202,7 @@ async fn an_allocation_without_deployment_health_is_resent() {
     let placed = |state: &nomadd_state::State| {
         state.allocations_by_node(node_id).next().map(|found| KnownAllocation::of(found, found.client_status))
     };
-    let known = vec![host.until("it is placed", placed).await];
+    let known = vec![host.until("the allocation is placed", placed).await];
     let id = known[0].id;
     let request = NodeAllocationsRequest { node_id, secret, lean: true, address: "".into(), known };
     let mut updates = host.connection.subscribe(Method::NodeAllocations, encode(&request).unwrap()).await.unwrap();

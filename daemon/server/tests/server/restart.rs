@@ -16,7 +16,7 @@ async fn open_evaluations_are_processed_after_a_restart() {
     let directory = host.stop().await;
     let host = Host::open(directory, |_| ()).await;
     let blocked = host
-        .until("the pending evaluation is done and another waits for a node", |state| {
+        .until("the pending evaluation is complete and another is blocked", |state| {
             let done = state.evaluation(pending.eval_id)?;
             (done.status == EvaluationStatus::Complete).then_some(done.blocked_eval)
         })
@@ -25,7 +25,7 @@ async fn open_evaluations_are_processed_after_a_restart() {
     let host = Host::open(directory, |_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.until("the job runs", |state| (running(state, "pending") == 1).then_some(())).await;
-    host.until("the blocked evaluation is done", |state| {
+    host.until("the blocked evaluation is complete", |state| {
         (state.evaluation(blocked)?.status == EvaluationStatus::Complete).then_some(())
     })
     .await;
@@ -35,7 +35,7 @@ async fn open_evaluations_are_processed_after_a_restart() {
 async fn a_new_leader_unblocks_evaluations_for_a_node_that_joined_earlier() {
     let host = Host::start(|_| ()).await;
     host.register(job("waiting", |_| ())).await;
-    host.until("it waits for a node", |state| {
+    host.until("an evaluation is blocked", |state| {
         state.evaluations().find(|found| found.status == EvaluationStatus::Blocked).map(|_| ())
     })
     .await;
@@ -59,7 +59,7 @@ async fn only_the_newest_pending_evaluation_of_a_job_is_processed() {
     let directory = host.stop().await;
     let host = Host::open(directory, |_| ()).await;
     let status = |id| move |state: &nomadd_state::State| state.evaluation(id).map(|found| found.status);
-    host.until("all three are over", |state| {
+    host.until("all three evaluations are terminal", |state| {
         let over =
             [first.eval_id, second.eval_id, third.eval_id].map(|id| status(id)(state)?.is_terminal().then_some(()));
         over.into_iter().collect::<Option<Vec<_>>>().map(|_| ())
@@ -88,11 +88,11 @@ async fn a_deployment_that_is_half_way_goes_on_after_a_restart() {
     let host = Host::start(|_| ()).await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(version(0)).await;
-    host.until("both run", successful(0)).await;
+    host.until("the first deployment succeeds", successful(0)).await;
     // The first allocation of the new version is never reported healthy.
     node.stop();
     host.register(version(1)).await;
-    host.until("the first of two is placed", |state| {
+    host.until("the first new allocation is placed", |state| {
         let latest = state.latest_deployment("default", "roll")?;
         (latest.job_version == 1 && latest.task_groups["g"].placed_allocs > 0).then_some(())
     })
@@ -100,7 +100,7 @@ async fn a_deployment_that_is_half_way_goes_on_after_a_restart() {
     let directory = host.stop().await;
     let host = Host::open(directory, |_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.until("both are replaced", successful(1)).await;
+    host.until("the second deployment succeeds", successful(1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,7 +121,7 @@ async fn a_snapshot_restores_jobs_and_open_evaluations() {
     let host = Host::start(|_| ()).await;
     let caller = Caller::anonymous();
     host.register(job("kept", |_| ())).await;
-    host.until("it waits for a node", |state| {
+    host.until("an evaluation is blocked", |state| {
         state.evaluations().find(|found| found.status == EvaluationStatus::Blocked).map(|_| ())
     })
     .await;
@@ -140,7 +140,7 @@ async fn a_snapshot_restores_jobs_and_open_evaluations() {
     for waits_for_it in [true, false] {
         let options = nomadd_server::jobs::StopOptions { purge: true, ..Default::default() };
         nomadd_server::jobs::deregister(&host.server, &caller, "default", "kept", options).await.unwrap();
-        host.until("it is gone", |state| state.job("default", "kept").is_none().then_some(())).await;
+        host.until("the job is purged", |state| state.job("default", "kept").is_none().then_some(())).await;
         blocked(0).await;
         let snapshot = std::fs::File::open(&path).unwrap();
         let restoring = nomadd_server::operator::restore_snapshot(&host.server, &caller, snapshot);
@@ -150,11 +150,11 @@ async fn a_snapshot_restores_jobs_and_open_evaluations() {
             // The caller is cancelled at once.
             drop(tokio::time::timeout(std::time::Duration::ZERO, restoring).await);
         }
-        host.until("it is back", |state| state.job("default", "kept").map(|_| ())).await;
+        host.until("the job is restored", |state| state.job("default", "kept").map(|_| ())).await;
         blocked(1).await;
     }
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.until("it runs", |state| (running(state, "kept") == 1).then_some(())).await;
+    host.until("the allocation runs", |state| (running(state, "kept") == 1).then_some(())).await;
     let error = nomadd_server::operator::restore_snapshot(&host.server, &caller, &b"not a snapshot at all"[..])
         .await
         .unwrap_err();
@@ -166,7 +166,7 @@ async fn open_evaluations_of_a_snapshot_are_queued_even_if_writes_fail_after_the
     let caller = Caller::anonymous();
     let old = Host::start(|_| ()).await;
     old.register(job("kept", |_| ())).await;
-    old.until("it waits for a node", |state| {
+    old.until("an evaluation is blocked", |state| {
         state.evaluations().find(|found| found.status == EvaluationStatus::Blocked).map(|_| ())
     })
     .await;
@@ -174,7 +174,7 @@ async fn open_evaluations_of_a_snapshot_are_queued_even_if_writes_fail_after_the
     nomadd_server::operator::save_snapshot(&old.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
     // This server cannot decrypt the other's root key, and has to commit a new one.
     let host = Host::start(|_| ()).await;
-    host.until("a root key", |state| state.root_keys().next().map(|_| ())).await;
+    host.until("a root key exists", |state| state.root_keys().next().map(|_| ())).await;
     host.faults.free.store(0, Ordering::SeqCst);
     // The result of the free space check is cached briefly.
     while host.server.raft().propose(Command::Noop).await.is_ok() {}

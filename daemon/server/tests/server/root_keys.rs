@@ -29,7 +29,7 @@ async fn a_value_is_in_no_file_in_the_clear_and_survives_a_restart() {
     let directory = host.stop().await;
     assert!(contains_bytes(directory.path(), b"findable-path") && !contains_bytes(directory.path(), SECRET.as_bytes()));
     let host = Host::open(directory, |_| ()).await;
-    host.until("the variable", |state| state.variable("default", "db").map(drop)).await;
+    host.until("the variable is restored", |state| state.variable("default", "db").map(drop)).await;
     assert_eq!(value(&host, "db").unwrap().as_deref(), Some(SECRET));
 }
 
@@ -46,7 +46,7 @@ async fn a_key_can_be_deleted_only_after_a_full_rotation_has_moved_its_data() {
     keyring::rotate(server, caller, Rotation::NewKey).await.unwrap();
     assert!(keyring::delete(server, caller, old).await.unwrap_err().message.contains("still encrypts 41"));
     let (_, new) = keyring::rotate(server, caller, Rotation::Full).await.unwrap();
-    host.until("the end of the rotation", |state| {
+    host.until("the rotation is complete", |state| {
         state.root_keys().all(|key| key.meta.state != "rekeying").then_some(())
     })
     .await;

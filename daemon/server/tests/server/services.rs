@@ -1,4 +1,5 @@
-//! Service instances arrive with allocation updates, reach subscribers, and wait for the end of an upgrade.
+//! Service instances arrive with allocation updates and reach subscribers. They are deferred until all servers support
+//! the second command set (version of the Raft commands).
 
 use nomadd_model::{AllocationId, ClientStatus, DataKey, Provider, ServiceInstance};
 use nomadd_rpc::connection::call;
@@ -15,7 +16,7 @@ async fn report_instance(host: &Host) -> (AllocationId, NodeAllocationUpdateResp
     let node = FakeNode::start(host, 1, Behaviour::Run).await;
     host.register(job("web", |_| ())).await;
     let id = host
-        .until("it runs", |state| {
+        .until("the allocation runs", |state| {
             state.allocations().next().filter(|_| running(state, "web") == 1).map(|found| found.id)
         })
         .await;

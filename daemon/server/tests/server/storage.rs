@@ -38,7 +38,7 @@ pub struct StorageNode {
     failing: Arc<Mutex<Option<(&'static str, bool)>>>,
 }
 
-/// A volume as an old file defines it.
+/// A volume in the format of Nomad 1.0 and older, with its modes at the top level.
 pub fn volume(id: &str) -> CSIVolume {
     CSIVolume {
         id: id.into(),
@@ -73,7 +73,7 @@ impl StorageNode {
         let (id, secret, connection) = (node.id, NodeSecret([number; 16]), Arc::clone(&host.connection));
         let _: NodeRegisterResponse =
             call(&*connection, Method::NodeRegister, &NodeRegisterRequest { node, secret }).await.unwrap();
-        host.until("the node", |state| state.node(id).map(drop)).await;
+        host.until("the node is registered", |state| state.node(id).map(drop)).await;
         let request = encode(&NodeControlRequest { node_id: id, secret }).unwrap();
         let orders = connection.subscribe(Method::NodeControl, request).await.unwrap();
         let this = Self { id, secret, connection, operations: Arc::default(), failing: Arc::default() };

@@ -15,7 +15,7 @@ pub fn variable(path: &str, value: &str) -> Variable {
 }
 
 pub async fn put(host: &Host, path: &str, value: &str) -> Variable {
-    host.until("a root key", |state| state.root_keys().next().map(drop)).await;
+    host.until("a root key exists", |state| state.root_keys().next().map(drop)).await;
     expect_done(variables::put(&host.server, &Caller::anonymous(), variable(path, value), None).await)
 }
 
@@ -84,11 +84,11 @@ async fn a_lock_excludes_others_until_twice_its_ttl_and_its_delay_after_the_last
     tokio::time::sleep(Duration::from_secs(15)).await;
     expect_done(variables::renew_lock(server, caller, locked.clone()).await);
     tokio::time::sleep(Duration::from_secs(22)).await;
-    assert!(is_conflict(variables::renew_lock(server, caller, locked.clone()).await), "the delay has begun");
-    assert!(is_conflict(variables::acquire_lock(server, caller, request.clone()).await), "the delay is not over");
-    host.until("a free lock", |state| state.variable("default", "leader")?.meta.lock.is_none().then_some(())).await;
+    assert!(is_conflict(variables::renew_lock(server, caller, locked.clone()).await), "the lock delay has started");
+    assert!(is_conflict(variables::acquire_lock(server, caller, request.clone()).await), "the lock delay has not elapsed");
+    host.until("the lock is released", |state| state.variable("default", "leader")?.meta.lock.is_none().then_some(())).await;
     let next = expect_done(variables::acquire_lock(server, caller, request).await);
-    assert!(is_conflict(variables::release_lock(server, caller, locked).await), "it is another's lock now");
+    assert!(is_conflict(variables::release_lock(server, caller, locked).await), "the lock has a new holder");
     assert_eq!(expect_done(variables::release_lock(server, caller, next).await).lock, None);
     assert_eq!(value(&host, "leader").unwrap().as_deref(), Some("a"));
 }

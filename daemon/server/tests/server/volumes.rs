@@ -1,4 +1,4 @@
-//! CSI and host volumes against nodes that record what they are asked to do.
+//! CSI and host volumes against fake nodes that record the operations they receive.
 
 use nomadd_model::spec::VolumeRequest;
 use nomadd_model::{AllocationId, CSIVolume, ClientStatus, Duration, HostVolume, SecretMap, VolumeCreate};
@@ -25,7 +25,7 @@ pub async fn register_and_claim(host: &Host, node: &StorageNode) -> AllocationId
 }
 
 pub async fn wait_for_no_claims(host: &Host) {
-    host.until("no claim", |state| state.csi_claims().next().is_none().then_some(())).await;
+    host.until("all claims are released", |state| state.csi_claims().next().is_none().then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,7 +39,7 @@ async fn a_second_writer_waits_until_the_first_is_unpublished_and_detached() {
         (again.volume.unwrap().secrets["password"].as_str(), again.publish_context["device"].as_str()),
         (PASSWORD, "/dev/x")
     );
-    assert!(!other.claim(first).await.error.unwrap().retryable, "it is not that node's allocation");
+    assert!(!other.claim(first).await.error.unwrap().retryable, "the allocation belongs to another node");
     let second = other.place(&host, 2, csi_request("v")).await;
     let refusal = other.claim(second).await.error.unwrap();
     assert!(refusal.retryable && refusal.message.contains(&first.short()), "{refusal}");
@@ -63,7 +63,7 @@ async fn a_release_that_fails_shows_its_error_and_resumes_after_a_restart() {
     node.take_operations();
     node.fail(Some(("detach", true)));
     node.end(id, ClientStatus::Complete).await;
-    host.until("the error", |state| {
+    host.until("the claim records the error", |state| {
         state.csi_claims().any(|(_, claim)| claim.error == "detach is broken").then_some(())
     })
     .await;
@@ -83,7 +83,7 @@ async fn claim_on_down_node(attach: Attach) -> (Host, StorageNode, StorageNode) 
     let (other, node) = (StorageNode::start(&host, 1, attach).await, StorageNode::start(&host, 2, attach).await);
     let id = register_and_claim(&host, &node).await;
     node.go_down().await;
-    // A report from the node would bring it back, so the loss is written directly.
+    // A report from the node would make it ready again, so the loss is written directly.
     let updates = vec![AllocationClientUpdate { id, client_status: ClientStatus::Lost, ..Default::default() }];
     let lost = AllocationClientUpdates { updates, evaluations: Vec::new() };
     host.server.raft().propose(Command::AllocationClientUpdate(lost)).await.unwrap();
@@ -138,7 +138,7 @@ async fn a_volume_is_created_expanded_and_deleted_and_a_failed_deletion_keeps_it
     // This is the state that a leader leaves if it fails during a deletion.
     let mark = CsiVolumeDeleting { namespace: "default".into(), id: "v".into(), deleting: true };
     server.raft().propose(Command::CsiVolumeDeleting(mark)).await.unwrap();
-    host.until("the deletion", |state| state.csi_volume("default", "v").is_none().then_some(())).await;
+    host.until("the volume is deleted", |state| state.csi_volume("default", "v").is_none().then_some(())).await;
     let mut operations = node.take_operations();
     operations.retain(|line| !line.starts_with("validate"));
     assert_eq!(operations, ["create v", "expand 20", "delete made-v"]);
@@ -213,7 +213,7 @@ async fn a_job_that_waits_for_a_volume_is_placed_when_it_is_registered() {
         |found: &std::sync::Arc<nomadd_model::Evaluation>| found.status == nomadd_model::EvaluationStatus::Blocked;
     host.until("a blocked evaluation", |state| state.evaluations().any(is_blocked).then_some(())).await;
     csi::register(&host.server, &Caller::anonymous(), vec![volume("v")]).await.unwrap();
-    host.until("a placement", |state| state.allocations().next().map(drop)).await;
+    host.until("the allocation is placed", |state| state.allocations().next().map(drop)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -225,10 +225,10 @@ async fn a_drain_ends_only_when_the_nodes_volumes_are_unpublished() {
     let drain_spec = Some(nomadd_model::DrainSpec { deadline: Duration(-1), ..Default::default() });
     let request = nomadd_model::NodeUpdateDrainRequest { drain_spec, ..Default::default() };
     nomadd_server::nodes::drain(&host.server, &Caller::anonymous(), node.id, request).await.unwrap();
-    host.until("a migration", |state| state.allocation(id)?.desired_transition.migrate).await;
+    host.until("the allocation is marked for migration", |state| state.allocation(id)?.desired_transition.migrate).await;
     node.end(id, ClientStatus::Complete).await;
-    host.until("the error", |state| state.csi_claims().any(|(_, claim)| !claim.error.is_empty()).then_some(())).await;
+    host.until("the claim records the error", |state| state.csi_claims().any(|(_, claim)| !claim.error.is_empty()).then_some(())).await;
     assert!(host.server.state().node(node.id).unwrap().drain_strategy.is_some());
     node.release(id, "v").await;
-    host.until("the end of the drain", |state| state.node(node.id)?.drain_strategy.is_none().then_some(())).await;
+    host.until("the drain is complete", |state| state.node(node.id)?.drain_strategy.is_none().then_some(())).await;
 }

@@ -273,7 +273,7 @@ mod tests {
         assert_eq!(find(&state, &on(365)), [], "its node would run the job again");
         let removed = NodeDeregister { ids: vec![NODE], ..NodeDeregister::default() };
         apply(&mut state, 24 * 20, Command::NodeDeregister(removed));
-        assert_eq!(find(&state, &on(30)), [], "the machine may come back");
+        assert_eq!(find(&state, &on(30)), [], "the node may register again");
         let first = EvaluationDelete { allocations: vec![FIRST], ..EvaluationDelete::default() };
         assert_eq!(find(&state, &on(31)).first(), Some(&Command::EvaluationDelete(first)));
     }
@@ -338,7 +338,7 @@ mod tests {
             assert_eq!(
                 is_allocation_collectable(&state, &lost, Some(&system), at(1), at(1)),
                 over,
-                "its node may be back"
+                "retained only while its node exists"
             );
         }
     }

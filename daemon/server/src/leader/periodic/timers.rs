@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use nomadd_model::{Duration, Job, Time};
 use nomadd_state::JobKey;
 
-/// A launch that is at most this late keeps its planned time, so an election loses none. After a longer gap one launch stands for
-/// all that were missed, so an outage or a clock that was set forward does not flood the cluster.
+/// A launch that is at most this late keeps its planned time, so an election loses none. After a longer gap all missed
+/// launches are coalesced into one, so an outage or a clock that was set forward does not flood the cluster.
 const MAX_LATENESS: Duration = Duration::from_secs(60);
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;

@@ -13,7 +13,7 @@ use nomadd_rpc::{CodecError, encode};
 const MAX_CACHED_JOBS: usize = 256;
 /// Larger encodings are not cached.
 const MAX_CACHED_BYTES: usize = 64 << 10;
-/// A job with up to this many groups is sent whole, which lets all nodes share one encoding.
+/// A job with up to this many groups is sent in full, which lets all nodes share one encoding.
 const MAX_WHOLE_GROUPS: usize = 4;
 
 /// Encoded jobs by their address in memory. The `Weak` keeps the address of a dropped job from being reused.
