@@ -23,7 +23,8 @@ use crate::files::{self, OwnNamespace};
 use crate::plugin::PluginError;
 use crate::rules;
 
-/// The first name server of a bridge allocation on a host that has none for it. RFC 5737 keeps it out of real networks.
+/// The first name server of a bridge allocation if the host has no usable one. The address is reserved by RFC 5737, so
+/// no real network uses it.
 const PLACEHOLDER_SERVER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 53);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long after a failure tasks start without another attempt to install the table.
@@ -45,7 +46,7 @@ pub struct Config {
 /// The agent's DNS socket on the bridge.
 #[derive(Clone, Debug)]
 pub struct BridgeTarget {
-    /// The bridge's device.
+    /// The bridge's interface name.
     pub device: String,
     /// The bridge's own address.
     pub gateway: Ipv4Addr,
@@ -95,7 +96,7 @@ impl TaskResolver {
         Self { config, pool, state: Mutex::default() }
     }
 
-    /// Installs the redirect if tasks on the host's network of an earlier agent may be relying on it.
+    /// Installs the redirect if host-network tasks started by a previous agent may be relying on it.
     pub async fn resume(&self) {
         if let Ok(text) = fs::read_to_string(&self.config.file) {
             self.install(&mut *self.state.lock().await, &text, None).await;
@@ -121,7 +122,8 @@ impl TaskResolver {
         written.inspect_err(|error| tracing::warn!(%error, "cannot write {}", self.config.file.display())).ok()
     }
 
-    /// Redirects the queries of a bridge allocation with this `resolv.conf`, and returns the file that it gets instead.
+    /// Redirects the queries of a bridge allocation with this `resolv.conf`, and returns the `resolv.conf` to give it
+    /// instead.
     pub(crate) async fn redirect_bridge(&self, resolv_conf: &str) -> Option<String> {
         self.config.bridge.as_ref()?;
         let first = files::ipv4_servers(resolv_conf).first().copied().unwrap_or(PLACEHOLDER_SERVER);
@@ -161,7 +163,7 @@ impl TaskResolver {
         if is_installed && servers == state.servers {
             return true;
         }
-        // The new table is in place before the old one goes, so that no query slips through.
+        // Create the new table before removing the old one, so that no query bypasses the redirect.
         let script = ruleset::script(&self.config, &servers);
         let created = tokio::time::timeout(INSTALL_TIMEOUT, Table::create(&script)).await;
         match created.unwrap_or(Err(InstallError::Timeout)) {

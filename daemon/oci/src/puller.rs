@@ -42,7 +42,7 @@ pub struct Puller {
 /// Held while an image is pulled. Stores the outcome of the last pull.
 type ImageLock = tokio::sync::Mutex<Option<Outcome>>;
 
-/// The result of a pull, shared with tasks that requested the image before the pull began.
+/// The result of a pull, shared with tasks that requested the image before the pull started.
 #[derive(Debug)]
 struct Outcome {
     started_at: u64,
@@ -141,7 +141,7 @@ impl Puller {
         {
             return Ok(manifest);
         }
-        // A pull that began after this request is recent enough to share, unless it used different credentials.
+        // A pull that started after this request is recent enough to share, unless it used different credentials.
         let is_same = |last: &&Outcome| {
             last.started_at > requested_at && last.request == *request && last.max_duration == max_duration
         };

@@ -24,7 +24,7 @@ use crate::wire;
 /// The maximum length of a root's ID.
 const MAX_ID_BYTES: usize = 240;
 
-/// The root of a container.
+/// The root file system of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Root {
     /// The directory that becomes `/`.
@@ -110,10 +110,10 @@ impl Record {
     }
 }
 
-/// Creates a container's root, replacing any previous one. The caller must have held a store lock since it found the
-/// image.
+/// Creates a container's root file system, replacing any previous one. The caller must have held a store lock since it
+/// found the image.
 ///
-/// `helper` is the path of `nomadd-image`, used for copying. If `wanted` is `Copy`, no overlay is attempted.
+/// `helper` is the path of `nomadd-image`, used for copying. If `layering` is `Copy`, no overlay is attempted.
 pub fn make(store: &Store, id: &str, image: &Image, helper: &Path, wanted: Layering) -> Result<Root, RootError> {
     release(store, id)?;
     // A partial root would keep the image in use. If the cleanup fails, the next agent start repeats it.

@@ -79,7 +79,7 @@ pub struct LayerMetadata {
     pub boot: String,
 }
 
-/// A name of an image.
+/// The stored mapping from an image name to its manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Name {
     /// The full image reference.

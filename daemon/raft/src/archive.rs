@@ -2,8 +2,8 @@
 //!
 //! A file has a header, the state's stream in checksummed chunks, and a trailer with the total length and checksum.
 //! Since format 2 the chunks are LZ4 blocks; field names dominate the stream, so it shrinks to a sixth. Nothing in a
-//! file is trusted until the trailer has been verified. A snapshot is rejected if it needs a newer command set (the
-//! versioned set of log commands) than this server supports.
+//! file is trusted until the trailer has been verified. A snapshot is rejected if it needs a newer command set (a
+//! numbered group of Raft commands) than this server supports.
 
 use std::io::{self, Read, Write};
 
@@ -32,7 +32,7 @@ pub struct SnapshotHeader {
     pub index: u64,
     /// The term of that entry.
     pub term: u64,
-    /// When it was made.
+    /// When it was created.
     pub created: Time,
     /// The release that wrote it.
     #[serde(default)]
@@ -56,7 +56,7 @@ pub struct Inspected {
     pub format: u8,
     /// Its length in bytes.
     pub size: u64,
-    /// The checksum (CRC-32C) of the whole.
+    /// The checksum (CRC-32C) of the whole file.
     pub checksum: u32,
 }
 
@@ -215,7 +215,7 @@ impl<'a> Source<'a> {
         }
         Ok(true)
     }
-    /// Reads and decompresses the next chunk. `stored` is a scratch buffer.
+    /// Reads and decompresses the next chunk. `scratch` holds the compressed bytes.
     fn read_decompressed(&mut self, stored: &mut Vec<u8>, into: &mut Vec<u8>) -> Result<bool, SnapshotError> {
         into.clear();
         if !self.chunk(stored)? {

@@ -98,12 +98,12 @@ pub struct Config {
     pub timing: Timing,
     /// Bounds and policies.
     pub limits: Limits,
-    /// The command set that this server can apply. Upgrade tests set it below or above `CommandSet::CURRENT` to
-    /// simulate other releases.
+    /// The newest command set (a numbered group of Raft commands) that this server can apply. Upgrade tests set it
+    /// below or above `CommandSet::CURRENT` to simulate other releases.
     pub commands: CommandSet,
     /// The disk.
     pub disk: Arc<dyn Disk>,
-    /// Clock, tasks, pool.
+    /// The clock, task spawner and blocking pool.
     pub runtime: Runtime,
 }
 

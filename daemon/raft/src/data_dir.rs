@@ -60,7 +60,7 @@ fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenEr
 }
 
 impl DataDir {
-    /// Opens a data directory, or creates one with the server id `fresh`.
+    /// Opens a data directory, or creates one with the server id `initial_id`.
     pub(crate) fn open(disk: &dyn Disk, path: &Path, fresh: ServerId, lock_mode: LockMode) -> Result<Self, OpenError> {
         disk.create_directory(path).map_err(io_error("create data directory", path))?;
         let lock = (lock_mode == LockMode::Lock).then(|| lock(path)).transpose()?;

@@ -57,7 +57,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
 pub trait DiskFile: Debug + Send + Sync + 'static {
     /// Its length.
     fn length(&self) -> io::Result<u64>;
-    /// Fills `into` from `offset` on; fewer bytes only at the end of the file.
+    /// Fills `buf` from `offset` on; fewer bytes only at the end of the file.
     fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Writes all of `data` at `offset`.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()>;

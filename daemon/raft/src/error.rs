@@ -155,7 +155,7 @@ pub enum MembershipError {
         "{} at {} has the id {found}, but this cluster knows {} at {} as {known}: its disk was lost or another server took its place; remove the old one first (operator raft remove-peer -peer-id {known})", newcomer.name, newcomer.address, member.name, member.address
     )]
     Known {
-        /// The newcomer.
+        /// The joining server.
         newcomer: Box<Server>,
         /// Its id.
         found: ServerId,
@@ -172,9 +172,9 @@ pub enum MembershipError {
     Cloned {
         /// The id.
         id: ServerId,
-        /// One address.
+        /// The first server's address.
         first: String,
-        /// The other.
+        /// The second server's address.
         second: String,
     },
     /// A different server responds at the address.
@@ -192,7 +192,7 @@ pub enum MembershipError {
     Refused {
         /// Its name.
         name: String,
-        /// Its reason.
+        /// The reason that the server gave.
         reason: String,
     },
     /// It cannot be reached.
@@ -202,7 +202,7 @@ pub enum MembershipError {
         name: String,
         /// Its address.
         address: String,
-        /// Why.
+        /// The connection error.
         reason: String,
     },
     /// The change would leave no voter.
@@ -292,7 +292,7 @@ pub enum ProposeError {
         /// The limit.
         max: Size,
     },
-    /// Not all servers can apply the command yet.
+    /// Not all servers support the command's command set (a numbered group of Raft commands) yet.
     #[error(
         "this needs command set {needed}, and the cluster uses set {used} until every server runs a release that knows set {needed}"
     )]

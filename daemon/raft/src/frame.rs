@@ -120,7 +120,7 @@ impl Batch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) kind: u8,
-    /// The whole record, head and body.
+    /// The byte range of the whole record, header and body.
     pub(crate) at: Range<usize>,
 }
 

@@ -223,7 +223,7 @@ enum DecodedEntry {
 
 impl std::fmt::Debug for Applier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Thread")
+        f.write_str("Applier")
     }
 }
 

@@ -38,9 +38,9 @@ use crate::watch::Watcher;
 
 /// The bytes per in-flight permit. Each command takes at least one, so small commands are limited in number too.
 const PERMIT_BYTES: usize = 1 << 10;
-/// How often a write is attempted while the leader's quorum lease keeps expiring.
+/// The maximum number of attempts of a write while the leader's quorum lease keeps expiring.
 const MAX_ATTEMPTS: usize = 16;
-/// A leader that has been silent for this long counts as unknown. A leader waits equally long for its quorum.
+/// After this long without contact, the leader counts as unknown. A leader waits equally long for its quorum.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// This server's replicated log. Clones share it. It stops on `shutdown`, or when the last clone is dropped.
@@ -56,7 +56,7 @@ struct Inner {
     commands: CommandSet,
     runtime: Runtime,
     requests: mpsc::Sender<NodeRequest>,
-    /// One restore at a time.
+    /// Serializes restores.
     restoring: tokio::sync::Mutex<()>,
 }
 
@@ -98,7 +98,7 @@ string_enum! {
     pub enum Role { #[default] Follower = "Follower", Candidate = "Candidate", Leader = "Leader", Learner = "Learner", Stopped = "Shutdown" }
 }
 
-/// Figures for `agent-info` and metrics.
+/// Statistics for `agent-info` and metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// This server's role.
@@ -121,7 +121,7 @@ pub struct Stats {
     pub last_snapshot_term: u64,
     /// Other voters.
     pub num_peers: u64,
-    /// How often the log was opened again after a failure of the disk.
+    /// How often the log was reopened after a disk failure.
     pub restarts: u64,
 }
 
@@ -180,7 +180,7 @@ impl Raft {
         self.0.shared.id
     }
 
-    /// The commands that this server can apply.
+    /// The newest command set (a numbered group of Raft commands) that this server can apply.
     pub fn commands(&self) -> CommandSet {
         self.0.commands
     }
@@ -314,7 +314,7 @@ impl Raft {
         let server = self.0.shared.server(leader)?;
         Some((leader, server))
     }
-    /// Subscribes to the events of applied entries. A slow receiver is told how many it missed.
+    /// Subscribes to the events of applied entries. A receiver that lags gets an error with the number that it missed.
     pub fn events(&self) -> broadcast::Receiver<AppliedEntry> {
         self.0.shared.published.events.subscribe()
     }
@@ -416,7 +416,7 @@ impl Raft {
     }
 }
 
-/// Why Raft has stopped.
+/// The error that explains why Raft has stopped.
 fn ended(shared: &NodeShared) -> ProposeError {
     let Some(core) = shared.core.load_full() else { return ProposeError::clone(&shared.unavailable_reason.load()) };
     let reason = core.log.failed().borrow().clone();

@@ -4,8 +4,8 @@
 //! `Durability::Sync`, a power loss. The `server` crate holds the [`Raft`] handle; this crate does not interpret
 //! commands.
 //!
-//! A command set is the versioned set of log commands that a release can apply. The cluster enables a newer set only
-//! once every server supports it.
+//! A command set is a numbered group of Raft commands. The cluster enables a newer set only once every server supports
+//! it.
 //!
 //! Outgoing RPCs use [`Peers`], incoming ones arrive at [`Raft::answer`], and snapshots use a separate connection.
 //! `members.rs` changes the membership, and `rpc_handler.rs` excludes servers whose data was lost or copied.

@@ -68,7 +68,7 @@ struct View {
     /// The entries from index `cached_from` on: those that are not yet durable or not yet applied.
     cached: VecDeque<Entry>,
     cached_from: u64,
-    /// The file positions of the durable entries, starting at `first`.
+    /// The file positions of the durable entries, starting at `first_index`.
     positions: VecDeque<Position>,
     first: u64,
     previous: Option<LogId>,

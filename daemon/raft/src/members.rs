@@ -38,13 +38,13 @@ pub struct PeerHealth {
     pub server: Server,
     /// Whether it votes.
     pub voter: bool,
-    /// Whether it leads.
+    /// Whether it is the leader.
     pub leader: bool,
     /// The time since the last contact. `None` if there was none, or if this server is not the leader.
     pub last_contact: Option<Duration>,
     /// The last entry it is known to have.
     pub matched: u64,
-    /// Entries that it lacks.
+    /// The number of entries that it lacks.
     pub lag: u64,
 }
 
@@ -150,8 +150,8 @@ impl Raft {
         self.change(ChangeMembers::RemoveVoters(ids), Retain::Learners).await
     }
 
-    /// Removes a server and notifies it. A leader that removes itself leads until another is elected. Fails if the
-    /// remaining reachable voters would have no quorum.
+    /// Removes a server and notifies it. A leader that removes itself stays leader until another is elected. Fails if
+    /// the remaining reachable voters would have no quorum.
     pub async fn remove(&self, id: ServerId) -> Result<(), MembershipError> {
         self.require_leader()?;
         let members = self.configuration().members;
@@ -260,7 +260,7 @@ impl Raft {
             let wait = core.raft.wait(Some(TRANSFER_TIMEOUT));
             let moved = wait.metrics(
                 |metrics| metrics.current_leader == Some(to) && metrics.state != ServerState::Leader,
-                "the other server leads",
+                "the other server is the leader",
             );
             moved.await.map(|_| ()).map_err(|_| MembershipError::TransferFailed {
                 to: self.shared().servers.load().get(&to).map_or_else(|| to.to_string(), |server| server.name.clone()),
@@ -414,8 +414,8 @@ impl Raft {
             None => Err(MembershipError::LastVoter { id: ids.first().copied().unwrap_or_default() }),
         }
     }
-    /// Fails unless the reachable voters have a quorum without `removed`. Waits briefly, because a new leader has not
-    /// yet heard from everyone.
+    /// Fails unless the reachable voters have a quorum without `removed`. Waits briefly, because a new leader may not
+    /// have had a response from every server yet.
     async fn require_remaining_quorum(&self, removed: &Member) -> Result<(), MembershipError> {
         let deadline = tokio::time::Instant::now() + MAX_CONTACT_AGE;
         loop {

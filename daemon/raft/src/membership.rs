@@ -41,7 +41,7 @@ pub struct Member {
     pub server: Server,
     /// Whether it votes.
     pub voter: bool,
-    /// Whether it leads now, as far as this server knows.
+    /// Whether it is the leader, as far as this server knows.
     pub leader: bool,
 }
 

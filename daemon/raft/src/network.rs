@@ -49,7 +49,8 @@ pub(crate) struct Network(pub(crate) Arc<NodeShared>);
 pub(crate) struct Peer {
     shared: Arc<NodeShared>,
     id: ServerId,
-    /// The address when openraft created this client. Unless `fixed`, the latest address is looked up for each request.
+    /// The address when openraft created this client. Unless `has_fixed_address` is set, the latest address is looked
+    /// up for each request.
     server: Server,
     fixed: bool,
 }
@@ -58,7 +59,7 @@ pub(crate) struct Peer {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
     /// This server has no networking.
-    #[error("server {id} at {address} cannot be reached: this server has no connections with others")]
+    #[error("server {id} at {address} cannot be reached: this server has no networking")]
     NoNetwork {
         /// The peer's id.
         id: ServerId,
@@ -93,7 +94,7 @@ pub(crate) enum PeerError {
         /// The peer's reason.
         text: String,
     },
-    /// Its log lost what it had acknowledged.
+    /// The peer's log has lost entries that it had acknowledged.
     #[error(
         "server {name} ({id}) has lost log entries that it had acknowledged: its disk was lost or replaced by an \
          old copy; remove it from the cluster (operator raft remove-peer), stop its agent, move DATA_DIR/server/raft \
@@ -121,7 +122,7 @@ impl Peer {
     pub(crate) fn new(shared: Arc<NodeShared>, id: ServerId, server: Server) -> Self {
         Self { shared, id, server, fixed: false }
     }
-    /// The server at exactly this address, whatever the membership says.
+    /// A client for the server at exactly this address, regardless of the membership.
     pub(crate) fn fixed(shared: Arc<NodeShared>, id: ServerId, server: &Server) -> Self {
         Self { shared, id, server: server.clone(), fixed: true }
     }
@@ -141,7 +142,7 @@ impl Peer {
         }
     }
 
-    /// Sends a request. If the reply excludes this server, records that.
+    /// Sends a request. If the response excludes this server, records that.
     async fn request<A: DeserializeOwned>(
         &self,
         method: Method,

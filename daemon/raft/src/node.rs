@@ -1,7 +1,7 @@
 //! The Raft thread: starts and supervises openraft, and restarts it from disk after a log write fails.
 //!
-//! `node/start.rs` starts and stops openraft, `node/lead.rs` publishes the leadership, and `node/compact.rs` writes and
-//! restores snapshots.
+//! `node/start.rs` starts and stops openraft, `node/leadership.rs` publishes the leadership, and `node/compact.rs`
+//! writes and restores snapshots.
 //!
 //! openraft runs on this one thread with its own runtime, isolated from the server's load. Blocking work runs on the
 //! log writer thread, the apply thread, and separate threads for snapshots.
@@ -105,7 +105,7 @@ impl RaftNode {
         }
     }
 
-    /// Runs until it is told to stop or all handles are dropped.
+    /// Runs until a stop request arrives or all handles are dropped.
     pub(crate) async fn run(mut self, ready: oneshot::Sender<Result<Recovered, OpenError>>) {
         let mut running = match self.start(true).await {
             Ok((running, recovered)) => {

@@ -1,8 +1,8 @@
 //! The nftables rules that redirect DNS queries, as text.
 //!
-//! Only queries to a task's first name server are redirected, so a job that names other servers is left alone. musl asks
-//! all servers at once from one socket, the first one first, and believes the first NXDOMAIN. The rules therefore remember
-//! that socket for a second and redirect its other queries too.
+//! Only queries to a task's first name server are redirected, so a job that configures other servers is unaffected.
+//! musl queries all servers in order from one socket without waiting, and accepts the first NXDOMAIN. The rules
+//! therefore track that socket for a second and redirect its other queries too.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -17,7 +17,7 @@ const PRIORITY: i32 = -110;
 /// The name servers that tasks were given. Running tasks keep theirs when the host's change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Servers {
-    /// All of them; never empty in a script.
+    /// Every name server; never empty in a script.
     pub listed: BTreeSet<Ipv4Addr>,
     /// The servers that are listed first for some bridge allocation.
     pub first_on_bridge: BTreeSet<Ipv4Addr>,
@@ -33,13 +33,13 @@ pub fn host_address(file: &Path) -> Ipv4Addr {
 /// The input for `nft --interactive`: one line that creates the table atomically, and one that lists it.
 pub fn script(config: &Config, servers: &Servers) -> String {
     let Servers { listed, first_on_bridge } = servers;
-    // The sets only grow, so their size tells a table from the one that it replaces.
+    // The sets only grow, so their size distinguishes a table from the one that it replaces.
     let table = format!("ip nomadd_dns_{}_{}", config.host_port, listed.len() + first_on_bridge.len());
     let on_host = Chain {
         hook: "output",
         from: String::new(),
         first: destinations(&[host_address(&config.file)].into()),
-        // The agent's own socket may get the port number that a task's socket has just given up.
+        // The agent's own socket may reuse the port that a task's socket has just released.
         others: format!("{} ip ttl != {}", destinations(listed), config.forwarded_ttl),
         socket: ("inet_service", "udp sport"),
         target: format!("127.0.0.1:{}", config.host_port),
@@ -64,13 +64,13 @@ fn destinations(addresses: &BTreeSet<Ipv4Addr>) -> String {
 /// The rules for the tasks of one kind of network.
 struct Chain {
     hook: &'static str,
-    /// Matches their packets.
+    /// Matches the tasks' packets.
     from: String,
     /// Matches packets to their first name server.
     first: String,
     /// Matches packets to their other name servers.
     others: String,
-    /// The type and the expression of what identifies a task's socket.
+    /// The nftables type and expression of the key that identifies a task's socket.
     socket: (&'static str, &'static str),
     target: String,
 }

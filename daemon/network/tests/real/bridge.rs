@@ -43,7 +43,7 @@ fn read_greeting(address: &str) -> String {
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    panic!("nobody answers at {address}")
+    panic!("no response from {address}")
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn a_namespace_without_a_network_has_a_loopback_and_no_way_out() {
         assert_eq!(
             sh_in_namespace(attached.namespace.as_ref().unwrap(), first_port),
             "0",
-            "all ports are for everybody"
+            "unprivileged users may bind any port"
         );
         networks.detach("a-1").await.unwrap();
         assert_eq!(test_host.leftovers(), CLEAN);

@@ -14,7 +14,7 @@ use crate::support::{CLEAN, TestHost, in_new_namespace, port, request};
 /// Far longer than any working plugin takes.
 const LONG: Duration = Duration::from_secs(120);
 
-/// Sets up a network whose last plugin is this script, with the given plugin timeout.
+/// Sets up a network whose last plugin is this script, with the given plugin timeout, and returns the error.
 async fn with_portmap(test_host: &TestHost, script: &str, limit: Duration) -> String {
     let directory = test_host.plugin("portmap", script);
     let mut config = test_host.config();
@@ -111,7 +111,7 @@ fn partial_setup_of_a_dead_agent_is_removed() {
                 }
             };
             tokio::select! {
-                _ = &mut attach => panic!("it does not hang"),
+                _ = &mut attach => panic!("the plugin did not hang"),
                 () = busy => {}
             }
             // Dropped here, as when the agent dies.

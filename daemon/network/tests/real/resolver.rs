@@ -1,4 +1,4 @@
-//! The redirect of DNS queries, with real nftables rules. Sockets that echo stand in for the agent.
+//! DNS query redirection, with real nftables rules. Echo sockets mock the agent.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, UdpSocket};

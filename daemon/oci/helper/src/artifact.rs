@@ -97,7 +97,7 @@ fn read_line<T: serde::de::DeserializeOwned>(reader: &mut impl BufRead) -> Optio
     serde_json::from_slice(&line).ok()
 }
 
-/// Returns when the process that started this one closes the pipe or ends.
+/// Returns when the parent process closes the pipe or exits.
 fn wait_for_end_of_input() {
     drop(io::copy(&mut io::stdin(), &mut io::sink()));
 }
@@ -131,7 +131,7 @@ fn disk_failure(error: &io::Error) -> Failure {
     })
 }
 
-/// Passes progress on until the child has finished.
+/// Forwards progress events until the child has finished.
 fn forward_progress(messages: &Receiver<Message>, timeout: Option<(Duration, &str)>) -> Result<(), Failure> {
     let started = Instant::now();
     let (limit, key) = timeout.unwrap_or((Duration::MAX, ""));
@@ -181,7 +181,7 @@ impl Download {
 impl Drop for Download {
     fn drop(&mut self) {
         let group = Pid::from_child(&self.0);
-        // The child is not reaped yet, so the group's id is still its own.
+        // The child is not reaped yet, so its process group ID cannot have been reused.
         rustix::process::kill_process_group(group, Signal::KILL).unwrap_or_default();
         while rustix::process::waitpgid(group, rustix::process::WaitOptions::empty()).is_ok() {}
     }

@@ -31,7 +31,7 @@ impl Failure {
         Self { reason: reason.into(), recoverability: Recoverability::Recoverable }
     }
 
-    /// Wraps an error of this host, which counts as recoverable.
+    /// Wraps a local error, such as an I/O error, which counts as recoverable.
     pub fn host(error: impl Error) -> Self {
         Self::recoverable(error_chain(&error))
     }

@@ -84,7 +84,7 @@ mod tests {
             (1..=8).filter_map(|attempts| backoff(attempts, 0)).map(|backoff| backoff.as_millis()).collect();
         assert_eq!(pauses, [400, 800, 1600, 3200, 6400, 12_800, 15_000, 15_000]);
         assert_eq!([105, 106].map(|idle| backoff(u32::MAX, idle).is_some()), [true, false]);
-        assert!(backoff(1, 120).is_some(), "a connection that fell silent is replaced once");
+        assert!(backoff(1, 120).is_some(), "a stalled connection is replaced once");
         assert!(backoff(2, 240).is_none());
         let damaged = RegistryFailure::from(Failure::unrecoverable("another digest"));
         assert!(damaged.backoff(true, 1, Duration::ZERO, IDLE_TIMEOUT).is_err());

@@ -1,4 +1,4 @@
-//! HTTP clients, and the certificates that they trust: the host's, and a registry's own from `certs.d`.
+//! HTTP clients and the certificates that they trust: the host's, and per-registry ones from `certs.d`.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -26,7 +26,7 @@ pub struct Trust {
 }
 
 impl Trust {
-    /// Trusts the host's certificates, or with `insecure` all.
+    /// Trusts the host's CA certificates, or every certificate if `insecure` is set.
     pub fn new(insecure: bool) -> Self {
         Self { insecure, ..Self::default() }
     }
@@ -123,7 +123,7 @@ impl ServerCertVerifier for Verifier {
         let parsed = ParsedCertificate::try_from(presented)?;
         match verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all) {
             Ok(()) => {}
-            // webpki has checked the dates by the time it objects to the CA flag.
+            // webpki checks the validity period before it rejects the CA flag.
             Err(Error::InvalidCertificate(CertificateError::Other(other)))
                 if matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) =>
             {

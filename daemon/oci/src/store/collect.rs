@@ -189,8 +189,8 @@ impl Store {
         let (trashed, partial): (Vec<_>, Vec<_>) = entries.partition(is_trash);
         let mut trash: Vec<PathBuf> = trashed.iter().map(fs::DirEntry::path).collect();
         for path in partial.iter().map(fs::DirEntry::path) {
-            // Hold the lock during the move so that nobody restarts the layer. A layer that cannot be locked counts as
-            // in use.
+            // Hold the lock during the move so that no helper restarts the layer. A layer that cannot be locked counts
+            // as in use.
             let lock = digest_of(&path).map(|layer| self.try_lock(&lock_name(&layer)).ok().flatten());
             if matches!(lock, Some(None)) {
                 continue;
@@ -249,7 +249,7 @@ struct LiveSet {
     layers: BTreeSet<String>,
 }
 
-/// Removes the entries of a directory that are not to be kept.
+/// Removes the entries of a directory that are not in `live`, and returns their number.
 fn sweep(
     directory: &Path,
     keep: &BTreeSet<String>,

@@ -45,8 +45,8 @@ impl PullLease {
         touch(&self.store.name_path(&self.name));
     }
 
-    /// Gives the complete image its requested name. `remote` is the digest that the registry resolves that name to. The
-    /// returned lock protects the image.
+    /// Gives the complete image its requested name. `remote_digest` is the digest that the registry resolves that name
+    /// to. The returned lock protects the image.
     pub fn finish(self, reference: &Reference, remote: Digest) -> Result<StoreLock, StoreError> {
         let _store_lock = self.store.lock_shared()?;
         self.store.put_name(reference, self.manifest, Some(remote))?;

@@ -10,7 +10,7 @@ use rustix::fs::FallocateFlags;
 
 use super::{Disk, DiskFile, Durability, Open};
 
-/// The file system type of ext2, ext3 and ext4 (`EXT4_SUPER_MAGIC`). Only on these can root use the reserved blocks.
+/// The file system type of ext2, ext3 and ext4. Only on these can root use the reserved blocks.
 const EXT: u64 = 0xef53;
 /// ext4 withholds up to this many blocks even from root.
 const EXT4_RESERVED_BLOCKS: u64 = 4096;
@@ -29,7 +29,7 @@ impl Disk for RealDisk {
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(directory)? {
-            // Names that are not UTF-8 are not ours.
+            // nomadd creates no names that are not UTF-8, so skip those.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }

@@ -139,7 +139,7 @@ impl Raft {
         Ok(index)
     }
 
-    /// Tells all servers that a restore is aborted, so that they resume taking snapshots. If this fails, the next
+    /// Notifies all servers that a restore is aborted, so that they resume taking snapshots. If this fails, the next
     /// leader's first entry has the same effect.
     async fn abort_restore(&self, restore: u64) {
         let stored = RestoreChunk::abort_marker(restore).stored(self.0.runtime.clock.now());

@@ -8,7 +8,7 @@ use super::segments::{Found, SegmentPosition, parse_segment};
 use crate::frame::{self, HEADER, Header};
 use crate::fsm;
 
-/// What a segment holds.
+/// Statistics of a valid segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checked {
     /// How many entries.

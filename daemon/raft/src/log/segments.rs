@@ -87,7 +87,7 @@ pub(crate) struct Readable {
     pub(crate) salt: u32,
 }
 
-/// What was found when the log was opened.
+/// The contents of the log, as read when it was opened.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     pub(crate) vote: Option<Vote>,
@@ -190,7 +190,7 @@ impl Segments {
         self.directory.join(format!("{number:010}.log"))
     }
 
-    /// Reads one segment into `found`.
+    /// Reads one segment into `contents`.
     fn load(&mut self, number: u64, newest: bool, found: &mut Found) -> Result<(), LogError> {
         let path = self.path(number);
         let file = self.disk.open(&path, Open::Read).map_err(io_error("open", &path))?;
@@ -339,7 +339,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Removes segments whose entries are all at or below `upto`; returns the number of the first that is left.
+    /// Removes segments whose entries are all at or below `up_to`; returns the number of the first that is left.
     pub(crate) fn drop_through(&mut self, upto: u64) -> io::Result<u64> {
         while self.segments.len() > 1
             && let Some(oldest) = self.segments.front()
@@ -361,7 +361,7 @@ impl Segments {
         let number = self.newest() + 1;
         self.last = Some(previous);
         self.begin(number, Some(previous))?;
-        // The vote must be durable in the new segment before the old ones go.
+        // The vote must be durable in the new segment before the old ones are removed.
         self.write(&[])?;
         while self.segments.len() > 1 {
             if let Some(removed) = self.segments.pop_front() {
@@ -390,7 +390,7 @@ impl Segments {
     }
 }
 
-/// Something to write.
+/// A change to write to the log.
 #[derive(Debug)]
 pub(crate) enum Change {
     Entry(record::StoredEntry),
@@ -427,7 +427,7 @@ pub(crate) struct LoadedSegment {
     pub(crate) last: Option<u64>,
 }
 
-/// Parses one segment into `found` without I/O. The error is the offset and description of the corruption.
+/// Parses one segment into `contents` without I/O. The error is the offset and description of the corruption.
 pub(crate) fn parse_segment(
     bytes: &[u8],
     location: &SegmentPosition,
@@ -485,7 +485,7 @@ pub(crate) fn parse_segment(
     Ok(LoadedSegment { header, end: at, next_batch, last: greatest })
 }
 
-/// Applies one record to `found`.
+/// Applies one record to `contents`.
 fn replay(kind: u8, body: &[u8], at: (u64, usize), length: usize, found: &mut Found) -> Result<(), String> {
     match kind {
         record::ENTRY => {

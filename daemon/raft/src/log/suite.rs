@@ -26,8 +26,8 @@ impl From<u64> for ServerId {
     }
 }
 
-/// The log, except that an empty one begins wherever its first entry is. Some cases of the suite skip index 0, which openraft
-/// itself never does.
+/// The log, except that an empty one starts at the index of its first entry. Some cases of the suite skip index 0,
+/// which openraft itself never does.
 struct AnyStart(Log);
 
 impl RaftLogStorage<Types> for AnyStart {

@@ -106,7 +106,7 @@ impl RaftNode {
     }
 }
 
-/// Tells openraft about a new snapshot, and the log which entries it may delete.
+/// Notifies openraft of a new snapshot, and the log of the entries that it may delete.
 async fn notify_snapshot(core: &Core, snapshots: &Snapshots) {
     core.log.keep_after(snapshots.oldest_index());
     if core.raft.trigger().snapshot().await.is_err() {

@@ -19,7 +19,7 @@ use crate::wire::RejectReason;
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 /// A joint configuration normally lasts a few round trips. After this long its initiator is assumed to be gone.
 const JOINT_CONFIG_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a graceful stop waits for another server to lead.
+/// How long a graceful stop waits for another server to become the leader.
 const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_millis(200);
 /// The minimum interval between leadership transfers for lack of disk space, because all servers may be full.
 const LOW_SPACE_TRANSFER_INTERVAL: Duration = Duration::from_secs(600);
@@ -183,7 +183,7 @@ impl RaftNode {
         let wait = core.raft.wait(Some(SHUTDOWN_TRANSFER_TIMEOUT));
         let moved = wait.metrics(
             |metrics| metrics.state != ServerState::Leader && metrics.current_leader.is_some_and(|id| id != metrics.id),
-            "another server leads",
+            "another server is the leader",
         );
         if moved.await.is_err() {
             tracing::warn!("the leadership transfer timed out: the other servers will elect a new leader");

@@ -15,7 +15,7 @@ use crate::process::Failure;
 
 /// The newest Landlock ABI whose access rights are used.
 const VERSION: ABI = ABI::V6;
-/// Programs, libraries and the settings that they need. Private keys below `/etc/ssl`, `/etc/pki` and `/etc/ssh` stay out.
+/// Binaries, libraries and their configuration. Private keys below `/etc/ssl`, `/etc/pki` and `/etc/ssh` are excluded.
 const SYSTEM: [&str; 32] = [
     "/bin",
     "/lib",
@@ -52,12 +52,12 @@ const SYSTEM: [&str; 32] = [
 ];
 /// The readable paths in the agent's home directory.
 const HOME: [&str; 6] = [".aws/credentials", ".config/git", ".git-credentials", ".gitconfig", ".netrc", ".ssh"];
-/// Variables that name files to read.
+/// Environment variables that name files to read.
 const VARIABLES: [&str; 4] = ["SSL_CERT_FILE", "SSL_CERT_DIR", "GIT_SSL_CAINFO", "AWS_SHARED_CREDENTIALS_FILE"];
 
 type Rule = (PathBuf, BitFlags<AccessFs>);
 
-/// Confines this thread, and the threads and processes that it starts, for the download.
+/// Sandboxes this thread, and the threads and processes that it starts, for the download.
 pub fn for_download(config: &ArtifactConfig) -> Result<(), Failure> {
     let read = AccessFs::from_read(VERSION);
     let mut rules =
@@ -77,7 +77,7 @@ pub fn for_download(config: &ArtifactConfig) -> Result<(), Failure> {
     if !config.disable_filesystem_isolation {
         restrict(Ruleset::default(), rules).map_err(failed)?;
     }
-    // Landlock has set no_new_privs, so a program that root executes does not get them back.
+    // Landlock has set no_new_privs, so a binary executed as root does not regain the capabilities.
     for set in [CapSet::Effective, CapSet::Permitted, CapSet::Inheritable] {
         caps::clear(None, set).map_err(failed)?;
     }
@@ -110,7 +110,7 @@ fn restrict(ruleset: Ruleset, rules: Vec<Rule>) -> Result<(), RulesetError> {
     ruleset.restrict_self().map(drop)
 }
 
-/// Reads `KIND:RIGHTS:PATH`, where the kind is `d` or `f` and the rights are of `rwxc`.
+/// Parses `KIND:PERMISSIONS:PATH`, where the kind is `d` or `f` and the permissions are a subset of `rwxc`.
 fn extra_path(text: &str) -> Option<Rule> {
     let (rights, path) = text.strip_prefix(['d', 'f'])?.strip_prefix(':')?.split_once(':')?;
     let mut access = BitFlags::empty();

@@ -171,10 +171,10 @@ pub fn children(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
         .map(|entry| entry.path())
 }
 
-/// Whether a name fits a pattern in which `*` stands for any characters and `?` for one.
+/// Whether a name matches a pattern in which `*` matches any characters and `?` matches one.
 fn matches(pattern: &str, name: &str) -> bool {
     let name: Vec<char> = name.chars().collect();
-    // `fits[n]` is whether the pattern so far matches the first `n` characters.
+    // `matched[n]` is whether the pattern so far matches the first `n` characters.
     let mut fits = vec![false; name.len() + 1];
     fits[0] = true;
     for wanted in pattern.chars() {

@@ -1,6 +1,6 @@
-//! Unpacks a download within the client's limits. Modes and times are kept, but no owners and no set-id bits.
+//! Unpacks a download within the client's limits. Modes and times are preserved, but not owners or set-id bits.
 //!
-//! Nothing is ever written through a symbolic link. Where links lead is checked afterwards, by the parent process.
+//! Nothing is ever written through a symbolic link. The parent process checks link targets afterwards.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
@@ -130,7 +130,7 @@ impl Writer<'_> {
         check_count(archive.len() as u64, self.config.decompression_file_count_limit)?;
         for index in 0..archive.len() {
             let entry = archive.by_index(index).map_err(damaged)?;
-            // Some Windows tools separate with backslashes, and others write UTF-8 without saying so.
+            // Some Windows tools use backslashes as separators, and others write UTF-8 without setting the flag for it.
             let name = std::str::from_utf8(entry.name_raw()).map(Into::into).or_else(|_| entry.name());
             let name = name.map_err(damaged)?.replace('\\', "/");
             let (is_directory, name) = (name.ends_with('/'), entry_path(name.as_bytes())?);

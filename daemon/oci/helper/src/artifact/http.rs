@@ -17,7 +17,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a server may send nothing.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const MAX_REDIRECTS: usize = 10;
-/// The longest list of checksums, in bytes.
+/// The size limit of a checksum file.
 const MAX_LIST: u64 = 4 << 20;
 
 /// A client that follows no redirects by itself.
@@ -39,7 +39,7 @@ pub async fn fetch(
     transfer.save(response, Path::new(FILE)).await
 }
 
-/// Downloads the list that the option `checksum` names.
+/// Downloads the checksum file that the option `checksum` names.
 pub async fn checksum_list(
     client: &Client,
     url: &str,

@@ -81,7 +81,7 @@ fn create_directory(parent_fd: &OwnedFd, name: &OsStr, owner: Owner) -> io::Resu
     Ok(Some(created))
 }
 
-/// Moves `staged`, a file or a directory, to the destination. A directory is merged into one that is there.
+/// Moves `staged`, a file or a directory, to the destination. A directory is merged into an existing one.
 pub fn install(staged: &Path, destination: &Destination, owner: Owner, config: &ArtifactConfig) -> Result<(), Failure> {
     let kind = fs::symlink_metadata(staged).map_err(|error| disk_failure(&error))?.file_type();
     if kind.is_symlink() {
@@ -158,7 +158,7 @@ fn inspect(top: &Path, owner: Owner, config: &ArtifactConfig) -> Result<(), Fail
     Ok(())
 }
 
-/// Whether a link stays below `top`. A target with only leading `..` components is checked lexically. Any other must
+/// Whether a link stays below `root`. A target with only leading `..` components is checked lexically. Any other must
 /// resolve now, because a missing directory could later be supplied as a link.
 fn stays_inside(top: &Path, link: &Path, target: &Path) -> bool {
     let parts = || target.components().filter(|part| *part != Component::CurDir);
@@ -210,7 +210,7 @@ fn move_entry(from: &Path, to: &OwnedFd, name: &OsStr) -> io::Result<()> {
         Ok(()) => return Ok(()),
         // Another artifact of the task has just created a directory of this name.
         Err(Errno::NOTEMPTY | Errno::EXIST) => return merge(from, &open()?),
-        // A file is in the way of a directory, or the destination is another file system, as `secrets` is.
+        // A file exists where a directory belongs, or the destination is on another file system, as `secrets` is.
         Err(Errno::NOTDIR | Errno::XDEV) => unlink()?,
         Err(error) => return Err(error.into()),
     }

@@ -152,7 +152,7 @@ impl Bucket<'_> {
                 page.ok_or_else(|| Failure::recoverable("a page of the bucket's listing is longer than 16 MiB"))?;
             let page = String::from_utf8_lossy(&page);
             for object in page.split("<Contents>").skip(1) {
-                // A key that ends in a slash stands for a directory.
+                // A key that ends in a slash represents a directory.
                 if let Some(key) = element(object, "Key").filter(|key| !key.ends_with('/')) {
                     objects.insert(key, element(object, "Size").and_then(|size| size.parse().ok()).unwrap_or(0));
                 }

@@ -1,4 +1,4 @@
-//! Answers a registry's `WWW-Authenticate` challenge: with a password, or with a token from its token service.
+//! Handles a registry's `WWW-Authenticate` challenge: with a password, or with a token from its token service.
 
 use std::collections::BTreeMap;
 

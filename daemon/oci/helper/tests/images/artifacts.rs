@@ -15,7 +15,7 @@ use crate::web::{HttpServer, reply};
 
 pub const HELPER: &str = env!("CARGO_BIN_EXE_nomadd-image");
 
-/// An allocation's directory with the task `t`.
+/// A fixture: an allocation directory with the task `t`.
 pub struct Allocation {
     pub temp_dir: tempfile::TempDir,
     pub config: ArtifactConfig,

@@ -10,7 +10,7 @@ use crate::pull::Registry;
 use crate::support::{TestStore, run};
 
 #[tokio::test]
-#[ignore = "a measurement, of a minute"]
+#[ignore = "a benchmark that takes a minute"]
 async fn bench_a_large_image() {
     let megabytes: usize = std::env::var("BENCH_MB").map_or(500, |text| text.parse().unwrap());
     let fixture = TestStore::new();

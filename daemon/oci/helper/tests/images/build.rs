@@ -105,7 +105,7 @@ pub struct BuiltImage {
 /// The media type of gzipped layers.
 pub const GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 
-/// Builds an image whose layers have the media type `kind`.
+/// Builds an image whose layers have the given media type.
 pub fn image(layers: Vec<Vec<u8>>, kind: &str, config: Value) -> BuiltImage {
     let config = json!({"architecture": "amd64", "os": "linux", "config": config,
         "rootfs": {"type": "layers", "diff_ids": layers.iter().map(|layer| Digest::of(layer)).collect::<Vec<_>>()}});

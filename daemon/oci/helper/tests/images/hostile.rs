@@ -156,7 +156,7 @@ async fn links_devices_and_odd_names_stay_in_the_layer() {
     let absolute = outside.0.to_str().unwrap();
     let dir = outside.0.parent().unwrap().to_str().unwrap();
     let layer = Layer::new()
-        // A symlink to the outside, then a file, a whiteout and a directory through it.
+        // A symlink that points outside the store, then a file, a whiteout and a directory through it.
         .symlink("out", dir)
         .directory(&dir[1..])
         .file("out/outside", b"theirs")

@@ -255,7 +255,7 @@ async fn tasks_with_one_image_share_a_pull_and_do_not_block_other_images() {
         let options = || PullOptions { force_pull, ..PullOptions::new(&name) };
         let all = futures_util::future::join_all((0..10).map(|_| fixture.pull_with(options(), |_| ()))).await;
         assert!(all.iter().all(Result::is_ok), "{all:?}");
-        // The first pull began before the others were requested, so they share one more pull.
+        // The first pull started before the others were requested, so they share one more pull.
         let manifest = format!("/v2/{repository}/manifests/1");
         assert_eq!([manifest.clone(), format!("HEAD {manifest}")].map(|path| fake.requests(&path)), expected);
     }

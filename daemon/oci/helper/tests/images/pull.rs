@@ -44,7 +44,7 @@ impl Registry {
         fs::write(&path, config).unwrap();
         let mut command = Command::new("docker-registry");
         command.arg("serve").arg(&path).stdout(Stdio::null()).stderr(Stdio::null());
-        let child = command.spawn().expect("docker-registry (of Debian's package of that name)");
+        let child = command.spawn().expect("docker-registry is installed (Debian package docker-registry)");
         let started_at = std::time::Instant::now();
         while std::net::TcpStream::connect(&address).is_err() {
             assert!(started_at.elapsed() < Duration::from_secs(60), "the registry does not listen");
@@ -70,7 +70,7 @@ impl Drop for Registry {
     }
 }
 
-/// Builds a two-layer image with every file type. Returns the layout and the expected root.
+/// Builds a two-layer image with every file type. Returns the layout and the expected root file system.
 pub fn layout(temp_dir: &Path) -> (PathBuf, PathBuf) {
     let (layout, bundle) = (temp_dir.join("layout"), temp_dir.join("bundle"));
     let image = format!("{}:1", layout.display());

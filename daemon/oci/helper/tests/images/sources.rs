@@ -73,7 +73,7 @@ async fn a_download_has_no_capabilities_and_sees_only_what_the_client_allows() {
     let (mut allocation, tools) = (Allocation::new(), tempfile::tempdir().unwrap());
     let (secret, written) = (allocation.temp_dir.path().join("secret"), allocation.local("written"));
     fs::write(&secret, "visible").unwrap();
-    // A stand-in for git that records what it can access.
+    // A fake git that records what it can access.
     let (secret, written_path) = (secret.display(), written.display());
     let probe = format!(
         "mkdir tree; echo \"$*\" > tree/arguments; cat {secret} > tree/secret; echo x > {written_path}; touch tree/file; chown 1 tree/file; cp sshkey tree; true"

@@ -144,7 +144,7 @@ pub fn write_script(path: &Path, text: &str) {
 /// Runs a program and asserts that it succeeds.
 pub fn run(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
-    let output = output.unwrap_or_else(|error| panic!("{program} (of Debian's package of that name): {error}"));
+    let output = output.unwrap_or_else(|error| panic!("{program} (install the Debian package of that name): {error}"));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert!(output.status.success(), "{program} {arguments:?}: {}{}", text(&output.stdout), text(&output.stderr));
     text(&output.stdout)

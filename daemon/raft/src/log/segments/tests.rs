@@ -18,7 +18,7 @@ fn entry(index: u64, size: usize) -> Change {
     Change::Entry(record::entry(&entry).unwrap())
 }
 
-/// A log of entries 0, 1-3 and 4-5 in three batches; the file and where each batch ends.
+/// Writes entries 0, 1-3 and 4-5 in three batches. Returns the file and the end offset of each batch.
 fn three_batches(scratch: &Scratch) -> (PathBuf, Vec<u64>) {
     let (mut log, found) = open(scratch).unwrap();
     assert!(found.last().is_none() && found.vote.is_none());
@@ -83,7 +83,7 @@ fn bit_flip_before_the_last_batch_stops_the_server() {
             Err(other) => panic!("bit {bit}: {other}"),
             // A corrupt last batch looks like a torn write: it is dropped, and nothing before it is.
             Ok((_, found)) => {
-                assert!(bit / 8 >= ends[2], "bit {bit} was believed");
+                assert!(bit / 8 >= ends[2], "bit {bit}: the corruption was not detected");
                 assert_eq!(last_index(&found), Some(3), "bit {bit}");
             }
         }
@@ -125,8 +125,8 @@ fn segments_follow_each_other_and_a_missing_or_shortened_one_is_named() {
     assert!(first > 2);
     drop(log);
     let (_, found) = open(&scratch).unwrap();
-    assert_eq!((last_index(&found), found.vote), (Some(59), Some(vote)), "the vote moved on");
-    assert!(found.first_index() > 0 && found.first_index() <= 31, "whole segments go, {}", found.first_index());
+    assert_eq!((last_index(&found), found.vote), (Some(59), Some(vote)), "the vote is carried over to newer segments");
+    assert!(found.first_index() > 0 && found.first_index() <= 31, "only whole segments are removed, {}", found.first_index());
 }
 
 #[test]
