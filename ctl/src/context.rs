@@ -86,7 +86,7 @@ pub struct Global {
 pub struct Context {
     /// The API client.
     pub client: Client,
-    /// The settings of TLS.
+    /// The TLS settings.
     pub tls: TlsSettings,
     /// Whether output is coloured.
     pub color: bool,

@@ -25,7 +25,7 @@ pub fn is_no_leader(error: &ApiError) -> bool {
     matches!(error, ApiError::Status { body, .. } if body.contains(NO_LEADER))
 }
 
-/// Makes a message fit for the terminal: no errno numbers, and no control characters but line breaks and tabs.
+/// Removes errno numbers from a message and escapes control characters other than line breaks and tabs.
 fn sanitize(message: &str) -> String {
     crate::text::printable_lines(&nomadd_text::without_errno(message))
 }

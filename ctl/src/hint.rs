@@ -10,7 +10,7 @@ use crate::browser;
 use crate::context::Context;
 use crate::text::printable;
 
-/// A link is not worth a longer wait.
+/// The timeout for reading the agent's `ui` block. It is short because the link is optional.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 static HAS_PAGE: AtomicBool = AtomicBool::new(false);
@@ -25,7 +25,7 @@ pub fn has_page() -> bool {
     HAS_PAGE.load(Ordering::Relaxed)
 }
 
-/// Prints `==> View SUBJECT in the Web UI: URL` if links are wanted, and opens the page with `-ui`.
+/// Prints `==> View SUBJECT in the Web UI: URL` if links are enabled, and opens the page with `-ui`.
 pub async fn web_ui(context: &Context, subject: &str, page: &str) {
     HAS_PAGE.store(true, Ordering::Relaxed);
     let url = format!("{}/ui{page}", context.client.address);
@@ -40,7 +40,8 @@ pub async fn web_ui(context: &Context, subject: &str, page: &str) {
     }
 }
 
-/// `NOMAD_CLI_SHOW_HINTS` decides, or else the agent's `ui` block. An agent that does not show its configuration gets no link.
+/// Whether to print links: `NOMAD_CLI_SHOW_HINTS` if set, or else the agent's `ui` block. False if the agent's
+/// configuration cannot be read.
 async fn are_links_wanted(context: &Context) -> bool {
     if matches!(context.client.address, Address::Unix(_)) {
         return false;

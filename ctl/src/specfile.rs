@@ -25,7 +25,8 @@ pub fn is_api_json(text: &str) -> bool {
     serde_json::from_str::<BTreeMap<String, serde::de::IgnoredAny>>(text).is_ok_and(|keys| keys.contains_key("Name"))
 }
 
-/// Parses an object in the API's JSON. Top-level keys that are not among `known` draw a warning, since Nomad ignores them.
+/// Parses an object in the API's JSON. Top-level keys that are not among `known` cause only a warning, since Nomad
+/// ignores them.
 pub fn parse_api_json<T: serde::de::DeserializeOwned>(name: &str, text: &str, known: &[&str]) -> Result<T, Failure> {
     let failed = |error| Failure::new(format!("Failed to parse input {name}: {error}"));
     let keys: BTreeMap<String, serde::de::IgnoredAny> = serde_json::from_str(text).map_err(failed)?;

@@ -1,6 +1,6 @@
 //! Tests the TLS flags and environment variables of the binary. HTTPS itself is tested in `nomadd-api`.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start the program has failed")]
+#![expect(clippy::unwrap_used, reason = "a test should fail if it cannot start the binary")]
 
 use std::process::Command;
 

@@ -1,6 +1,6 @@
 //! Tests `job logs` against a mock agent whose responses are interrupted, rejected or longer than expected.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start the program or its agent has failed")]
+#![expect(clippy::unwrap_used, reason = "a test should fail if it cannot start the binary or the mock agent")]
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};

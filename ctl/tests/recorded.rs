@@ -2,7 +2,7 @@
 //!
 //! The recordings are outside the repository. Without them the tests are skipped, unless CI=true.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot read its files or start the program has failed")]
+#![expect(clippy::unwrap_used, reason = "a test should fail if it cannot read its files or start the binary")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, PipeWriter, Read as _, Seek as _, Write as _};
@@ -298,7 +298,7 @@ fn the_monitor_survives_an_agent_restart() {
     );
 }
 
-/// The only allocation, `0ccb9ee9`, with its only task.
+/// Mock responses for a single allocation, `0ccb9ee9`, with a single task.
 fn allocation_responses() -> [(String, (String, String)); 2] {
     let id = "0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11";
     let listed = format!("[{{\"ID\": \"{id}\", \"Namespace\": \"default\"}}]");

@@ -1,6 +1,6 @@
 //! Tests the `tls` commands of the binary: file names and modes, output and exit codes.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start the program has failed")]
+#![expect(clippy::unwrap_used, reason = "a test should fail if it cannot start the binary")]
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! Tests the binary without an agent: messages, output streams and exit codes.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start the program has failed")]
+#![expect(clippy::unwrap_used, reason = "a test should fail if it cannot start the binary")]
 
 use std::ffi::OsStr;
 use std::io::Write as _;
@@ -26,7 +26,7 @@ fn run(dir: &std::path::Path, words: &[&str], input: &str) -> RunOutput {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    // A program that reads no input may have closed it.
+    // A command that reads no input may have closed the pipe.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     let output = child.wait_with_output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
@@ -101,7 +101,7 @@ fn the_job_that_would_be_sent_is_printed_with_its_variables() {
         assert_eq!(result.code, 0, "{}", result.err);
         let sent: serde_json::Value = serde_json::from_str(&result.out).unwrap();
         assert_eq!(sent["Job"]["TaskGroups"][0]["Count"], 4);
-        assert!(sent["Job"]["Priority"].is_null(), "it is not canonicalised");
+        assert!(sent["Job"]["Priority"].is_null(), "the job should not be canonicalised");
     }
     let unknown = run(dir.path(), &["run", "-output", "-var", "m=4", "-"], JOB);
     assert_eq!(unknown.code, 1);
@@ -260,7 +260,7 @@ fn the_ui_is_opened_by_the_browser_that_is_configured() {
     assert!(command.env("BROWSER", format!("/bin/sh {}", script.display())).output().unwrap().status.success());
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
     while std::fs::read_to_string(&opened).unwrap_or_default() != "http://127.0.0.1:9 \n" {
-        assert!(std::time::Instant::now() < deadline, "the browser was not given the address alone");
+        assert!(std::time::Instant::now() < deadline, "the browser should receive the address and no token");
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
     let failed = command.env("BROWSER", "/nonexistent").output().unwrap();

@@ -20,7 +20,7 @@ pub fn table(dependencies: &[DependencyStatus]) -> String {
     table.text()
 }
 
-/// One sentence for each dependency that is not met.
+/// Returns one message for each dependency that is not met.
 pub fn unmet(dependencies: &[DependencyStatus]) -> Vec<String> {
     let message = |dependency: &DependencyStatus| {
         let subject = match &*dependency.group {

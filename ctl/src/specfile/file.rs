@@ -35,13 +35,13 @@ pub fn read(name: &str) -> Result<(String, String), InputError> {
     Ok((if name == "-" { STDIN } else { name }.to_owned(), input::text(name, MAX_FILE_BYTES)?))
 }
 
-/// As `read`, with a failure that names the file.
+/// Like `read`, but the error names the file.
 pub fn read_spec(name: &str) -> Result<(String, String), Failure> {
     read(name)
         .map_err(|error| Failure::new(format!("Error reading {}: {error}", if name == "-" { STDIN } else { name })))
 }
 
-/// Writes a new file that only its owner can read. It appears whole or not at all, and never replaces another.
+/// Atomically creates a file that only its owner can read. Fails if the file exists.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<(), Failure> {
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::AlreadyExists => Failure::new(format!("File {path:?} already exists")),

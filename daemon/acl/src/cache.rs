@@ -15,7 +15,7 @@ type Key = (bool, bool, Option<[nomadd_model::Text; 4]>, Vec<(nomadd_model::Text
 
 #[derive(Debug)]
 struct Entry {
-    /// Compared on each hit, because a restored snapshot can bring different rules under the same name and index.
+    /// Compared on each hit, because a restored snapshot can contain different rules under the same name and index.
     policies: Vec<Arc<AclPolicy>>,
     acl: Arc<Acl>,
     id: u64,

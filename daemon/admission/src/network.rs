@@ -53,7 +53,8 @@ fn kind(network: &NetworkResource) -> Problems {
     problems
 }
 
-/// Letters, digits and dashes, in parts of at most 63 that neither begin nor end with a dash.
+/// Whether a name is a valid DNS name: labels of at most 63 letters, digits and dashes that neither start nor end with
+/// a dash.
 fn is_host_name(name: &str) -> bool {
     let is_part = |part: &str| {
         let plain = part.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');

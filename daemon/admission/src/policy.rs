@@ -77,7 +77,7 @@ pub(crate) fn reschedule(policy: &ReschedulePolicy) -> Problems {
     problems
 }
 
-/// Whether all attempts fit into the interval.
+/// Checks that all attempts fit into the interval.
 fn attempts_fit(policy: &ReschedulePolicy) -> Problems {
     let ReschedulePolicy { attempts, delay, delay_function, interval, max_delay, unlimited: _ } = policy;
     let mut problems = Problems::default();
@@ -276,7 +276,7 @@ mod tests {
         let fits = ReschedulePolicy { attempts: 3, ..policy.clone() };
         assert_eq!(texts(reschedule(&fits)), Vec::<String>::new());
         let both = ReschedulePolicy { unlimited: true, delay_function: "linear".into(), ..policy };
-        assert_eq!(texts(reschedule(&both)).len(), 4, "ambiguous, unknown function, two of max delay");
+        assert_eq!(texts(reschedule(&both)).len(), 4, "expected errors: ambiguous policy, unknown delay function, and two about max delay");
     }
 
     #[test]

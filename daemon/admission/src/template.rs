@@ -76,7 +76,7 @@ fn change_mode(template: &Template) -> Problems {
     problems
 }
 
-/// Whether a path, taken from the task directory, climbs above the allocation directory. The node resolves links.
+/// Whether a path, relative to the task directory, leads outside the allocation directory. The node resolves links.
 pub(crate) fn escapes(path: &str) -> bool {
     escapes_depth(path, 1)
 }

@@ -119,7 +119,7 @@ async fn discover(config: &AclAuthMethodConfig, session: &Session) -> Result<(ht
     Ok((http, client))
 }
 
-/// A program that listens on loopback may take any port (RFC 8252, section 7.3).
+/// Compares redirect URIs. A loopback URI may use any port (RFC 8252, section 7.3).
 fn is_same_redirect(allowed: &str, given: &str) -> bool {
     let without_port = |text: &str| {
         let mut url = reqwest::Url::parse(text).ok()?;

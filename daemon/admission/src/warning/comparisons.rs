@@ -46,7 +46,7 @@ fn comparisons<'a>(constraints: &'a [Constraint], affinities: &'a [Affinity]) ->
     all.filter(|(left, operator, _)| !left.is_empty() && *operator != "distinct_hosts")
 }
 
-/// A problem that shows without looking at nodes.
+/// Returns a problem that is detectable without node attributes.
 fn as_written((left, operator, right): Comparison<'_>) -> Option<&'static str> {
     let is_reference = |text: &str| text.starts_with("${") && text.find('}') == Some(text.len() - 1);
     let is_dotted_version =

@@ -1,7 +1,7 @@
 //! Warnings for `${…}` references that the client will leave unresolved, and that therefore reach the task as they are.
 //!
-//! The names mirror those that the client's `environment` module defines. A name that depends on something unknown here, such
-//! as a template with `env = true`, draws no warning.
+//! The names mirror those that the client's `environment` module defines. A name that depends on something unknown
+//! here, such as a template with `env = true`, causes no warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +47,7 @@ const TASK_VARIABLES: [&str; 9] = [
     "CPU_CORES",
     "TOKEN",
 ];
-/// What stands between `NOMAD_` and a port's label.
+/// The prefixes between `NOMAD_` and a port's label.
 const PORT_PREFIXES: [&str; 10] = [
     "IP_",
     "PORT_",

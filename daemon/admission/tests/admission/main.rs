@@ -1,6 +1,6 @@
 //! Admission against recorded Nomad responses, and against every job of the corpus.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot read its input has failed")]
+#![expect(clippy::unwrap_used, reason = "a test should fail if it cannot read its input")]
 
 mod rules;
 mod warnings;
@@ -121,7 +121,7 @@ fn an_admitted_job_matches_nomads_response() {
         "1 warning:\n\n* group \"g\" defines services, but neither the group nor any of its tasks have shutdown_delay set"
     );
     let again = admitted(&serde_json::to_value(&job).unwrap()).unwrap();
-    assert_eq!(again.job, job, "what was read can be sent again");
+    assert_eq!(again.job, job, "resubmitting an admitted job should not change it");
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn every_corpus_job_is_admitted_or_rejected_with_messages() {
             Err(refused) => assert!(refused.errors.iter().all(|error| error.len() > 8), "{golden}: {refused}"),
         }
     }
-    assert!(accepted >= 40, "only {accepted} jobs are taken");
+    assert!(accepted >= 40, "only {accepted} jobs were admitted");
 }
 
 /// Replaces every number or every string of a job with an extreme value.

@@ -257,7 +257,7 @@ fn a_container_whose_port_is_another_one_inside_needs_the_bridge_too() {
     assert!(needs_bridge("podman", json!({"image": "x", "port_map": [{"http": 80}]}), json!({"Label": "http"})));
     assert!(needs_bridge("docker", json!({"image": "x", "network_mode": "bridge"}), json!({"Label": "http"})));
     assert!(needs_bridge("docker", json!({"image": "x", "cap_add": ["net_admin"]}), json!({"Label": "http"})));
-    assert!(!needs_bridge("docker", json!({"image": "x"}), dynamic_port()), "the port is not the container's");
+    assert!(!needs_bridge("docker", json!({"image": "x"}), dynamic_port()), "the container does not list the port");
     assert!(!needs_bridge("docker", listed(), json!({"Label": "http", "Value": 80, "To": 80})));
     assert!(!needs_bridge("docker", listed(), json!({"Label": "http"})));
     assert!(!needs_bridge("docker", json!({"image": "x", "ports": ["http"], "network_mode": "host"}), dynamic_port()));
@@ -333,7 +333,7 @@ fn a_job_read_from_nomad_may_end_without_its_servers() {
             "Reconcile": "best_score"});
         with(|job| job["TaskGroups"][0]["Disconnect"] = block)
     };
-    assert!(admitted(&disconnect(0)).is_ok(), "Nomad writes 0 for none");
+    assert!(admitted(&disconnect(0)).is_ok(), "Nomad exports an unset LostAfter as 0");
     assert!(error(&disconnect(1)).contains("cannot be used together"));
 }
 

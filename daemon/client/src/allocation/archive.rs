@@ -145,7 +145,7 @@ fn pack_directory<W: Write>(
                 let stat = rustix::fs::fstat(&file).map_err(io_error("stat", &path))?;
                 let size = u64::try_from(stat.st_size).unwrap_or_default();
                 let mut header = header(EntryType::Regular, &stat, size);
-                // A file that grows is cut at its earlier size; one that shrinks fails the stream.
+                // A file that grows is truncated to its earlier size; one that shrinks fails the stream.
                 let content = File::from(file).take(size);
                 stream.append_data(&mut header, &path, content).map_err(ArchiveError::Stream)?;
             }

@@ -109,7 +109,7 @@ impl MigrationError {
             }
         }
     }
-    /// Whether a node that was reached does not know the allocation.
+    /// Whether the remote node was reached and does not know the allocation.
     fn is_unknown(&self) -> bool {
         matches!(self, Self::Refused { status: StatusCode::NOT_FOUND, text } if !text.starts_with(NO_PATH))
     }
@@ -354,7 +354,7 @@ async fn next(body: &mut ResponseBody, timeout: Duration) -> Option<io::Result<B
     }
 }
 
-/// Feeds a body to blocking work, chunk by chunk.
+/// Feeds a response body, chunk by chunk, to a blocking closure on the pool.
 async fn take(
     mut body: ResponseBody,
     pool: &Pool,

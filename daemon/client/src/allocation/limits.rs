@@ -91,7 +91,7 @@ mod tests {
                 "{requested:?}"
             );
         }
-        assert_eq!(allowed_cores(None, &node(&[0, 1], &[])), None, "it reserves none");
+        assert_eq!(allowed_cores(None, &node(&[0, 1], &[])), None, "a node without reserved cores allows all cores");
     }
 
     #[test]

@@ -143,7 +143,7 @@ pub struct AllocationMachine {
     health: Option<AllocDeploymentStatus>,
     checks: ChecksHealth,
     suspended: bool,
-    /// Not persisted: servers send the order again after a restart of the agent.
+    /// Not persisted: servers send the forced stop again after a restart of the agent.
     force: Force,
 }
 

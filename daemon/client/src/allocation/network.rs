@@ -147,12 +147,12 @@ fn check_names(request: &Request) -> Result<(), String> {
     }
 }
 
-/// The members of a network.
+/// Who uses a network.
 #[derive(Clone, Copy)]
 enum Scope {
     /// The tasks of the group.
     Group,
-    /// One container alone.
+    /// A single container.
     Container,
 }
 

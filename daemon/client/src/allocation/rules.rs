@@ -67,7 +67,7 @@ impl Role {
 /// The settings of one task.
 #[derive(Clone, Debug)]
 pub struct Rules {
-    /// Its place in the lifecycle.
+    /// Its role in the lifecycle.
     pub role: Role,
     /// Whether its exit stops the other tasks.
     pub leader: bool,

@@ -1,9 +1,9 @@
 //! The event loop of one allocation: feeds events to the state machine, performs its actions, and reports and persists
 //! the state.
 //!
-//! There is one tokio task per allocation. It gives orders to one `TaskRunner` per task (`tasks`) and calls the
-//! allocation's hooks (`hooks`). `prev_alloc` and `memory_gate` precede a fresh start, `adopt` follows a restart of the
-//! agent, `request` serves restarts and signals, and `report` updates the servers.
+//! There is one tokio task per allocation. It sets the desired state of one `TaskRunner` per task (module `tasks`) and
+//! calls the allocation's hooks (module `hooks`). `prev_alloc` and `memory_gate` precede a first start, `adopt` follows
+//! a restart of the agent, `request` serves restarts and signals, and `report` updates the servers.
 
 mod adopt;
 mod event_log;
@@ -335,7 +335,7 @@ impl Runner {
             Message::Remove => {
                 self.removal = Removal::WhenTerminal;
                 self.input(AllocationInput::Stop(KillMode::Delayed));
-                // No user can force an allocation to stop that servers no longer know.
+                // Force the stop, because users cannot do that for an allocation that the servers no longer know.
                 self.input(AllocationInput::ForceStop);
                 self.cancel_unconfirmed_inputs();
             }
@@ -500,7 +500,8 @@ pub async fn remove(context: &Arc<Context>, shared: &Arc<SharedAlloc>) {
     let removed = context.removal_pool.run(move || {
         let destroyed = directory.destroy().map_err(|error| error_chain(&error));
         if destroyed.is_err() {
-            // The trash is retried periodically, and no successor takes the remainder for the complete data.
+            // Emptying the trash is retried periodically, and there no successor can mistake the remaining files for
+            // the complete data.
             drop(directory.move_to_trash());
         }
         store.remove(id).map_err(|error| error_chain(&error)).and(destroyed)

@@ -94,7 +94,7 @@ fn strings<'a>(value: &'a Value, found: &mut Vec<&'a String>) {
     }
 }
 
-/// Whether a word names a shell, or is the flag that passes a script to one.
+/// Whether an argument names a shell, or is the flag that passes a script to one.
 fn is_shell(word: &str) -> bool {
     matches!(word.rsplit('/').next(), Some("sh" | "bash" | "dash" | "ash" | "zsh")) || word == "-c"
 }

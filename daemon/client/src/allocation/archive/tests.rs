@@ -68,7 +68,7 @@ fn only_files_directories_and_symlinks_are_migrated() {
     for cut in (0..bytes.len() - 1024).step_by(97) {
         let new = new_directory(&test_dir, &format!("cut{cut}"));
         let broken = bytes[..cut].chain(Broken);
-        assert!(unpack(broken, &new, &tasks(), 1 << 20).is_err(), "cut at {cut}");
+        assert!(unpack(broken, &new, &tasks(), 1 << 20).is_err(), "truncated at {cut}");
         fs::remove_dir_all(new).unwrap();
     }
 }

@@ -630,7 +630,7 @@ fn a_forced_stop_limits_a_poststop_task_to_its_kill_timeout() {
         assert_eq!(scenario.machine.deadline(at(100)), Some(at(105)));
         assert_eq!(scenario.tick(105), ["stop cleanup"]);
         assert!(scenario.last_event("cleanup").starts_with("Forced stop"));
-        assert_eq!(scenario.exited("cleanup", 130), NOTHING, "it is not restarted");
+        assert_eq!(scenario.exited("cleanup", 130), NOTHING, "the poststop task should not restart");
         assert_eq!(scenario.machine.status().0, ClientStatus::Complete);
     }
 }

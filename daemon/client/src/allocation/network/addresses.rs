@@ -28,7 +28,7 @@ pub fn current_resources(context: &Context, assigned: &AssignedAllocation) -> Ar
 }
 
 /// Whether an existing container network maps a port from the wrong address, such as a former one. It is not outdated
-/// if the node lacks the wanted address, or if it has other ports: after a job version reorders its tasks, it belongs
+/// if the node lacks the desired address, or if it has other ports: after a job version reorders its tasks, it belongs
 /// to another, running task.
 pub fn is_outdated(existing: &[PortMapping], wanted: &[PortMapping], node: &Node) -> bool {
     let has_moved = |(existing, wanted): (&PortMapping, &PortMapping)| {

@@ -17,7 +17,7 @@ impl Runner {
         for (task, event) in self.machine.take_new_events() {
             let (alloc_id, job) = (self.shared.id, &self.assigned.allocation.job_id);
             let is_killed = self.machine.tasks().get(&task).is_some_and(TaskMachine::is_being_killed);
-            // The orders still describe the run that has just exited, because they are updated after this.
+            // The desired state still describes the run that has just exited, because it is updated after this.
             let was_stopped = is_killed || self.task_runners.get(&task).is_some_and(|runner| runner.is_stopping());
             let (severity, what) = classify(&event, was_stopped);
             match severity {

@@ -97,8 +97,8 @@ impl Runner {
         flow
     }
 
-    /// Waits for a `prerun` hook unless the allocation is stopped. A restored allocation that is already stopping gets a moment to
-    /// restore what is in place, because its poststop tasks need it.
+    /// Waits for a `prerun` hook unless the allocation is stopped. A restored allocation that is already stopping gets
+    /// `RESTORE_GRACE` to restore its existing resources, because its poststop tasks need them.
     async fn set_up<T>(&mut self, origin: AllocOrigin, step: impl Future<Output = T>) -> Option<T> {
         tokio::pin!(step);
         if origin == AllocOrigin::Restored
@@ -134,7 +134,7 @@ impl Runner {
         }
     }
 
-    /// Ends the task runners, then runs the `postrun` hooks in reverse order.
+    /// Shuts down the task runners, then runs the `postrun` hooks in reverse order.
     pub(super) async fn postrun(&mut self, end: AllocEnd) {
         for control in std::mem::take(&mut self.task_runners).into_values() {
             self.clean_up(control.shut_down()).await;
@@ -147,7 +147,7 @@ impl Runner {
         }
     }
 
-    /// Waits for a step of clean-up. A slow one holds back neither the report to servers nor a shutdown.
+    /// Waits for a clean-up step. A slow one delays the report to the servers, and a shutdown, only up to a timeout.
     async fn clean_up(&mut self, step: impl Future<Output = ()>) {
         tokio::pin!(step);
         if matches!(self.await_unless(|_| false, tokio::time::timeout(REPORT_DELAY, &mut step)).await, Some(Ok(()))) {

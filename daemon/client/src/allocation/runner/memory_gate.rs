@@ -159,7 +159,7 @@ mod tests {
         failed.lock().client_state.client_status = ClientStatus::Failed;
         let others = [running, evicted, failed];
         let new = resources(&[("t", 200)]);
-        assert!(MemoryGate::if_needed(&node(1300), &new, others.iter()).is_none(), "there is memory for all");
+        assert!(MemoryGate::if_needed(&node(1300), &new, others.iter()).is_none(), "the node should have enough memory for all allocations");
 
         let gate = MemoryGate::if_needed(&node(1000), &new, others.iter()).unwrap();
         let small = MemoryGate::if_needed(&node(500), &new, others.iter()).unwrap();
@@ -172,7 +172,7 @@ mod tests {
             "one exit frees enough memory on the larger node"
         );
         drop(evicted_inbox);
-        assert_eq!(stopping(&small), [0u8; 0], "it does not wait for a running allocation");
+        assert_eq!(stopping(&small), [0u8; 0], "the gate should not wait for a running allocation");
     }
 
     #[test]
@@ -183,7 +183,7 @@ mod tests {
         let (next, _next_inbox) = on_node(2, 400, DesiredStatus::Run);
         let others = [old, Arc::clone(&next)];
         let new = resources(&[("t", 300)]);
-        assert!(MemoryGate::if_needed(&node, &new, others.iter()).is_some(), "both run");
+        assert!(MemoryGate::if_needed(&node, &new, others.iter()).is_some(), "two running allocations should each count their memory");
         {
             let mut view = next.lock();
             view.has_directories = false;

@@ -190,8 +190,8 @@ impl Runner {
         }
     }
 
-    /// Creates the directories and the local state. When files are taken over, a full disk is waited out: a failure
-    /// would leave them with an allocation that is garbage collected before the next replacement arrives.
+    /// Creates the directories and the local state. When files are taken over, it retries while the disk is full: a
+    /// failure would leave them with an allocation that is garbage collected before the next replacement arrives.
     pub(super) async fn prepare(&mut self, inherited: Option<AllocationDirectory>) -> Result<(), String> {
         let mut is_reported = false;
         while let Err(error) = self.try_prepare(inherited.clone()).await {
@@ -339,7 +339,7 @@ impl Runner {
         self.is_host_stopping() || self.deferred.iter().any(|message| matches!(message, Message::End))
     }
 
-    /// Whether the allocation was told to stop, for any reason.
+    /// Whether the allocation has been requested to stop, for any reason.
     pub(super) fn is_cancelled(&self) -> bool {
         let is_stop = |message: &Message| {
             matches!(message, Message::OutOfContact | Message::End | Message::HostShutdown | Message::Remove)

@@ -26,8 +26,8 @@ impl Runner {
         self.shared.lock().client_state = client_state;
     }
 
-    /// Queues an update if the state has changed. A suspended allocation reports nothing, because the servers may know
-    /// better.
+    /// Queues an update if the state has changed. A suspended allocation reports nothing, because the servers may have
+    /// a newer status.
     pub(super) fn report(&mut self) {
         if self.machine.is_suspended() && self.reported.is_none() {
             return;

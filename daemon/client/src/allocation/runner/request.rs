@@ -30,7 +30,7 @@ impl Runner {
         self.tasks.spawn(TaskKind::Request, async move {
             let (restarted, outcome) = oneshot::channel();
             drop(tokio::time::timeout(delay, runner.closed()).await);
-            // A runner that is gone drops the message, and with it the sender of the outcome.
+            // A runner that has exited drops the message, and with it the sender of the outcome.
             drop(runner.send(Message::RestartNow(which, restarted)).await);
             let outcome = outcome.await.unwrap_or(Err(RequestError::ShouldNotRun));
             drop(runner.send(Message::RestartedAll).await);

@@ -1,4 +1,4 @@
-//! Turns the actions and phases of the state machine into orders for the task runners.
+//! Converts the actions and phases of the state machine into the desired state of each task runner.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::allocation::shared::task_of;
 use crate::allocation::task::{Action, Phase};
 use crate::allocation::task_runner::TaskControl;
 
-/// Stops a task whose `kill_signal` is not known.
+/// The fallback signal for a task whose `kill_signal` is not valid.
 const SIGINT: i32 = 2;
 
 impl Runner {
@@ -21,7 +21,7 @@ impl Runner {
         self.task_runners.insert(name.clone(), control);
     }
 
-    /// Brings the orders of all task runners up to date with the state machine.
+    /// Updates the desired state of all task runners from the state machine.
     pub(super) fn update_task_orders(&mut self, actions: &[TaskAction]) {
         for TaskAction { task, action } in actions {
             if *action == Action::Start && !self.task_runners.contains_key(task) {
