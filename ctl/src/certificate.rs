@@ -85,7 +85,7 @@ fn set_validity(params: &mut CertificateParams, days: u32) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Creates a CA. A non-empty `permitted` restricts the DNS zones that it may sign for.
+/// Creates a CA. A non-empty `permitted_domains` restricts the DNS zones that it may sign for.
 pub fn ca(subject: &Subject, days: u32, permitted: &[String]) -> anyhow::Result<CertificateAndKey> {
     let serial = random_serial()?;
     let mut params = CertificateParams::default();

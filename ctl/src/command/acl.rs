@@ -51,7 +51,7 @@ impl Acl {
     }
 }
 
-/// Prints an object in the requested output format, or by default with `text`.
+/// Prints an object in the requested output format, or by default with `format_text`.
 fn show<T: Serialize>(object: &T, output: &Output, text: impl FnOnce(&T) -> String) -> CommandResult {
     if !output.print(object)? {
         println!("{}", text(object));

@@ -23,7 +23,7 @@ pub struct Args {
     min_servers: usize,
 }
 
-/// Runs the checks and prints the first problem.
+/// Runs the checks and prints the first failure.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let report = |problem: Problem| {
         if let Some(text) = &problem.text {

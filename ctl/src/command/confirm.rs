@@ -4,7 +4,7 @@ use std::io::{BufRead as _, Read as _, Write as _};
 
 use crate::failure::Failure;
 
-/// Standard input may be a file without line breaks.
+/// Limits the input, because standard input may be a file without line breaks.
 const MAX_ANSWER_BYTES: u64 = 1024;
 
 /// Prompts for confirmation. Only `y` and `yes` confirm.

@@ -32,7 +32,7 @@ pub async fn allocation(context: &Context, prefix: &str, length: IdLength) -> Re
     )
 }
 
-/// Resolves a node ID prefix. `action` and `none` supply the wording for a failed request and for no match.
+/// Resolves a node ID prefix. `action` and `id_label` supply the wording for a failed request and for no match.
 pub async fn node(
     context: &Context,
     prefix: &str,

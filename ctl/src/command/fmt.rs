@@ -77,7 +77,7 @@ fn display_path(path: &Path) -> String {
     printable(&path.strip_prefix("./").unwrap_or(path).to_string_lossy())
 }
 
-/// Returns whether the file was not formatted.
+/// Returns whether the file's content differed from its formatted form.
 fn format_file(path: &Path, args: &Args) -> Result<bool, String> {
     let is_stdin = path.as_os_str() == "-";
     let name = if is_stdin { "<stdin>".to_owned() } else { display_path(path) };
@@ -100,10 +100,10 @@ fn format_file(path: &Path, args: &Args) -> Result<bool, String> {
     Ok(differs)
 }
 
-/// Replaces a file by rename, so that a full disk leaves it whole. Links, mode and owner are kept.
+/// Replaces a file by rename, so that a full disk leaves it intact. Links, mode and owner are preserved.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let path = path.canonicalize()?;
-    // Opening it first respects a file that is read-only.
+    // Opening it for writing first makes a read-only file fail.
     let mut original = OpenOptions::new().write(true).open(&path)?;
     let metadata = original.metadata()?;
     let write = |file: &mut File| file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
@@ -117,7 +117,7 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
             file.persist(&path).map(drop).map_err(|error| error.error)
         }
         Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
-        // A new file could not have the same owner or the same hard links.
+        // Write in place, because a new file could not have the same owner or the same hard links.
         _ => write(&mut original).and_then(|()| original.set_len(text.len() as u64)),
     }
 }

@@ -1,4 +1,4 @@
-//! `members`: every host that the agent knows through gossip. It needs no leader.
+//! `members`: lists every host that the agent knows through gossip. It needs no leader.
 
 use nomadd_api::Request;
 use nomadd_model::Host;

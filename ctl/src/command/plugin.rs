@@ -1,4 +1,4 @@
-//! `plugin status`: the CSI plugins and the health of their instances.
+//! `plugin status`: shows the CSI plugins and the health of their instances.
 
 use clap::Subcommand;
 use nomadd_api::ApiError;
@@ -31,7 +31,7 @@ pub struct Args {
     /// Leave out instances and allocations
     #[arg(long)]
     short: bool,
-    /// Show whole IDs and capabilities
+    /// Show full IDs and capabilities
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]

@@ -19,7 +19,7 @@ pub struct Edit<F: clap::Args> {
     pub output: Output,
 }
 
-/// A kind of ACL object, with its routes and the words of Nomad's messages.
+/// A kind of ACL object, with its routes and the wording of Nomad's messages.
 #[derive(Clone, Copy, Debug)]
 pub struct Resource {
     /// The route of one object below `/v1/acl/`, such as `role`.

@@ -175,7 +175,7 @@ pub async fn bootstrap(args: Bootstrap, context: &Context) -> CommandResult {
 }
 
 fn secret(file: Option<&str>) -> Result<Redacted<String>, Failure> {
-    // The path is not named: it may be the secret itself, typed in the wrong place.
+    // The error omits the path, which may be the secret itself, passed by mistake.
     let failed = |error| Failure::new(format!("Error reading the file with the secret ID: {error}"));
     Ok(Redacted(file.map(input::secret).transpose().map_err(failed)?.unwrap_or_default()))
 }

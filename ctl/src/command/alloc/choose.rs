@@ -140,7 +140,7 @@ impl SelectedAllocation {
         Ok(response.map_err(|error| Failure::request("querying allocation", &error))?.value)
     }
 
-    /// Appends to a failure why the task is not running, if that is so. With "" it covers all tasks.
+    /// Appends the reason to a failure if the task is not running. An empty `task` covers all tasks.
     pub async fn explain(&self, task: &str, failure: Failure) -> Failure {
         // A failure without a message is a closed pipe.
         if failure.message.is_empty() {

@@ -103,7 +103,7 @@ async fn file_info(selected: &SelectedAllocation, path: &str, follow: bool) -> R
     }
 }
 
-/// Prints a response in the requested output format, or by default with `text`.
+/// Prints a response in the requested output format, or by default with `format_text`.
 fn print<T: serde::Serialize>(output: &Output, response: &T, text: impl FnOnce() -> String) -> CommandResult {
     let value =
         serde_json::to_value(response).map_err(|error| Failure::new(format!("Error formatting the data: {error}")))?;

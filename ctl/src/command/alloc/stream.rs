@@ -76,7 +76,7 @@ pub async fn show(client: &Client, request: Request, options: StreamOptions) -> 
     if !options.follow {
         return Ok(put(options.to, last_lines(&tail, lines)));
     }
-    // Follow from the same offset before the end. The first `known.len()` bytes are the backlog and the rest is new, so
+    // Follow from the same offset before the end. The first `tail.len()` bytes are the backlog and the rest is new, so
     // no line is cut or missed between the two requests.
     let mut frames = client.frames(with_origin(request, true, "end", window)).await?;
     let mut received = Vec::new();

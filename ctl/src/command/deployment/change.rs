@@ -92,7 +92,7 @@ pub async fn finish(
     }
     println!();
     let result = monitor::watch(context, &evaluation, length).await?;
-    // A user who fails a deployment on purpose needs the result of the rollback.
+    // After a deliberate failure with auto-revert, the exit code reflects the rollback.
     match result.deployment.and_then(|rollout| rollout.rollback).filter(|_| response.reverted_job_version.is_some()) {
         Some(status) => Ok(u8::from(status != DeploymentStatus::Successful)),
         None => Ok(result.code()),

@@ -13,7 +13,7 @@ use crate::table::Block;
 use crate::text::IdLength;
 use crate::{hint, monitor};
 
-/// Payloads up to this size are sent, so that the servers state their own limit.
+/// Payloads up to this size are sent, so that the servers report their own limit.
 const MAX_INPUT_BYTES: usize = 1 << 20;
 
 /// Arguments of `job dispatch`.

@@ -156,7 +156,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     Ok(0)
 }
 
-/// A resumable source of lines. After an error, reading continues with the line that was due next.
+/// A resumable source of lines. After an error, reading continues with the next unread line.
 trait LineSource: Send {
     /// Returns the next line, `None` at the end, or an error that may be retried.
     fn next(&mut self) -> impl Future<Output = Result<Option<String>, String>> + Send;
@@ -168,8 +168,8 @@ struct LogStreams {
     printer: mpsc::Sender<String>,
 }
 
-/// Prints logs until the job is dead and all its allocations are terminal. `open` starts the streams that are not
-/// running yet. Returns whether all streams reached their end without being idle for longer than `idle_timeout`.
+/// Prints logs until the job is dead and all its allocations are terminal. `open_streams` starts the streams that are
+/// not running yet. Returns whether all streams reached their end without being idle for longer than `idle_timeout`.
 async fn follow(
     resolved: &ResolvedJob,
     context: &Context,

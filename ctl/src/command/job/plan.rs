@@ -149,8 +149,8 @@ fn preemptions(response: &JobPlanResponse, context: &Context) {
     println!("{}\n", table.text());
 }
 
-/// Returns the arguments that make `job run` read the same job and use the same region and namespace. `given` excludes
-/// what the job file sets, which needs no flag.
+/// Returns the arguments that make `job run` read the same job and use the same region and namespace. `cli_context`
+/// excludes what the job file sets, which needs no flag.
 fn same_arguments(file: &jobfile::Flags, given: &Context, path: &str) -> String {
     let mut flags = String::new();
     if file.json {

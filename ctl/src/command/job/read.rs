@@ -36,14 +36,14 @@ pub fn has_dependencies(job: &Job) -> bool {
     !job.depends_on.is_empty() || job.task_groups.iter().any(|group| !group.depends_on.is_empty())
 }
 
-/// The state of a job's dependencies.
+/// Fetches the state of a job's dependencies.
 pub async fn dependencies(client: &Client, job: &str) -> Result<Vec<DependencyStatus>, Failure> {
     let request = Request::get(format!("/v1/job/{}/dependencies", nomadd_api::segment(job)));
     let response = client.call::<Option<Vec<DependencyStatus>>>(request).await;
     Ok(response.map_err(|error| Failure::request("querying job dependencies", &error))?.value.unwrap_or_default())
 }
 
-/// The allocations of a job, the newest first.
+/// Fetches the allocations of a job, newest first.
 pub async fn allocations(
     resolved: &ResolvedJob,
     context: &Context,

@@ -51,7 +51,8 @@ pub async fn parent(
     choose(&jobs, prefix, client.namespace == "*").map(|job| from_stub(client, job))
 }
 
-/// The jobs with a prefix; `None` if the token may not list jobs, though it may be allowed to use one by its exact ID.
+/// Lists the jobs with a prefix. Returns `None` if the token may not list jobs; it may still be allowed to use one by
+/// its exact ID.
 async fn list_if_allowed(client: &Client, request: Request, prefix: &str) -> Result<Option<Vec<JobListStub>>, Failure> {
     match client.call::<Option<Vec<JobListStub>>>(request.query("prefix", prefix)).await {
         Ok(response) => Ok(Some(response.value.unwrap_or_default())),

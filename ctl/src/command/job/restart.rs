@@ -159,7 +159,7 @@ fn handle_error(failure: &Failure, args: &Args) -> Result<usize, Failure> {
     Ok(1)
 }
 
-/// Whether an allocation should be running but is not, so that the user expects its restart.
+/// Whether an allocation is skipped with a warning: it should be running but is not.
 fn is_skipped(allocation: &AllocationListStub, args: &Args) -> bool {
     allocation.desired_status == DesiredStatus::Run
         && matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Unknown)

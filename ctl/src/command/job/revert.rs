@@ -46,7 +46,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     };
     let body = JobRevertRequest { job_id: resolved.id.clone(), job_version, ..JobRevertRequest::default() };
     let request = Request::put(resolved.path("/revert"));
-    // Nomad reports a failed revert with these words.
+    // Nomad uses this wording for a failed revert.
     let response: JobRegisterResponse = read::send(&context, request, &body, "retrieving job versions").await?;
     run::warnings(&response.warnings, &context);
     if response.eval_id.is_none() {

@@ -42,8 +42,8 @@ impl JobOutcome {
 /// Waits until a batch job is dead, or until all desired allocations of another job are running. If a task failed, its
 /// exit code is returned.
 ///
-/// `since` is the index of the registration. If it left a finished batch job unchanged and placed nothing, the result
-/// is a failure with the code [`NOTHING_RAN`].
+/// `register_index` is the index of the registration. If it left a finished batch job unchanged and placed nothing, the
+/// result is a failure with the code [`NOTHING_RAN`].
 pub async fn wait(context: &Context, id: &str, since: u64) -> CommandResult {
     monitor::head(context, &format!("Waiting for job {id:?}"));
     let path = format!("/v1/job/{}", nomadd_api::segment(id));
@@ -65,7 +65,7 @@ pub async fn wait(context: &Context, id: &str, since: u64) -> CommandResult {
             let failed = |error: &ApiError| Failure::request("reading evaluations", error);
             let evaluations = retry::call::<Option<Vec<Evaluation>>>(context, request, failed).await?;
             known_outcome = with_dependencies(&evaluations.value.unwrap_or_default(), since, &job.value);
-            // The allocations were read first, and an evaluation that ended since may have placed more: they are read again.
+            // Read the allocations again: an evaluation that completed since the last read may have placed more.
             if known_outcome == Some(JobOutcome::Succeeded) && !std::mem::replace(&mut is_scheduled, true) {
                 continue;
             }

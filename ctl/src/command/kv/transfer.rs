@@ -36,7 +36,7 @@ struct Entry {
     key: String,
     #[serde(default, alias = "Flags")]
     flags: u64,
-    /// Base64. The field must be there, or a misspelt name would empty the key.
+    /// The value in base64. The field is required, so that a misspelt name does not empty the key.
     #[serde(alias = "Value", deserialize_with = "Option::deserialize")]
     value: Option<String>,
 }

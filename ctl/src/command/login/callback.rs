@@ -17,14 +17,14 @@ pub const PATH: &str = "/oidc/callback";
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Browsers send the cookies of everything that ever ran on localhost.
+/// The limit is high, because browsers send the cookies of every service that has run on localhost.
 const MAX_REQUEST_BYTES: u64 = 256 << 10;
 const MAX_CONNECTIONS: usize = 32;
 
 /// Listens on every address of the name, since a browser may resolve `localhost` to either family.
 pub struct Listener(Vec<TcpListener>);
 
-/// The browser's request, which still waits for its page.
+/// The browser's redirect request, which has not received a response yet.
 pub struct Redirect {
     pub parameters: BTreeMap<String, String>,
     stream: TcpStream,

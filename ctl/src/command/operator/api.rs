@@ -96,7 +96,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     Ok(0)
 }
 
-/// Splits a URL into an optional agent address and a path. A bare word is a path below `/v1/`.
+/// Splits a URL into an optional agent address and a path. A relative path is resolved below `/v1/`.
 fn split_url(text: &str) -> (Option<&str>, String) {
     if text.starts_with('/') {
         return (None, text.to_owned());

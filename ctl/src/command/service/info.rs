@@ -1,4 +1,4 @@
-//! `service info`: the instances of one service, and the checks that they fail.
+//! `service info`: shows the instances of one service and their failing checks.
 
 use std::collections::BTreeSet;
 

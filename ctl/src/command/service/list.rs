@@ -1,4 +1,4 @@
-//! `service list`: every service with its tags, its provider and how many instances are healthy.
+//! `service list`: lists every service with its tags, its provider and the number of healthy instances.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
     Ok(0)
 }
 
-/// One row for each service and provider.
+/// Builds a table with one row for each service and provider.
 fn table(services: &[Vec<ServiceDetail>], with_namespace: bool) -> Table {
     let mut header = vec!["Service Name"];
     header.extend(with_namespace.then_some("Namespace"));

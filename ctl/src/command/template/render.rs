@@ -1,4 +1,4 @@
-//! `template render`: print a template with the cluster's services and variables.
+//! `template render`: prints a template with the cluster's services and variables.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -99,13 +99,13 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         }
         last_printed = Some(result);
         if source.changed().await.is_err() {
-            // The next render reports the error if it lasts.
+            // The next render reports the error if it persists.
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
 
-/// Runs passes until the template asks for nothing that has not been fetched.
+/// Renders repeatedly until all data that the template uses has been fetched.
 async fn render(request: &Request, source: &mut Source<'_>) -> Result<Rendered, ApiError> {
     source.reset();
     let mut inputs = Inputs::default();

@@ -88,7 +88,7 @@ impl<'a> Source<'a> {
                 value.entries =
                     self.get(nomadd_api::kv_request(prefix).query("recurse", true)).await?.unwrap_or_default();
             }
-            // No template function reads grants.
+            // These keys hold ACL grants, which no template function reads.
             DataKey::Token { .. } | DataKey::Workload { .. } => {}
             DataKey::Variables { namespace, prefix } => {
                 value.variables =
@@ -98,7 +98,7 @@ impl<'a> Source<'a> {
         Ok(value)
     }
 
-    /// Reads something that may not exist. A 404 has an index too, so that its creation can be awaited.
+    /// Reads an object that may not exist. A 404 has an index too, so that its creation can be awaited.
     async fn get<T: DeserializeOwned>(&mut self, request: Request) -> Result<Option<T>, ApiError> {
         let response = self.client.send_any(request.clone()).await?;
         let index = ["X-Nomad-Index", "X-Consul-Index"]

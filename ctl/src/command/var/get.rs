@@ -1,4 +1,4 @@
-//! `var get`: print a variable or one of its items.
+//! `var get`: prints a variable or one of its items.
 
 use super::render::{self, Format};
 use crate::command::arguments;

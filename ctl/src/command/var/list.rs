@@ -1,4 +1,4 @@
-//! `var list`: the paths of variables, never their items.
+//! `var list`: lists the paths of variables, never their items.
 
 use clap::ValueEnum;
 use nomadd_api::ListOptions;

@@ -1,4 +1,4 @@
-//! `var lock`: run a command while holding a variable's lock, and stop it if the lock is lost.
+//! `var lock`: runs a command while holding a variable's lock, and stops it if the lock is lost.
 
 use std::io::IsTerminal as _;
 use std::os::unix::process::ExitStatusExt as _;
@@ -59,7 +59,7 @@ struct Lease<'a> {
     client: &'a Client,
     path: &'a str,
     id: String,
-    /// When the last successful request was sent; the servers' timer began no earlier.
+    /// When the last successful request was sent. The servers' timer started no earlier.
     since: Instant,
 }
 
@@ -99,13 +99,13 @@ fn usage() -> Failure {
     Failure::usage("This command takes at least two arguments: <path> <command>", "var lock")
 }
 
-/// Waits for the lock. `None` means that it is held and `-early-return` was given.
+/// Waits for the lock. Returns `None` if another process holds it and `-early-return` was given.
 async fn acquire<'a>(args: &Args, path: &'a str, context: &'a Context) -> Result<Option<Lease<'a>>, Failure> {
     let client = &context.client;
     let text =
         |duration: Duration| nomadd_model::Duration(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)).to_string();
     let lock = VariableLock { ttl: text(args.ttl), lock_delay: text(args.delay), id: String::new() };
-    // Without items in the request, the variable keeps those that it has.
+    // A request without items leaves the variable's existing items unchanged.
     let request =
         Variable { namespace: context.namespace().into(), path: path.into(), lock: Some(lock), ..Variable::default() };
     let mut errors = 0;
@@ -145,7 +145,7 @@ async fn renew_until_lost(lease: &Lease<'_>, ttl: Duration) -> String {
     }
 }
 
-/// Runs the command to its end, passes signals on to it, and returns its exit code.
+/// Runs the command until it exits, forwards signals to it, and returns its exit code.
 async fn supervise(command: &mut Command, lease: &Lease<'_>, ttl: Duration) -> CommandResult {
     let failed = |error: std::io::Error| Failure::new(format!("Error running the command: {error}"));
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
@@ -159,7 +159,7 @@ async fn supervise(command: &mut Command, lease: &Lease<'_>, ttl: Duration) -> C
     let mut child: Child = command.spawn().map_err(failed)?;
     let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
     let send = |signal| {
-        // This fails only if the command has already ended.
+        // This fails only if the command has already exited.
         let _ = pid.map(|pid| if own_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) });
     };
     let mut lost = std::pin::pin!(renew_until_lost(lease, ttl));
@@ -171,7 +171,7 @@ async fn supervise(command: &mut Command, lease: &Lease<'_>, ttl: Duration) -> C
                 return Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1));
             }
             reason = &mut lost => break reason,
-            // On a terminal, Ctrl-C reaches the command by itself.
+            // On a terminal, Ctrl-C reaches the command directly.
             _ = interrupt.recv() => if own_group { send(Signal::INT) },
             _ = terminate.recv() => send(Signal::TERM),
             _ = hangup.recv() => send(Signal::HUP),

@@ -1,4 +1,4 @@
-//! `var purge`: delete a variable.
+//! `var purge`: deletes a variable.
 
 use nomadd_api::Checked;
 

@@ -1,4 +1,4 @@
-//! `var put`: create a variable or replace its items, from arguments, files and standard input.
+//! `var put`: creates a variable or replaces its items, from arguments, files and standard input.
 
 use nomadd_api::Checked;
 use nomadd_model::{MAX_VARIABLE_BYTES, Variable};
@@ -44,7 +44,8 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
     if variable.items.is_empty() {
         return Err(Failure::usage("Must supply data", "var put"));
     }
-    // A namespace that the command line or the environment names wins, so that a file can be copied into another one.
+    // A namespace from the command line or the environment takes precedence, so that a file can be copied into another
+    // namespace.
     let from_file = if context.client.namespace.is_empty() { variable.namespace.as_str() } else { "" };
     let context = &find::with_namespace(context, from_file);
     variable.namespace = context.namespace().into();
@@ -98,7 +99,7 @@ fn assemble(words: &[String], syntax: Option<Syntax>) -> Result<Variable, Failur
         None => Variable::default(),
     };
     if let Some(path) = path {
-        // The file's index belongs to the file's path.
+        // The file's modify index applies only to the path in the file.
         if !variable.path.is_empty() && variable.path.as_str() != path {
             variable.modify_index = 0;
         }
@@ -118,7 +119,7 @@ fn assemble(words: &[String], syntax: Option<Syntax>) -> Result<Variable, Failur
     Ok(variable)
 }
 
-/// A value as it is typed, or the bytes of the file that it names, unchanged.
+/// Returns the literal value, or the unchanged content of the file that it names.
 fn item_value(key: &str, value: &str) -> Result<String, Failure> {
     let Some(file) = input::path_of(value) else {
         return Ok(value.strip_prefix("\\@").map_or_else(|| value.to_owned(), |rest| format!("@{rest}")));

@@ -50,12 +50,12 @@ pub fn print(variable: &Variable, format: Format, template: Option<String>, cont
     Ok(())
 }
 
-/// Links to the variable's page of the web UI.
+/// Prints a link to the variable's page in the web UI.
 pub async fn link(path: &str, context: &Context) {
     crate::hint::web_ui(context, "variable details", &format!("/variables/var/{path}@{}", context.namespace())).await;
 }
 
-/// JSON with the fields in Nomad's order.
+/// Formats a variable as JSON, with the fields in Nomad's order.
 fn json(variable: &Variable) -> String {
     let fields = [
         ("Namespace", json!(variable.namespace)),
@@ -88,7 +88,7 @@ fn hcl(variable: &Variable) -> String {
     )
 }
 
-/// A string that HCL reads back as exactly this text.
+/// Quotes a string so that HCL parses it back to exactly this text.
 fn quoted(text: &str) -> String {
     let mut out = String::from('"');
     let mut chars = text.chars().peekable();

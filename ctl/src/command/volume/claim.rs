@@ -32,13 +32,13 @@ pub struct Delete {
 /// Arguments of `volume claim list`.
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// Only of this job
+    /// List only the claims of this job
     #[arg(long)]
     job: Option<String>,
-    /// Only of this group
+    /// List only the claims of this group
     #[arg(long)]
     group: Option<String>,
-    /// Only on volumes of this name
+    /// List only the claims on volumes with this name
     #[arg(long, value_name = "NAME")]
     volume_name: Option<String>,
     /// Show full IDs

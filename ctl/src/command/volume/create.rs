@@ -41,7 +41,7 @@ pub struct Create {
     verbose: bool,
 }
 
-/// Reads the file. A volume without a namespace gets that of the command.
+/// Reads the specification. A volume without a namespace gets the command's namespace.
 fn load(args: &Register, command: &str, context: &Context) -> Result<Spec, Failure> {
     let (name, text) = specfile::read_spec(arguments::one(&args.file, "<input>", command)?)?;
     let mut spec = spec::parse(&name, &text)?;

@@ -107,7 +107,7 @@ pub async fn detach(args: Detach, context: &Context) -> CommandResult {
         return Err(Failure::usage("This command takes two arguments: <vol id> <node id>", "volume detach"));
     };
     let volume = lookup::one_csi(lookup::csi_matches(prefix, context).await?, prefix)?;
-    // A purged node can still hold a claim, so a whole ID is not looked up.
+    // A purged node can still hold a claim, so a full ID is not looked up.
     let node_id = match is_uuid(node) {
         true => node.clone(),
         false => find::node(context, node, IdLength::Short, "detaching volume", "prefix").await?.id.to_string(),

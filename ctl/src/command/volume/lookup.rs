@@ -8,12 +8,12 @@ use crate::failure::Failure;
 use crate::table::Table;
 use crate::text::{IdLength, or_none};
 
-/// The CSI volumes whose ID begins with a prefix.
+/// Lists the CSI volumes whose ID starts with a prefix.
 pub async fn csi_matches(prefix: &str, context: &Context) -> Result<Vec<CSIVolumeListStub>, Failure> {
     context.client.csi_volumes(prefix, "").await.map_err(|error| Failure::request("querying CSI volumes", &error))
 }
 
-/// The host volumes whose ID or name begins with a prefix.
+/// Lists the host volumes whose ID or name starts with a prefix.
 pub async fn host_matches(prefix: &str, context: &Context) -> Result<Vec<HostVolumeStub>, Failure> {
     let listed = context.client.host_volumes("", "").await;
     let mut found = listed.map_err(|error| Failure::request("listing host volumes", &error))?;
@@ -21,7 +21,7 @@ pub async fn host_matches(prefix: &str, context: &Context) -> Result<Vec<HostVol
     Ok(found)
 }
 
-/// The one CSI volume among the matches of a prefix.
+/// Selects the exact or only match among CSI volumes.
 pub fn one_csi(found: Vec<CSIVolumeListStub>, prefix: &str) -> Result<CSIVolumeListStub, Failure> {
     find::exact_or_only(
         found,
@@ -31,7 +31,7 @@ pub fn one_csi(found: Vec<CSIVolumeListStub>, prefix: &str) -> Result<CSIVolumeL
     )
 }
 
-/// The one host volume among the matches of a prefix.
+/// Selects the exact or only match among host volumes.
 pub fn one_host(found: Vec<HostVolumeStub>, prefix: &str) -> Result<HostVolumeStub, Failure> {
     find::exact_or_only(
         found,

@@ -1,4 +1,4 @@
-//! `volume snapshot`: snapshots of CSI volumes, which only their storage provider keeps.
+//! `volume snapshot`: manages snapshots of CSI volumes, which are stored only by their storage provider.
 
 use clap::Subcommand;
 use nomadd_model::{CSISnapshot, Time};
@@ -77,7 +77,7 @@ impl Snapshot {
 
 async fn create(args: Create, context: &Context) -> CommandResult {
     let (volume_id, name) = match args.words.as_slice() {
-        // CSI requires a name, and takes a repeated one for the same snapshot.
+        // CSI requires a name, and treats a repeated name as the same snapshot.
         [volume_id] => (volume_id, format!("{volume_id}-{}", text::now().0 / 1_000_000)),
         [volume_id, name] => (volume_id, name.clone()),
         _ => {

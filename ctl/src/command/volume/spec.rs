@@ -50,7 +50,7 @@ fn capacity(fields: &mut Fields, key: &'static str) -> Result<i64, Failure> {
     Ok(fields.parsed(key, "a size such as \"10GiB\" or \"500MB\"", parse_capacity)?.unwrap_or_default())
 }
 
-/// The access mode and the attachment mode of a block, which has both or neither.
+/// Parses the access mode and the attachment mode of a block, which must have both or neither.
 fn modes(fields: &mut Fields, access_modes: &[&str]) -> Result<Option<(String, String)>, Failure> {
     const HINT: &str = "access_mode and attachment_mode must be set together";
     match (fields.choice("access_mode", access_modes)?, fields.choice("attachment_mode", ATTACHMENT_MODES)?) {
@@ -61,7 +61,7 @@ fn modes(fields: &mut Fields, access_modes: &[&str]) -> Result<Option<(String, S
     }
 }
 
-/// The `capability` blocks. Files from before Nomad 1.1 have one pair of modes at the top level instead.
+/// Parses the `capability` blocks. Files from before Nomad 1.1 have one pair of modes at the top level instead.
 fn capabilities(fields: &mut Fields, access_modes: &[&str]) -> Result<Vec<(String, String)>, Failure> {
     let mut all = Vec::from_iter(modes(fields, access_modes)?);
     for mut block in fields.blocks("capability")? {

@@ -1,4 +1,4 @@
-//! `volume status`: list volumes of both kinds, or show one.
+//! `volume status`: lists volumes of both kinds, or shows one.
 
 mod details;
 
@@ -141,7 +141,7 @@ async fn print_csi(volumes: &[CSIVolumeListStub], verbose: bool, context: &Conte
         if plugin.controllers_healthy == 0 {
             continue;
         }
-        // Listing is optional for a plugin, so one that cannot must not hide the others.
+        // Listing is optional for a plugin, so one plugin's failure must not hide the volumes of the others.
         match external_volumes_table(&plugin.id, context).await {
             Ok(table) => println!("\n{}\n{table}", context.bold(&format!("External Volumes of {:?}", plugin.id))),
             Err(error) => {

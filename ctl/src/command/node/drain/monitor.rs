@@ -1,4 +1,5 @@
-//! Monitors a drain: prints changes of the node and its allocations, in Nomad's words, until both are done.
+//! Monitors a drain: prints changes of the node and its allocations, with Nomad's wording, until the drain is complete
+//! and the allocations have stopped.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +50,7 @@ pub struct AllocationList {
     allocations: Vec<AllocationState>,
 }
 
-/// Prints a line with the time.
+/// Prints a line with a timestamp.
 pub fn line(text: &str) {
     println!("{}: {text}", text::local(text::now()));
 }
@@ -74,7 +75,7 @@ pub async fn watch(id: &str, system: SystemJobs, context: &Context) -> CommandRe
     watch_from(list_allocations(id, context).await?, id, system, context).await
 }
 
-/// Monitors the drain, and reports changes relative to `first`.
+/// Monitors the drain, and reports changes relative to `initial`.
 pub async fn watch_from(first: AllocationList, id: &str, system: SystemJobs, context: &Context) -> CommandResult {
     let both = async { tokio::try_join!(follow_node(id, context), follow_allocations(first, id, system, context)) };
     tokio::select! {
@@ -187,7 +188,7 @@ fn node_unreachable(id: &str, status: NodeStatus) -> Failure {
     ))
 }
 
-/// Whether the client reported the allocation as ended. The statuses lost and unknown are set by servers.
+/// Whether the client reported the allocation as terminal. The statuses lost and unknown are set by servers.
 fn has_ended(allocation: &AllocationState) -> bool {
     matches!(allocation.client_status, ClientStatus::Complete | ClientStatus::Failed)
 }

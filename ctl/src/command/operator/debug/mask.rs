@@ -66,7 +66,7 @@ pub(super) fn value(value: &mut Value) -> usize {
             let mut count = 0;
             let mut follows_secret_flag = false;
             for item in items {
-                // `-password` and its value may be two words.
+                // `-password` and its value may be two arguments.
                 let is_secret_flag =
                     item.as_str().is_some_and(|word| word.starts_with('-') && !word.contains('=') && is_secret(word));
                 count += if follows_secret_flag && !is_secret_flag { hide(item) } else { self::value(item) };

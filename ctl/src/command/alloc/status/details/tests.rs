@@ -13,7 +13,7 @@ fn plain_context() -> Context {
         .unwrap()
 }
 
-/// Local times as UTC, so that the test holds in every time zone.
+/// Replaces local times with UTC, so that the test passes in every time zone.
 fn in_utc(text: String, times: &[&str]) -> String {
     times.iter().fold(text, |text, time| {
         let local = text::local(Time::parse_rfc3339(time).unwrap());
