@@ -70,7 +70,7 @@ pub struct Enforcement {
     disks: Disks,
 }
 
-/// How disk bandwidth is shared under contention.
+/// Whether the host's disks support I/O weights.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Disks {
     /// At least one disk honours I/O weights.

@@ -3,8 +3,8 @@
 //!
 //! The executor is a small separate binary instead of a re-exec of nomadd. Before `main`, a 42 MB Rust program costs
 //! 1.42 MB and 1.2 ms, because its relocations dirty that many pages. The executor costs 0.17 MB and 0.4 ms, half of it
-//! in the dynamic loader, and 0.24 MB beside a task that logs. (PSS from smaps_rollup, 20 processes at a time, 2 cores,
-//! Linux 6.18.) `tests/real/bench.rs` repeats the measurement.
+//! in the dynamic loader, and 0.24 MB when its task writes logs. (PSS from smaps_rollup, 20 processes at a time, 2
+//! cores, Linux 6.18.) `tests/real/bench.rs` repeats the measurement.
 
 use std::io;
 use std::os::unix::net::UnixStream as StdStream;
@@ -28,7 +28,7 @@ use crate::sys;
 pub struct Config {
     /// The tasks' parent cgroup, relative to the hierarchy roots (`client.cgroup_parent`).
     pub cgroup_parent: String,
-    /// The executor's binary; `None` finds it beside this program or by `NOMADD_EXECUTOR`.
+    /// The executor's binary; `None` finds it in this binary's directory or through `NOMADD_EXECUTOR`.
     pub executor: Option<PathBuf>,
     /// The default resource limits of tasks: the agent's original limits, if it has raised its own.
     pub rlimits: Vec<Rlimit>,

@@ -59,7 +59,7 @@ pub struct TerminalSize {
 /// An error in starting a command.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecError {
-    /// The task has ended.
+    /// The task has exited.
     #[error("the task has ended")]
     Ended,
     /// The driver has no processes.

@@ -79,11 +79,11 @@ pub struct Cgroups {
 
 /// The result of probing a state directory.
 pub enum Probe {
-    /// The task runs.
+    /// The task is running.
     Running(Handle),
-    /// It has ended.
+    /// It has exited.
     Ended(ExitStatus),
-    /// It was started, and its executor does not answer.
+    /// It was started, and its executor does not respond.
     Unresponsive(Started),
     /// It was never started.
     NotStarted,
@@ -262,7 +262,7 @@ impl ExecutorManager {
         self.pool.run(files).await.map_err(|_| AdoptError::ShuttingDown)?
     }
 
-    /// Retries the probe while the files cannot be read, for example with too many open files. Such an error says
+    /// Retries the probe while the files cannot be read, for example with too many open files. Such an error reveals
     /// nothing about the task, and giving up would get it killed.
     async fn probe_with_retry(&self, state_directory: &Path) -> Result<Probe, AdoptError> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));

@@ -1,5 +1,5 @@
-//! Locates the helper binaries: the executor at the configured path or beside this program, and the launcher beside the
-//! executor.
+//! Locates the helper binaries: the executor at the configured path or in this binary's directory, and the launcher in
+//! the executor's directory.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};

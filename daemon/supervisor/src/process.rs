@@ -33,7 +33,8 @@ pub trait Supervisor: Send + Sync {
     /// one.
     async fn stop_without_executor(&self, state_directory: &Path, signal: Option<i32>, timeout: Duration);
 
-    /// Kills whatever runs under this id and removes its cgroups and state directory. For allocations that are gone.
+    /// Kills whatever runs under this id and removes its cgroups and state directory. For allocations that no longer
+    /// exist.
     async fn remove_leftovers(&self, id: &TaskHandleId, state_directory: &Path);
 
     /// Kills this node's tasks that belong to none of the known allocations, as after a loss of local state. Does
@@ -105,18 +106,18 @@ pub enum AdoptError {
     ShuttingDown,
 }
 
-/// How a task ended.
+/// The exit status of a task.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExitStatus {
-    /// The exit code; 128 + signal if one ended it, as shells and Nomad count.
+    /// The exit code; 128 + signal if a signal terminated it, as in shells and Nomad.
     pub exit_code: i32,
-    /// The signal that ended it, or 0.
+    /// The signal that terminated it, or 0.
     pub signal: i32,
     /// Whether the task failed because of an OOM kill.
     pub oom_killed: bool,
     /// Whether the task was killed because a stop timed out.
     pub timed_out: bool,
-    /// When it ended.
+    /// When it exited.
     pub finished_at: Time,
     /// An additional error, such as a dead executor or processes that could not be killed.
     pub error: Option<String>,
@@ -158,7 +159,7 @@ pub enum SignalError {
     /// The driver rejected the request.
     #[error("{0}")]
     Refused(String),
-    /// The executor does not answer.
+    /// The executor does not respond.
     #[error("the task's executor does not respond")]
     NoAnswer,
 }

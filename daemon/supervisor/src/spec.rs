@@ -71,7 +71,7 @@ pub struct Labels {
 }
 
 impl Labels {
-    /// The fields that the journal keeps with every line of the task.
+    /// The fields that the journal stores with every line of the task.
     pub fn fields(&self, id: &TaskHandleId) -> Vec<Vec<u8>> {
         let Self { namespace, job, group, node_id, restart: _ } = self;
         let fields = [
@@ -98,7 +98,7 @@ pub struct ProcessSpec {
     pub id: TaskHandleId,
     /// The task's names in the cluster.
     pub labels: Labels,
-    /// The file to execute, an absolute path; in a container also a name that is looked for inside.
+    /// The file to execute: an absolute path or, in a container, a name that is looked up inside it.
     pub program: PathBuf,
     /// The argument list, the program's name first.
     pub argv: Vec<OsString>,
@@ -126,7 +126,7 @@ pub struct ProcessSpec {
     pub umask: u32,
     /// The network namespace for a task without a container, or `None` for the host's.
     pub network: Option<PathBuf>,
-    /// The executor's directory for this task, made with mode 0700; no two running tasks share one.
+    /// The executor's directory for this task, created with mode 0700; no two running tasks share one.
     pub state_directory: PathBuf,
     /// The signal number for a stop without the agent, as at host shutdown.
     pub kill_signal: i32,

@@ -130,7 +130,7 @@ pub enum StartError {
         /// The unit.
         unit: String,
     },
-    /// The allocation's network is gone.
+    /// The allocation's network namespace cannot be joined.
     #[error("cannot join the network namespace {what}")]
     Network {
         /// The namespace's path.

@@ -89,7 +89,7 @@ pub fn process_descriptor(pid: i32) -> io::Result<OwnedFd> {
 
 /// Registers a descriptor with the async reactor.
 pub fn watch(fd: OwnedFd) -> io::Result<AsyncFd<File>> {
-    // SAFETY: a File owns its descriptor, gives the same one each time and closes it only when it is dropped.
+    // SAFETY: a File owns its descriptor, returns the same one each time and closes it only when it is dropped.
     unsafe { AsyncFd::register(File::from(fd)) }.map_err(io::Error::from)
 }
 
@@ -98,7 +98,7 @@ pub fn reap(pid: i32) -> io::Result<Option<(i32, i32)>> {
     wait_for(pid, libc::WNOHANG)
 }
 
-/// Waits for a child that is about to end.
+/// Waits for a child that is about to exit.
 pub fn wait(pid: i32) -> io::Result<Option<(i32, i32)>> {
     wait_for(pid, 0)
 }
@@ -128,7 +128,8 @@ pub fn open_terminal(rows: u16, columns: u16, pid: i32) -> io::Result<(OwnedFd, 
     };
     let master = OwnedFd::from(open_in_task().map_or_else(|| open(Path::new("/dev/ptmx"), flags), Ok)?);
     let (unlocked, size): (libc::c_int, _) = (0, window(rows, columns));
-    // SAFETY: the first two read live locals of the types that they take; the last takes flags, and its descriptor has no owner.
+    // SAFETY: the first two ioctls read live locals of the types that they expect; the last takes flags, and the
+    // descriptor it returns has no other owner.
     let slave = unsafe {
         check(libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &unlocked))?;
         check(libc::ioctl(master.as_raw_fd(), libc::TIOCSWINSZ, &size))?;
@@ -280,7 +281,7 @@ pub fn groups_of(name: &OsStr, gid: u32) -> io::Result<Vec<u32>> {
     let mut groups = vec![0; 64];
     loop {
         let mut count = groups.len() as libc::c_int;
-        // SAFETY: the array has room for `count` numbers; the call says how many it wrote or would need.
+        // SAFETY: the array has space for `count` IDs; the call reports how many it wrote or would need.
         let result = unsafe { libc::getgrouplist(name.as_ptr(), gid, groups.as_mut_ptr(), &mut count) };
         let count = usize::try_from(count).unwrap_or(0);
         if result >= 0 {
@@ -308,7 +309,7 @@ pub fn has_mount_api() -> bool {
 pub fn landlock_version() -> Option<u32> {
     /// `LANDLOCK_CREATE_RULESET_VERSION`, which queries the version instead of creating a ruleset.
     const VERSION: libc::c_ulong = 1;
-    // SAFETY: with this flag the kernel reads no attribute and makes no descriptor.
+    // SAFETY: with this flag the kernel reads no attribute and creates no descriptor.
     let version =
         unsafe { libc::syscall(libc::SYS_landlock_create_ruleset, std::ptr::null::<libc::c_void>(), 0_usize, VERSION) };
     u32::try_from(version).ok().filter(|version| *version > 0)

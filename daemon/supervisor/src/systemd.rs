@@ -221,7 +221,7 @@ impl Systemd {
             let (result, attempts) = self.bus.manager("StartTransientUnit", &body).await;
             match result {
                 Ok(_) => break,
-                // Another task of the allocation runs, or has just ended.
+                // Another task of the allocation is running, or has just exited.
                 Err(error) if error.is("UnitExists") && error.to_string().contains(&slice) => auxiliary.clear(),
                 Err(error) if error.is("UnitExists") => match (self.belongs_to_task(unit, &spec.id).await, attempts) {
                     // An earlier attempt succeeded but its response was lost. That unit has this connection's socket.
@@ -236,7 +236,7 @@ impl Systemd {
                 Err(source) => return Err(StartError::Systemd { unit: unit.to_owned(), source }),
             }
         }
-        // Only the unit holds the other end now, so end of file means that the executor is gone.
+        // Only the unit holds the other end now, so end of file means that the executor has exited.
         drop(executor_socket);
         if auxiliary.is_empty() {
             // The slice already existed or was created without its weight. It cannot disappear now, because the
@@ -277,7 +277,7 @@ impl Systemd {
         Ok(fields.iter().filter_map(split).collect())
     }
 
-    /// Kills all of a unit's processes and waits until the unit is gone.
+    /// Kills all of a unit's processes and waits until the unit is unloaded.
     async fn kill(&self, unit: &str) {
         let (killed, _) = self.bus.manager("KillUnit", &(unit, "all", libc::SIGKILL)).await;
         match killed {

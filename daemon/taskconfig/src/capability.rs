@@ -51,7 +51,7 @@ pub const ALL: [&str; 41] = [
 /// capability.
 ///
 /// # Errors
-/// For an unknown name, returns a message that continues a sentence about the key.
+/// For an unknown name, returns the part of the error message that follows the key's name.
 pub fn read(names: &[String]) -> Result<BTreeSet<&'static str>, String> {
     let mut found = BTreeSet::new();
     for name in names.iter().filter(|name| !name.is_empty()) {

@@ -22,7 +22,7 @@ pub const JAVA_KEYS: [Key; 22] = concat_keys::<5, 13, 22>([
     key("args", Kind::Texts),
 ]);
 
-/// Whether a namespace is the task's own.
+/// Whether a namespace is private to the task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
     /// The task has a private namespace.
@@ -58,7 +58,7 @@ const COMMON_KEYS: [Key; 8] = [
 const fn concat_keys<const PROGRAM: usize, const COMBINED: usize, const ALL: usize>(
     program: [Key; PROGRAM],
 ) -> [Key; ALL] {
-    assert!(COMBINED == PROGRAM + COMMON_KEYS.len(), "the result must have room for both key lists");
+    assert!(COMBINED == PROGRAM + COMMON_KEYS.len(), "the result must be as long as both key lists together");
     let mut all = [COMMON_KEYS[0]; COMBINED];
     let mut index = 0;
     while index < COMBINED {

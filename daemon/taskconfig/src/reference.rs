@@ -117,7 +117,7 @@ impl Reference {
         Self { tag: None, digest: Some(digest), ..self.clone() }
     }
 
-    /// Returns the short form, without default parts.
+    /// Returns the short form without default parts, which Docker calls the familiar name.
     pub fn familiar(&self) -> String {
         let repository = match self.registry == DEFAULT_REGISTRY {
             true => self.repository.strip_prefix(OFFICIAL_PREFIX).unwrap_or(&self.repository).to_owned(),

@@ -52,7 +52,7 @@ const RLIMITS: [&str; 16] = [
 
 /// Concatenates a driver's keys with the resource keys.
 pub const fn concat_keys<const OTHERS: usize, const ALL: usize>(others: [Key; OTHERS]) -> [Key; ALL] {
-    assert!(ALL == OTHERS + COMMON_KEYS.len(), "the result must have room for both key lists");
+    assert!(ALL == OTHERS + COMMON_KEYS.len(), "the result must be as long as both key lists together");
     let mut all = [COMMON_KEYS[0]; ALL];
     let mut index = 0;
     while index < ALL {

@@ -82,7 +82,7 @@ pub struct ConfigError {
     pub driver: String,
     /// The affected key, or `config` for the whole block.
     pub key: String,
-    /// The message, which continues a sentence that begins with the key.
+    /// The part of the message that follows the key's name.
     pub reason: String,
     /// The suggested key or value.
     pub suggestion: Option<String>,
@@ -197,12 +197,12 @@ impl<'a> Reader<'a> {
         value.map(|value| text(value)).unwrap_or_default()
     }
 
-    /// A whole number, if it is there.
+    /// Returns an integer, if the key is set.
     pub fn number(&self, key: &str) -> Option<i64> {
         self.values.get(key).and_then(|value| number(value))
     }
 
-    /// A number of bytes, if it is there.
+    /// Returns a number of bytes, if the key is set.
     pub fn size(&self, key: &str) -> Option<i64> {
         self.values.get(key).and_then(|value| size(value))
     }
@@ -236,7 +236,7 @@ impl<'a> Reader<'a> {
         known.map(|block| Reader::new(&self.driver, keys, block, self.phase)).collect()
     }
 
-    /// Whether a key was written.
+    /// Returns whether the key is set.
     pub fn has(&self, key: &str) -> bool {
         self.values.contains_key(key)
     }

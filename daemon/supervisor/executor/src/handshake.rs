@@ -1,9 +1,9 @@
 //! The handshake between the executor and the task's process, over a close-on-exec socket.
 //!
 //! 1. The executor sends the launcher the task's specification.
-//! 2. The launcher answers `created` with the task's process ID, or `failed`.
+//! 2. The launcher responds with `created` and the task's process ID, or with `failed`.
 //! 3. The executor sends `start` once the launcher has exited, so a launcher that crashes never leaves a running task.
-//! 4. The task's process executes the program, which closes the socket, or answers `failed`.
+//! 4. The task's process executes the program, which closes the socket, or responds with `failed`.
 //!
 //! A task that needs no launcher takes only the last step.
 
@@ -24,7 +24,7 @@ pub fn send_created(socket: &UnixStream, pid: i32) -> Result<(), Failed> {
     record.send(socket).map_err(socket_error)
 }
 
-/// Reads the launcher's answer; `None` if it has sent none.
+/// Reads the launcher's response; `None` if it has sent none.
 pub fn receive_created(socket: &UnixStream) -> Result<Option<i32>, Failed> {
     match Record::receive(socket) {
         Ok(record) if record.kind() == CREATED => Ok(record.get("pid").ok().flatten()),
@@ -33,7 +33,7 @@ pub fn receive_created(socket: &UnixStream) -> Result<Option<i32>, Failed> {
     }
 }
 
-/// Tells the task's process to continue.
+/// Sends `start`, which lets the task's process continue.
 pub fn send_start(socket: &UnixStream) -> Result<(), Failed> {
     Record::new(START)
         .send(socket)

@@ -407,7 +407,7 @@ mod tests {
             journal.send();
         }
         received.extend(receiver.texts());
-        assert!(received == lines(0..1150), "{} lines came", received.len());
+        assert!(received == lines(0..1150), "received {} lines", received.len());
     }
 
     #[test]

@@ -62,13 +62,13 @@ impl Launcher {
 
 /// Waits until the task's process exists and is the only child left.
 fn await_created(launcher: i32, spec: &TaskSpec, socket: &UnixStream) -> Result<i32, Failed> {
-    // If this fails the launcher is gone, and its report or its exit status says why.
+    // If this fails the launcher has exited, and its report or its exit status gives the reason.
     drop(spec.to_record().send(socket));
     if spec.container.is_none() {
         // The launcher itself becomes the task.
         return handshake::receive_created(socket)?.ok_or_else(|| launcher_died(sys::wait_for(launcher)));
     }
-    // A partly created container keeps the socket open, so only the launcher's exit shows that no answer will come.
+    // A partly created container keeps the socket open, so only the launcher's exit shows that no response will arrive.
     let exit = sys::wait_for(launcher);
     let socket_error = |error| Failed::system(Stage::Fork, &error, "start report");
     socket.set_nonblocking(true).map_err(socket_error)?;

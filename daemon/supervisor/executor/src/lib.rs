@@ -37,17 +37,17 @@ pub const UNIT_ARGUMENT: &str = "unit";
 /// mount.
 pub const SEALED_NAME: &str = "nomadd-container";
 
-/// The program that creates containers and mounts volumes; it is installed beside the executor.
+/// The binary that creates containers and mounts volumes; it is installed in the executor's directory.
 pub const LAUNCHER_NAME: &str = "nomadd-launcher";
 
 /// The cgroup v2 controllers that systemd delegates to a task's unit, and the executor to the task.
 pub const DELEGATED_CONTROLLERS: [&str; 5] = ["cpu", "cpuset", "io", "memory", "pids"];
 
-/// The unix socket in the state directory at which a running executor takes requests.
+/// The unix socket in the state directory on which a running executor accepts requests.
 pub const SOCKET_FILE: &str = "executor.sock";
 /// The file in the state directory that describes the running task. It is written once, at the start.
 pub const STATE_FILE: &str = "executor.state";
 /// The file in the state directory that describes the task's private namespaces. The agent writes it before the start.
 pub const CONTAINER_FILE: &str = "executor.container";
-/// The file in the state directory with the task's exit status. It is written once, at the end.
+/// The file in the state directory with the task's exit status. It is written once, when the task exits.
 pub const EXIT_FILE: &str = "executor.exit";

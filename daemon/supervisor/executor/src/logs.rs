@@ -127,7 +127,7 @@ impl fmt::Display for Loss {
 
 /// The maximum number of bytes discarded from a line whose start was lost.
 const MAX_DISCARD_BYTES: u64 = 64 << 10;
-/// How far a file may grow beyond its size so that the line at its end stays whole, in bytes.
+/// How many bytes a file may grow beyond its size limit to avoid splitting its last line.
 const MAX_OVERSHOOT_BYTES: u64 = 64 << 10;
 
 /// The log directory, held open because a task can write to its parent and replace it with a symlink.

@@ -34,7 +34,7 @@ fn main() -> ExitCode {
     if argument.as_ref().is_some_and(|word| word == netns::ARGUMENT) {
         return make_namespace();
     }
-    // Seal first, because it re-executes the binary and nothing may have been consumed yet.
+    // Re-execute from a read-only mount first, before anything has been read from the agent.
     let sealed = seal::seal();
     let as_unit = argument.is_some_and(|word| word == UNIT_ARGUMENT);
     let control = if as_unit { sys::take_standard_input().ok() } else { sys::inherited(CONTROL_FD) };

@@ -59,7 +59,7 @@ impl Output {
         }
     }
 
-    /// Returns the log writer if it has an unmarked loss.
+    /// Returns the log writer if it has lost output and has not yet written a marker for it.
     pub fn unmarked(&mut self) -> Option<&mut Writer> {
         self.log.as_mut().filter(|log| log.is_unmarked())
     }

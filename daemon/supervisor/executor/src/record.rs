@@ -58,7 +58,7 @@ impl Record {
 
     /// Adds one value of any bytes.
     pub fn push_bytes(&mut self, key: &str, value: &[u8]) {
-        debug_assert!(!key.is_empty() && !key.contains([' ', '\n', '\\']), "a key is one plain word");
+        debug_assert!(!key.is_empty() && !key.contains([' ', '\n', '\\']), "a key must be non-empty and contain no space, newline or backslash");
         self.0.push((key.to_owned(), value.to_vec()));
     }
 

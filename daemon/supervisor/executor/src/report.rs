@@ -93,13 +93,13 @@ pub struct Failed {
 /// The `exited` record, which is also the content of the exit file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Exited {
-    /// The exit code; 0 if a signal ended it.
+    /// The exit code; 0 if a signal terminated it.
     pub exit_code: i32,
-    /// The signal that ended it, or 0.
+    /// The signal that terminated it, or 0.
     pub signal: i32,
     /// The number of its processes killed by the OOM killer.
     pub oom_kills: u64,
-    /// When it ended, in nanoseconds since 1970.
+    /// When it exited, in nanoseconds since 1970.
     pub finished_at: i64,
     /// The peak memory use in bytes, or 0 if unknown.
     pub memory_peak: u64,
@@ -153,7 +153,7 @@ impl Failed {
         Self { stage, errno: error.raw_os_error().unwrap_or(0), what: what.to_string() }
     }
 
-    /// Converts the error of a step in setting up a container; `what` follows the word "cannot".
+    /// Converts the error of a step in setting up a container; the argument completes the message "cannot …".
     pub fn step(what: impl ToString) -> impl FnOnce(std::io::Error) -> Self {
         let what = what.to_string();
         move |error| Self::system(Stage::Container, &error, what)

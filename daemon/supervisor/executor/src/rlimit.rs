@@ -49,7 +49,7 @@ pub fn set_nice(nice: i32) -> Result<(), Failed> {
     })
 }
 
-/// Names the host limit that `wanted` exceeds, and how to raise it.
+/// Names the host limit that the requested value exceeds, and how to raise it.
 fn explain(name: &str, wanted: u64, host_limit: Option<u64>, nr_open: Option<u64>) -> Option<String> {
     // The kernel enforces this ceiling even for root.
     if let Some(max) = nr_open.filter(|max| name == "nofile" && wanted > *max) {

@@ -55,11 +55,11 @@ struct Executor {
     timed_out: bool,
     /// Whether the stop came from the host instead of the agent.
     interrupted: bool,
-    /// The OOM kill count when the stop began. Those kills did not end the task.
+    /// The OOM kill count when the stop started. Those kills did not terminate the task.
     oom_kills_before_stop: u64,
     /// The main process's exit status, and when it was reaped.
     ended: Option<(sys::Reaped, Instant)>,
-    /// The lost output of streams that have ended.
+    /// The lost output of streams that have closed.
     lost: Loss,
     /// The `pids.events` file, polled until a hit limit has been reported.
     pids_events: Option<std::fs::File>,
@@ -69,7 +69,7 @@ struct Executor {
     user: Option<Reserved>,
 }
 
-/// Runs the task to its end.
+/// Runs the task until it exits.
 pub fn run(spec: TaskSpec, control: UnixStream) -> ExitCode {
     sys::set_session();
     sys::set_umask(0o022);
@@ -355,7 +355,7 @@ impl Executor {
         found.max(ended)
     }
 
-    /// Copies available output and drops the streams that have ended.
+    /// Copies available output and drops the streams that have closed.
     fn pump_all(&mut self, buffer: &mut [u8]) -> Flow {
         let mut flow = Flow::Drained;
         let mut lost = Loss::default();

@@ -1,5 +1,5 @@
 //! Protects this binary from containers. Root in a container could overwrite the host's binary through `/proc/PID/exe`,
-//! so a process that will enter a container re-executes itself from a read-only mount.
+//! so a process that will enter a container is sealed: it re-executes itself from a read-only mount.
 //!
 //! This runs first in `main`, if `argv[0]` requests it.
 

@@ -179,7 +179,7 @@ pub struct TaskSpec {
     pub logs: Option<LogFiles>,
     /// The journal that gets a copy of what goes to the log files.
     pub journal: Option<JournalSpec>,
-    /// The stop signal to use when the executor itself is told to terminate.
+    /// The stop signal to use when the executor itself receives SIGTERM.
     pub kill_signal: i32,
     /// The kill timeout of such a stop, in milliseconds.
     pub kill_timeout_ms: u64,

@@ -1,4 +1,4 @@
-//! A task's standard streams: logged pipes or a terminal. If the task asks for an open standard input, the executor
+//! A task's standard streams: logged pipes or a terminal. If the task requests an open standard input, the executor
 //! holds the write end while the task runs.
 
 use std::io::{self, PipeReader};

@@ -43,7 +43,7 @@ pub fn close_from(first: RawFd) {
 pub fn close_all_but(kept: impl AsFd) {
     let kept = kept.as_fd().as_raw_fd() as libc::c_uint;
     for (first, last) in [(3, kept - 1), (kept + 1, libc::c_uint::MAX)] {
-        // SAFETY: called in a child about to exec, which neither uses nor drops what owned the others.
+        // SAFETY: called in a child about to exec, which neither uses nor drops the owners of the closed descriptors.
         unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) };
     }
 }
@@ -140,7 +140,7 @@ pub fn poll(
     let reported_count = entries.len();
     entries.extend(writable.iter().map(|fd| entry(fd, libc::POLLOUT)));
     let millis = timeout.map_or(-1, |time| i32::try_from(time.as_micros().div_ceil(1000)).unwrap_or(i32::MAX));
-    // SAFETY: pointer and length are of one live vector.
+    // SAFETY: the pointer and the length belong to the same live vector.
     match check(unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, millis) }) {
         Ok(_) => Ok(entries[..reported_count].iter().map(|entry| entry.revents != 0).collect()),
         Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(vec![false; reported_count]),
@@ -170,7 +170,7 @@ pub fn send_all(socket: impl AsFd, datagrams: &[[&[u8]; 3]]) -> io::Result<usize
         .map(|count| count as usize)
 }
 
-/// Waits until a descriptor is writable or the time is over.
+/// Waits until a descriptor is writable or the timeout expires.
 pub fn wait_writable(fd: BorrowedFd<'_>, timeout: Duration) -> io::Result<()> {
     poll(&[], None, Some(fd), Some(timeout)).map(drop)
 }
@@ -192,7 +192,7 @@ pub fn set_nonblocking(fd: impl AsFd) -> io::Result<()> {
     check(unsafe { libc::fcntl(fd, libc::F_SETFL, flags | libc::O_NONBLOCK) }).map(drop)
 }
 
-/// Asks for a larger pipe, so that a burst of output does not wait for the disk; the kernel may refuse.
+/// Requests a larger pipe, so that a burst of output does not wait for the disk; the kernel may refuse.
 pub fn grow_pipe(fd: impl AsFd, bytes: i32) {
     // SAFETY: fcntl with integers on a borrowed, open descriptor.
     unsafe { libc::fcntl(fd.as_fd().as_raw_fd(), libc::F_SETPIPE_SZ, bytes) };
@@ -230,13 +230,13 @@ pub fn fork(into_cgroup: Option<BorrowedFd<'_>>) -> io::Result<Fork> {
     }
 }
 
-/// A child that ended.
+/// The exit status and resource usage of a reaped child.
 pub struct Reaped {
     /// Its process id.
     pub pid: i32,
-    /// Its exit code; 0 if a signal ended it.
+    /// Its exit code; 0 if a signal terminated it.
     pub exit_code: i32,
-    /// The signal that ended it, or 0.
+    /// The signal that terminated it, or 0.
     pub signal: i32,
     /// The CPU time of the process and its reaped children.
     pub cpu: Duration,
@@ -244,9 +244,9 @@ pub struct Reaped {
     pub peak: u64,
 }
 
-/// The state of this process's children.
+/// The result of waiting for a child.
 pub enum Children {
-    /// One ended and was reaped.
+    /// A child exited and was reaped.
     Ended(Reaped),
     /// All children are running.
     Running,
@@ -254,12 +254,12 @@ pub enum Children {
     None,
 }
 
-/// Reaps one child if one ended.
+/// Reaps one child if one has exited.
 pub fn reap() -> Children {
     wait(-1, libc::WNOHANG)
 }
 
-/// Waits for one child to end, and reaps it.
+/// Waits for one child to exit, and reaps it.
 pub fn wait_for(pid: i32) -> Option<Reaped> {
     match wait(pid, 0) {
         Children::Ended(child) => Some(child),
@@ -303,7 +303,7 @@ pub fn set_user(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
             unsafe { libc::fchown(stream, uid, libc::gid_t::MAX) };
         }
     }
-    // SAFETY: pointer and length are of one slice of gid_t, the rest are integers.
+    // SAFETY: the pointer and the length belong to the same slice of gid_t; the other arguments are integers.
     unsafe {
         check(libc::setgroups(groups.len(), groups.as_ptr()))?;
         check(libc::setgid(gid))?;
@@ -340,7 +340,7 @@ pub fn set_umask(mask: u32) {
 
 /// Duplicates a descriptor onto `to`, without close-on-exec.
 pub fn duplicate_to(from: impl AsFd, to: RawFd) -> io::Result<()> {
-    // SAFETY: called in a child about to exec, which neither uses nor drops what owned that number.
+    // SAFETY: called in a child about to exec, which neither uses nor drops the previous owner of that descriptor.
     check(unsafe { libc::dup2(from.as_fd().as_raw_fd(), to) }).map(drop)
 }
 
@@ -384,10 +384,10 @@ fn pointers(strings: &[CString]) -> Vec<*const libc::c_char> {
     strings.iter().map(|string| string.as_ptr()).chain([std::ptr::null()]).collect()
 }
 
-/// Replaces this process by a program; returns only an error.
+/// Replaces this process with a program. Returns only on an error.
 pub fn execute(program: &CString, argv: &[CString], env: &[CString]) -> io::Error {
     let (argv, env) = (pointers(argv), pointers(env));
-    // SAFETY: both arrays end in null and hold pointers to strings that live until the call is over.
+    // SAFETY: both arrays are null-terminated and hold pointers to strings that outlive the call.
     unsafe { libc::execve(program.as_ptr(), argv.as_ptr(), env.as_ptr()) };
     io::Error::last_os_error()
 }

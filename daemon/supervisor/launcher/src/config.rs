@@ -16,7 +16,7 @@ use crate::guard::TaskCgroup;
 /// The version of cgroups on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CgroupVersion {
-    /// Version 1, possibly with version 2 beside it.
+    /// Version 1, possibly with version 2 mounted as well.
     V1,
     /// Version 2 alone.
     V2,

@@ -1,7 +1,8 @@
-//! Makes room for a mount point in a read-only directory, such as the host's `/etc` in an exec task.
+//! Allows creating a mount point in a read-only directory, such as the host's `/etc` in an exec task.
 //!
-//! The directory is covered by a tmpfs in which each of its entries is bound. The mount point is created in that tmpfs,
-//! so it exists only in the task's mount namespace. Unlike an overlay, this keeps the mounts below the directory.
+//! The directory is covered by a tmpfs in which each of its entries is bind-mounted. The mount point is created in that
+//! tmpfs, so it exists only in the task's mount namespace. Unlike an overlay, this keeps the mounts below the
+//! directory.
 
 use std::fs::{self, File, Permissions};
 use std::io;

@@ -31,16 +31,16 @@ pub enum Resolve {
     Exact,
 }
 
-/// Opens a path of the host as a handle.
+/// Opens a path of the host with `O_PATH`.
 pub fn open(path: &Path) -> io::Result<OwnedFd> {
-    // Asking for a directory triggers an automount.
+    // `O_DIRECTORY` triggers an automount.
     match fcntl::open(path, HANDLE | OFlag::O_DIRECTORY, Mode::empty()) {
         Err(Errno::ENOTDIR) => Ok(fcntl::open(path, HANDLE, Mode::empty())?),
         opened => Ok(opened?),
     }
 }
 
-/// Opens an entry of a directory as a handle, without following a symbolic link.
+/// Opens an entry of a directory with `O_PATH`, without following a symbolic link.
 pub fn entry(directory: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
     Ok(fcntl::openat(directory, name, HANDLE | OFlag::O_NOFOLLOW, Mode::empty())?)
 }
@@ -56,7 +56,7 @@ pub fn kind(file: &OwnedFd) -> io::Result<Kind> {
     Ok(if format == SFlag::S_IFDIR { Kind::Directory } else { Kind::File })
 }
 
-/// Opens a path beneath a directory as a handle, without following the magic links of `/proc`.
+/// Opens a path beneath a directory with `O_PATH`, without following the magic links of `/proc`.
 pub fn locate(directory: &OwnedFd, path: &Path, resolve: Resolve) -> io::Result<OwnedFd> {
     let relative = path.strip_prefix("/").unwrap_or(path);
     let relative = if relative.as_os_str().is_empty() { Path::new(".") } else { relative };

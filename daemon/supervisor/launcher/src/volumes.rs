@@ -26,7 +26,7 @@ pub struct Volumes {
 }
 
 impl Volumes {
-    /// Binds the sources, and then cuts this mount namespace off from the host's.
+    /// Binds the sources, and then stops propagation from this mount namespace to the host's.
     pub fn collect(plan: Vec<Planned>) -> Result<Self, Failed> {
         // Open the sources first, since the scratch tmpfs hides what is below its mount point.
         let open = |planned: &Planned| open_source(&planned.mount.source).map_err(failed(&planned.mount));

@@ -23,7 +23,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Creates the task's own cgroups, in place of any that an earlier run has left, and writes their limits. Blocking.
+    /// Creates the task's own cgroups, replacing any left by an earlier run, and writes their limits. Blocking.
     pub(crate) fn create(&self, limits: &Limits) -> Result<(), StartError> {
         cgroup::create(&self.cgroups).map_err(|failed| StartError::Cgroup {
             what: failed.what,

@@ -22,12 +22,12 @@ pub type Input = Box<dyn AsyncWrite + Send + Unpin>;
 /// An output stream of the command.
 pub type Output = Box<dyn AsyncRead + Send + Unpin>;
 
-/// How a command ended.
+/// The exit status of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExecExit {
-    /// The exit code; 128 + signal if one ended it.
+    /// The exit code; 128 + signal if a signal terminated it.
     pub exit_code: i32,
-    /// The signal that ended it, or 0.
+    /// The signal that terminated it, or 0.
     pub signal: i32,
 }
 
@@ -85,7 +85,7 @@ impl ExecControl {
 
 impl Drop for ExecControl {
     fn drop(&mut self) {
-        // The caller is gone, so nobody would read the command's output.
+        // The caller has disconnected, so nothing would read the command's output.
         if self.exit.borrow().is_none() {
             drop(process::kill(-self.pid, libc::SIGKILL));
         }

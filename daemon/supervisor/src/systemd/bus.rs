@@ -112,7 +112,7 @@ pub struct Bus {
 }
 
 impl Bus {
-    /// Connects, and asks systemd for its version.
+    /// Connects, and queries systemd's version.
     pub async fn connect(manager: &Manager, runtime: Runtime) -> Result<(Self, String), BusError> {
         let manager = manager.clone();
         let bus = Self { manager, connection: Mutex::new(None), slots: Semaphore::new(MAX_IN_FLIGHT), runtime };

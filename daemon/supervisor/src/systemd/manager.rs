@@ -68,7 +68,7 @@ impl Manager {
         }
     }
 
-    /// Logs warnings about the limitations of this manager's setup.
+    /// Logs a warning if this is a user's manager that stops with the user's last session.
     pub fn warn(&self) {
         let Self::User(_) = self else { return };
         let name = sys::user_by_id(sys::user_id()).ok().flatten().map(|user| user.name).unwrap_or_default();

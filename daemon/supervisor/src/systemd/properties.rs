@@ -33,8 +33,8 @@ pub enum Version {
 pub struct Placement<'a> {
     /// The slice of its allocation.
     pub slice: &'a str,
-    /// The agent's service. At shutdown, systemd stops it before the unit, so that the agent can stop its tasks in
-    /// order.
+    /// The agent's service. At shutdown, systemd stops it before the unit, so that the agent can stop its tasks
+    /// gracefully.
     pub agent: Option<&'a str>,
     /// Whether the host is shutting down.
     pub host: Host,

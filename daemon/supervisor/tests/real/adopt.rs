@@ -120,7 +120,7 @@ async fn the_exit_status_survives_a_daemon_outage() {
     child.wait().unwrap();
     let executor = executor_of(&host, "web");
     std::fs::write(gate, "").unwrap();
-    wait_until("the executor has ended", || !alive(executor)).await;
+    wait_until("the executor has exited", || !alive(executor)).await;
     let Adopted::Exited(status) = adopt(&host).await else { panic!("the task should have exited") };
     assert_eq!(status.exit_code, 42);
     assert!(status.finished_at.0 > 0);
@@ -134,7 +134,7 @@ async fn a_stop_keeps_its_deadline_without_the_daemon() {
     wait_until("the trap is set", || host.stdout("web") == "ready\n").await;
     handle.stop(2, Duration::from_millis(300)).await.unwrap();
     drop(handle);
-    wait_until("it is killed", || host.state("web").join(nomadd_executor::EXIT_FILE).exists()).await;
+    wait_until("the task is killed", || host.state("web").join(nomadd_executor::EXIT_FILE).exists()).await;
     let Adopted::Exited(status) = adopt(&host).await else { panic!("the task should have exited") };
     assert_eq!(status.signal, 9);
 }
@@ -208,7 +208,7 @@ async fn an_executor_that_died_while_no_daemon_looked_is_found_out() {
     child.wait().unwrap();
     kill(executor_of(&host, "web"), libc::SIGKILL).unwrap();
     // Without an agent, the main process dies with its executor. The next agent kills the rest.
-    wait_until("the main process is gone", || !alive(pid)).await;
+    wait_until("the main process has exited", || !alive(pid)).await;
     match adopt(&host).await {
         Adopted::Lost(LossReason::ExecutorDied) => {}
         // A task whose processes are slow to exit is adopted as running.

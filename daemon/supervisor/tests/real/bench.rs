@@ -28,7 +28,7 @@ fn memory(pid: i32) -> (f64, f64) {
 
 /// The same benchmark under systemd. Run it as root on a host booted with systemd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "prints figures, and needs a host that systemd has booted"]
+#[ignore = "prints figures, and needs a host booted with systemd"]
 async fn bench_units() {
     let host = Host::new();
     let config = Config { executor: Some(executor()), ..Config::default() };
@@ -64,7 +64,7 @@ async fn bench_units() {
         let adopted = restarted_supervisor.adopt(&Host::id(&task), &host.state(&task)).await.unwrap();
         assert!(matches!(adopted, Adopted::Running(_)));
     }
-    print("unit: 200 running tasks adopted by another daemon", started_at.elapsed().as_secs_f64() * 1e3, "ms");
+    print("unit: 200 running tasks adopted by a restarted agent", started_at.elapsed().as_secs_f64() * 1e3, "ms");
     let started_at = Instant::now();
     join_all(handles.iter().map(|handle| handle.destroy())).await;
     print("unit: 200 running tasks destroyed", started_at.elapsed().as_secs_f64() * 1e3, "ms");
@@ -78,7 +78,7 @@ async fn bench_units() {
         let handle = systemd.start(host.spec(task, script)).await.unwrap();
         assert!(wait_for_exit(&handle).await.is_success());
         print(
-            &format!("unit: log to files, the journal along, {task}"),
+            &format!("unit: log to files and journal, {task}"),
             amount / started_at.elapsed().as_secs_f64(),
             unit,
         );
@@ -117,20 +117,20 @@ async fn bench() {
         }
     });
     assert!(join_all(runs).await.iter().all(|status| status.is_success()));
-    print("200 x /bin/true, all started and ended", started_at.elapsed().as_secs_f64() * 1e3, "ms");
+    print("200 x /bin/true, all started and exited", started_at.elapsed().as_secs_f64() * 1e3, "ms");
 
     let mut handles = Vec::new();
     for number in 0..100 {
         handles.push(host.direct.start(spec(&format!("m{number}"), "echo x; exec sleep 1000")).await.unwrap());
     }
     let sums: Vec<_> = (0..100).map(|number| memory(executor_of(&host, &format!("m{number}")))).collect();
-    print("executor beside a running task, PSS, mean of 100", sums.iter().map(|sum| sum.0).sum::<f64>() / 100.0, "KiB");
-    print("executor beside a running task, private dirty", sums.iter().map(|sum| sum.1).sum::<f64>() / 100.0, "KiB");
+    print("executor of a running task, PSS, mean of 100", sums.iter().map(|sum| sum.0).sum::<f64>() / 100.0, "KiB");
+    print("executor of a running task, private dirty", sums.iter().map(|sum| sum.1).sum::<f64>() / 100.0, "KiB");
     let started_at = Instant::now();
     for handle in &handles {
         handle.stats().await.unwrap();
     }
-    print("one reading of usage", started_at.elapsed().as_secs_f64() * 1e6 / 100.0, "us");
+    print("one usage sample", started_at.elapsed().as_secs_f64() * 1e6 / 100.0, "us");
     let started_at = Instant::now();
     join_all(handles.iter().map(|handle| handle.destroy())).await;
     print("100 running tasks destroyed", started_at.elapsed().as_secs_f64() * 1e3, "ms");

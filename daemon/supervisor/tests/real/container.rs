@@ -30,7 +30,7 @@ fn skip() -> bool {
     is_unsupported
 }
 
-/// Returns the specification of a shell in a root with the host's programs, adjusted by `change`.
+/// Returns the specification of a shell in a root with the host's programs, adjusted by the given closure.
 fn spec(host: &Host, task: &str, script: &str, change: impl FnOnce(&mut ContainerSpec)) -> ProcessSpec {
     let root = host.temp_dir.join(format!("root-{task}"));
     fs::create_dir_all(&root).unwrap();
@@ -463,7 +463,7 @@ async fn a_task_that_was_killed_with_its_executor_and_does_not_go_has_not_ended(
     let parent = i32::try_from(outside.id()).unwrap();
     kill(parent, libc::SIGSTOP).unwrap();
     let stat = format!("/proc/{parent}/stat");
-    wait_until("it is stopped", || fs::read_to_string(&stat).unwrap().contains(") T ")).await;
+    wait_until("nsenter is stopped", || fs::read_to_string(&stat).unwrap().contains(") T ")).await;
     kill(executor_of(&host, "web"), libc::SIGKILL).unwrap();
     let (restarted_host, id, state) = (host.restarted(), Host::id("web"), host.state("web"));
     // Longer than the attempts to remove a cgroup.
@@ -514,7 +514,7 @@ async fn a_process_of_the_host_can_have_mounts_of_its_own() {
     let mut spec = host.spec("web", &format!("echo x > {}/new; sleep 1000", mount_point.display()));
     spec.mounts = vec![Mount::bind(&data, &mount_point, Access::ReadWrite)];
     let handle = host.direct.start(spec).await.unwrap();
-    wait_until("it is written", || data.join("new").exists()).await;
+    wait_until("the task has written the file", || data.join("new").exists()).await;
     assert!(!mount_point.join("new").exists(), "only the task sees the mount");
     let mut session =
         with_timeout(handle.exec(ExecRequest { working_directory: mount_point.clone(), ..request(&["ls"], None) }))

@@ -110,7 +110,7 @@ async fn a_session_that_is_dropped_ends_its_command() {
     let count = with_timeout(session.stdout.read(&mut line)).await.unwrap();
     let pid = crate::support::numbers(std::str::from_utf8(&line[..count]).unwrap())[0];
     drop(session);
-    wait_until("the command is gone", || !alive(pid)).await;
+    wait_until("the command has exited", || !alive(pid)).await;
     task.destroy().await;
 }
 

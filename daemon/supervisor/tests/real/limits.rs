@@ -142,7 +142,7 @@ async fn the_use_of_a_disk_is_limited() {
     let path = std::path::PathBuf::from("/");
     let disk = match nomadd_supervisor::disk_of(&path) {
         Ok(disk) => disk,
-        Err(error) => return eprintln!("SKIPPED: / is on no disk: {error}"),
+        Err(error) => return eprintln!("SKIPPED: / is not on a disk: {error}"),
     };
     let kinds = [(DiskUse::WriteBytes, 5_000_000), (DiskUse::Reads, 900)];
     let io = kinds.map(|(kind, max)| DiskLimit { path: path.clone(), disk, kind, max }).into();
@@ -193,7 +193,7 @@ async fn cgroups_left_by_an_earlier_run_of_the_same_task_are_not_this_ones() {
     let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
     assert!(status.is_success(), "{status:?}");
     assert_eq!(wait_for_exit(&first).await.signal, 9);
-    wait_until("the earlier run is gone", || members.iter().all(|pid| !alive(*pid))).await;
+    wait_until("the earlier run's processes have exited", || members.iter().all(|pid| !alive(*pid))).await;
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ async fn no_byte_is_lost_over_many_lines_and_files() {
     let files = list(&host.temp_dir.join("logs"), "web", Stream::Stdout).unwrap();
     assert!(files.len() > 100);
     assert!(files.iter().all(|file| file.size <= 10_000));
-    assert!(files.iter().all(|file| fs::read(&file.path).unwrap().ends_with(b"\n")), "lines stay whole");
+    assert!(files.iter().all(|file| fs::read(&file.path).unwrap().ends_with(b"\n")), "no line is split across files");
     let expected: String = (1..=200_000).map(|number| format!("{number}\n")).collect();
     assert!(host.stdout("web") == expected);
 }
@@ -81,7 +81,7 @@ impl SmallDisk {
         let mounted =
             std::process::Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(temp_dir).status();
         if !mounted.is_ok_and(|status| status.success()) {
-            eprintln!("SKIPPED: nothing can be mounted here");
+            eprintln!("SKIPPED: cannot mount a tmpfs on this host");
             return None;
         }
         Some(Self(temp_dir.to_owned()))
@@ -135,6 +135,6 @@ async fn without_files_to_remove_whole_lines_are_dropped_counted_and_reported() 
     let marks = text.lines().filter_map(|line| line.strip_prefix("[nomadd: ")?.split_once(" lines ("));
     let lost: u64 = marks.map(|(lines, _)| lines.parse::<u64>().unwrap()).sum();
     let others: Vec<&str> = text.lines().filter(|line| line.len() != 6).collect();
-    assert!(lost > 0 && kept + lost == 20_000, "{kept} kept, {lost} lost, besides {others:?}");
+    assert!(lost > 0 && kept + lost == 20_000, "{kept} logged, {lost} lost, other lines: {others:?}");
     assert_eq!(status.log_loss.lines, lost);
 }

@@ -1,6 +1,6 @@
 //! The supervisor with real processes: the executor's binary, this host's cgroups, shells as tasks.
 
-#![expect(clippy::unwrap_used, clippy::expect_used, reason = "in tests a panic is the report")]
+#![expect(clippy::unwrap_used, clippy::expect_used, reason = "tests report failures by panicking")]
 
 mod adopt;
 mod bench;

@@ -40,7 +40,7 @@ async fn a_task_that_ignores_its_stop_is_killed_with_all_it_started() {
     handle.stop(15, Duration::from_millis(200)).await.unwrap();
     let status = wait_for_exit(&handle).await;
     assert_eq!((status.exit_code, status.signal, status.oom_killed), (137, 9, false));
-    wait_until("its child is gone, too", || !alive(child)).await;
+    wait_until("the child has exited", || !alive(child)).await;
 }
 
 /// A frozen cgroup, whose processes survive SIGKILL until this is dropped.
@@ -78,7 +78,7 @@ async fn a_task_has_ended_when_the_last_of_its_processes_has() {
     wait_until("the child prints its PID", || host.stdout("web").ends_with('\n')).await;
     let child = crate::support::numbers(&host.stdout("web"))[0];
     let Some(freezer) = Freezer::freeze(child) else {
-        eprintln!("SKIPPED: this host has no freezer of version 1");
+        eprintln!("SKIPPED: this host has no cgroup v1 freezer");
         return;
     };
     std::fs::write(host.temp_dir.join("go"), "").unwrap();

@@ -136,7 +136,7 @@ impl Host {
     pub fn skip_without_cgroups(&self) -> bool {
         let is_unavailable = self.direct.cgroup_version() == 0;
         if is_unavailable {
-            eprintln!("SKIPPED: no cgroup can be made here");
+            eprintln!("SKIPPED: cannot create cgroups on this host");
         }
         is_unavailable
     }

@@ -1,4 +1,4 @@
-//! The option `checksum` of an artifact, and the lists of sums that it can name.
+//! The `checksum` option of an artifact, and the checksum files that it can refer to.
 
 use super::{SourceError, option_error};
 
@@ -37,7 +37,7 @@ pub struct Sum {
 pub enum Checksum {
     /// The sum itself.
     Sum(Sum),
-    /// The URL of a list as `sha256sum` writes it.
+    /// The URL of a checksum file in the format of `sha256sum`.
     List(String),
 }
 
@@ -66,8 +66,8 @@ impl Sum {
         hex.bytes().all(|byte| byte.is_ascii_hexdigit()).then(|| Self { algorithm, hex: hex.to_ascii_lowercase() })
     }
 
-    /// Finds the sum of a file in a list with lines `HEX  NAME`, `HEX *NAME` or `SHA256 (NAME) = HEX`. A line with a sum
-    /// alone is for any file. The list may be UTF-8 or UTF-16, as PowerShell writes it.
+    /// Finds the sum of a file in a list with lines `HEX  NAME`, `HEX *NAME` or `SHA256 (NAME) = HEX`. A line with only
+    /// a sum matches any file. The list may be UTF-8 or UTF-16, as PowerShell writes it.
     pub fn find(list: &[u8], name: &str) -> Option<Self> {
         // Names outside ASCII are rare in such lists, so UTF-16 is read by dropping its zero bytes.
         let bytes: Vec<u8> = list.iter().copied().filter(|byte| *byte != 0).collect();

@@ -2,7 +2,7 @@
 
 use super::SourceError;
 
-/// Hosts whose `HOST/OWNER/REPOSITORY` stands for a git repository.
+/// Hosts for which `HOST/OWNER/REPOSITORY` denotes a git repository.
 const GIT_HOSTS: [&str; 3] = ["github.com", "gitlab.com", "bitbucket.org"];
 
 /// How a source is fetched.
@@ -53,7 +53,7 @@ impl Location {
             "s3" => Getter::S3,
             other => return Err(unsupported(other)),
         };
-        // ssh would take a host or user that begins with a dash for an option.
+        // ssh would parse a host or user that starts with a dash as an option.
         let authority = rest.split('/').next().unwrap_or_default();
         let host = authority.rsplit('@').next().unwrap_or_default();
         if host.is_empty() || host.contains(' ') || host.starts_with('-') || (scheme == "ssh" && rest.starts_with('-'))

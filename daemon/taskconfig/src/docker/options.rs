@@ -11,14 +11,14 @@ use crate::isolation::Mode;
 use crate::schema::{ConfigError, Reader};
 use crate::{capability, resources};
 
-/// The network that a task asks for.
+/// The network that a task requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetworkMode {
     /// The group's, else the host's.
     Default,
     /// The host's.
     Host,
-    /// None but loopback.
+    /// Only loopback.
     None,
 }
 
@@ -98,7 +98,7 @@ pub fn is_hostname_char(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_')
 }
 
-/// `hostname`; empty if the task names none.
+/// Reads `hostname`; empty if the task sets none.
 pub fn hostname(config: &Reader<'_>) -> Result<String, ConfigError> {
     let wanted = config.text("hostname");
     if wanted.len() > 64 || !wanted.chars().all(is_hostname_char) {
@@ -169,7 +169,7 @@ pub fn devices(config: &Reader<'_>) -> Result<Vec<(String, String)>, ConfigError
             return Err(config.error("devices.cgroup_permissions", &reason));
         }
         let container_path = if container_path.is_empty() { host.clone() } else { container_path };
-        // CSI plugins ask for this, and a privileged container has all devices anyway.
+        // CSI plugins request this, and a privileged container has all devices anyway.
         if [&host, &container_path].into_iter().all(|path| path.trim_end_matches('/') == "/dev") {
             if config.is_true("privileged") {
                 continue;

@@ -1,5 +1,5 @@
-//! The keys that only Nomad's podman driver has. Each works, draws a warning that it has no effect, or is rejected with
-//! an alternative.
+//! The keys that only Nomad's podman driver has. Each works, produces a warning that it has no effect, or is rejected
+//! with an alternative.
 
 use crate::schema::{ConfigError, Reader};
 
@@ -32,7 +32,7 @@ pub fn check(config: &Reader<'_>) -> Result<(), ConfigError> {
 
 /// The `UID[:GID]` that `userns = "keep-id:uid=…,gid=…"` runs the container as.
 ///
-/// Containers share the host's user ids, which is what `host` and `keep-id` ask for. Other modes need a user namespace.
+/// Containers share the host's user ids, which is what `host` and `keep-id` request. Other modes need a user namespace.
 pub fn keep_id_user(config: &Reader<'_>) -> Result<Option<String>, ConfigError> {
     let text = config.text("userns");
     let (mode, options) = text.split_once(':').unwrap_or((&text, ""));

@@ -29,7 +29,7 @@ fn c_path(path: &Path) -> io::Result<CString> {
 
 fn descriptor(result: libc::c_long) -> io::Result<OwnedFd> {
     let fd = check(result as libc::c_int)?;
-    // SAFETY: the kernel just made this descriptor for us; nothing else owns it.
+    // SAFETY: the kernel has just created this descriptor; nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
@@ -85,7 +85,7 @@ pub fn set(tree: impl AsFd, attributes: u64, extent: Extent) -> io::Result<()> {
 
 /// Bind-mounts one file onto another.
 pub fn bind(source: &CStr, target: &CStr) -> io::Result<()> {
-    // SAFETY: both strings end in zero and outlive the call; type and data may be null for a bind mount.
+    // SAFETY: both strings are NUL-terminated and outlive the call; type and data may be null for a bind mount.
     check(unsafe { libc::mount(source.as_ptr(), target.as_ptr(), std::ptr::null(), libc::MS_BIND, std::ptr::null()) })
         .map(drop)
 }

@@ -66,7 +66,7 @@ pub fn permitted() -> io::Result<u64> {
     let mut header = [VERSION_3, 0];
     // The effective, permitted and inheritable sets, for the low and the high 32 bits.
     let mut data = [[0_u32; 3]; 2];
-    // SAFETY: both arrays have the layout that version 3 asks for and outlive the call.
+    // SAFETY: both arrays have the layout that version 3 requires and outlive the call.
     check(unsafe { libc::syscall(libc::SYS_capget, header.as_mut_ptr(), data.as_mut_ptr()) } as libc::c_int)?;
     Ok(u64::from(data[0][1]) | u64::from(data[1][1]) << 32)
 }
@@ -77,7 +77,7 @@ pub fn set_capabilities(permitted: u64, inheritable: u64) -> io::Result<()> {
     let half = |bits: u64, shift: u32| (bits >> shift) as u32;
     // Two of the kernel's struct __user_cap_data_struct: effective, permitted, inheritable of the low and high half.
     let data = [0, 32].map(|shift| [half(permitted, shift), half(permitted, shift), half(inheritable, shift)]);
-    // SAFETY: both arrays have the layout that version 3 asks for and outlive the call.
+    // SAFETY: both arrays have the layout that version 3 requires and outlive the call.
     check(unsafe { libc::syscall(libc::SYS_capset, header.as_ptr(), data.as_ptr()) } as libc::c_int).map(drop)
 }
 
@@ -118,7 +118,7 @@ pub fn filter(program: &[libc::sock_filter]) -> io::Result<()> {
 pub fn execute_descriptor(program: impl AsFd, argv: &[CString], env: &[CString]) -> io::Error {
     let (argv, env) = (super::pointers(argv), super::pointers(env));
     let (program, empty) = (program.as_fd().as_raw_fd(), c"".as_ptr());
-    // SAFETY: the arrays end in null and hold pointers to strings that live until the call is over.
+    // SAFETY: the arrays are null-terminated and hold pointers to strings that outlive the call.
     unsafe { libc::syscall(libc::SYS_execveat, program, empty, argv.as_ptr(), env.as_ptr(), libc::AT_EMPTY_PATH) };
     io::Error::last_os_error()
 }

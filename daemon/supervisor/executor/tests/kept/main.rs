@@ -1,7 +1,7 @@
 //! Checks that this build reads the state files and socket records of every earlier release's executor, so that tasks
 //! are adopted across upgrades.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot read what is kept has failed")]
+#![expect(clippy::unwrap_used, reason = "an unreadable fixture fails the test")]
 
 use std::fmt;
 
