@@ -1,5 +1,5 @@
-//! Health checks: what one is (`spec`), how its results become a state and a restart (`tracker`), its loop (`runner`), and the
-//! probes that use the network (`connect`, `http`, `grpc`).
+//! Health checks: their definition (`spec`), state and restart decisions (`tracker`), their loop (`runner`), and the
+//! network probes (`connect`, `http`, `grpc`).
 
 mod connect;
 mod grpc;

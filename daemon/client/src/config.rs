@@ -41,7 +41,8 @@ pub struct ClientConfig {
     pub https: bool,
     /// Attributes that only the binary knows, such as `nomad.version`.
     pub attributes: BTreeMap<String, String>,
-    /// The interface whose addresses tasks get. `None` selects that of the default route, or `lo` as `loopback` says.
+    /// The interface whose addresses tasks get. `None` selects that of the default route, or `lo` if `loopback` is
+    /// `Use`.
     pub network_interface: Option<String>,
     /// Whether the node uses the loopback device (`-dev`).
     pub loopback: Loopback,
@@ -117,7 +118,7 @@ pub enum Loopback {
     Use,
 }
 
-/// A family of addresses.
+/// An IP address family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
     /// IPv4.
@@ -198,7 +199,7 @@ pub struct HostNetwork {
 pub struct GcConfig {
     /// The interval between collections.
     pub interval: Duration,
-    /// How many are removed at a time.
+    /// How many allocations are removed concurrently.
     pub parallel: usize,
     /// The disk usage in percent above which allocations are collected.
     pub disk_usage_threshold: f64,

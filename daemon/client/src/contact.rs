@@ -81,7 +81,7 @@ mod tests {
     fn the_time_without_contact_continues_across_an_agent_restart() {
         let uptime = since_boot();
         let contact = Contact::resume(Some(Duration::ZERO));
-        assert!(contact.time_since_contact() >= uptime, "since the boot no server has answered");
+        assert!(contact.time_since_contact() >= uptime, "no server has responded since the boot");
         assert_eq!(contact.connected_duration(), Duration::ZERO);
         contact.renew();
         assert!(contact.last() >= Duration::from_millis(uptime.as_millis() as u64));
@@ -109,7 +109,7 @@ mod tests {
             let found = is_exceeded(seconds(limit), seconds(time_since_contact), seconds(uptime));
             assert_eq!(
                 found, exceeded,
-                "{time_since_contact} s of silence, an agent of {uptime} s, a limit of {limit} s"
+                "{time_since_contact} s without contact, agent uptime {uptime} s, limit {limit} s"
             );
         }
     }

@@ -65,7 +65,7 @@ pub struct Context {
     pub metadata: DynamicMetadata,
     /// The queue of allocation updates for the servers.
     pub updates: Updates,
-    /// The agent's own environment, as far as tasks may see it.
+    /// The part of the agent's environment that tasks may inherit.
     pub host_environment: BTreeMap<String, String>,
     /// The device of the default route.
     pub uplink: Uplink,
@@ -208,7 +208,7 @@ const CREDENTIAL_VARIABLES: [&str; 12] = [
     "DIGITALOCEAN_TOKEN",
 ];
 
-/// Variables that systemd sets for the agent. A task that inherited them would notify systemd in the agent's place.
+/// Variables that systemd sets for the agent. A task that inherited them would notify systemd on behalf of the agent.
 const SYSTEMD_VARIABLES: [&str; 14] = [
     "NOTIFY_SOCKET",
     "WATCHDOG_USEC",

@@ -83,7 +83,7 @@ async fn control_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>, serve:
     }
 }
 
-/// Runs a volume operation for a server, and sends it the result. A server that gets none orders the operation again.
+/// Runs a volume operation for a server, and sends it the result. A server that gets none repeats the request.
 async fn run_volume_order(context: Arc<Context>, id: [u8; 16], operation: Box<VolumeOperation>) {
     let (outcome, error) = match context.storage.operation(*operation).await {
         Ok(outcome) => (outcome, None),

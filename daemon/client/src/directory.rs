@@ -150,7 +150,7 @@ impl AllocationDirectory {
         create_directory(&task.root.join("tmp"), 0o1777, Parents::Expect)?;
         let megabytes = if secrets_mb > 0 { secrets_mb } else { 1 };
         create_tmpfs_directory(&task.secrets, megabytes)?;
-        // This is no tmpfs by default: most tasks do not use it, and each unmount takes tens of milliseconds.
+        // This is not a tmpfs by default: most tasks do not use it, and each unmount takes tens of milliseconds.
         create_directory(&task.private, 0o700, Parents::Expect)?;
         Ok(task)
     }

@@ -39,7 +39,7 @@ pub struct Source<'a> {
     pub parent_cgroup: &'a str,
     /// The network of the allocation, when it has one of its own.
     pub network: Option<&'a AllocNetworkStatus>,
-    /// The agent's own environment, as far as tasks may see it.
+    /// The part of the agent's environment that tasks may inherit.
     pub host: &'a BTreeMap<String, String>,
     /// The task's tokens and secrets.
     pub credentials: &'a Credentials,
@@ -112,7 +112,7 @@ impl Environment {
         }
     }
 
-    /// Adds variables, which override those that are there.
+    /// Adds variables, which override existing ones.
     pub fn extend(&mut self, variables: &BTreeMap<String, String>) {
         self.variables.extend(variables.clone());
     }
@@ -165,7 +165,7 @@ impl Environment {
         known.or_else(|| self.variables.get(&clean(reference))).map(String::as_str)
     }
 
-    /// Replaces the references in a template, in which `$${` and `%%{` stand for a plain `${` and `%{`.
+    /// Replaces the references in a template, in which `$${` and `%%{` are escapes for a literal `${` and `%{`.
     fn render(&self, template: &str) -> String {
         let part = |text: &str| text.split("%%{").map(|text| self.interpolate(text)).collect::<Vec<_>>().join("%{");
         template.split("$${").map(part).collect::<Vec<_>>().join("${")
@@ -243,7 +243,7 @@ fn builtin(source: &Source<'_>) -> BTreeMap<String, String> {
         set("NOMAD_MEMORY_LIMIT", &positive(task_resources.memory.memory_mb));
         set("NOMAD_MEMORY_MAX_LIMIT", &positive(task_resources.memory.memory_max_mb));
         set("NOMAD_CPU_LIMIT", &positive(task_resources.cpu.cpu_shares));
-        // Present without cores too, as scripts under `set -u` expect.
+        // Set even without reserved cores, as scripts under `set -u` expect.
         variables.insert("NOMAD_CPU_CORES".to_owned(), core_list(&task_resources.cpu.reserved_cores));
     }
     let mapped = port_map(&Value::Object(task.config.clone()));
@@ -252,7 +252,7 @@ fn builtin(source: &Source<'_>) -> BTreeMap<String, String> {
             legacy_network(&mut variables, task.name == *name, name, network, &mapped);
         }
     }
-    // A network of the group's own maps its ports itself.
+    // A group with its own network maps its ports itself.
     let inside = if has_own_network(group) { BTreeMap::new() } else { mapped };
     for port in &resources.shared.ports {
         let mut port = port.clone();
@@ -283,7 +283,7 @@ fn port_variables(variables: &mut BTreeMap<String, String>, port: &PortMapping) 
     }
 }
 
-/// Where a port is inside of the allocation's own network.
+/// Adds the variables of a port's address inside the allocation's own network.
 fn alloc_network_variables(variables: &mut BTreeMap<String, String>, port: &PortMapping, network: &AllocNetworkStatus) {
     let AllocNetworkStatus { address, address_i_pv6: address6, interface_name, dns: _ } = network;
     let address = if address.is_empty() { address6 } else { address };
@@ -578,7 +578,7 @@ mod tests {
             "labels": { "${NOMAD_DC}": "%{dc1}" },
         });
         assert_eq!(environment.interpolate_value(&config), expected);
-        assert_eq!(environment.interpolate("$${NOMAD_DC}"), "$dc1", "other texts are no templates");
+        assert_eq!(environment.interpolate("$${NOMAD_DC}"), "$dc1", "other strings are not templates");
     }
 
     #[test]

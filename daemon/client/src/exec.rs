@@ -18,7 +18,7 @@ pub enum ExecError {
     /// The allocation has no such task.
     #[error("task not found")]
     UnknownTask(String),
-    /// The task does not run.
+    /// The task is not running.
     #[error("task {0:?} is not running.")]
     NotRunning(String),
     /// The task has no such action.

@@ -46,7 +46,7 @@ pub enum FingerprintError {
     /// A list of cores is invalid.
     #[error("{key} = {value:?} is not a list of this host's cores, such as 0-2,7")]
     Cores {
-        /// The key of the configuration.
+        /// The configuration key.
         key: &'static str,
         /// Its value.
         value: String,
@@ -94,7 +94,7 @@ pub fn node(config: &ClientConfig, drivers: &Registry, id: NodeId, now: Time) ->
     Ok(node)
 }
 
-/// Sets an attribute; nothing for an empty value.
+/// Sets an attribute, unless the value is empty.
 fn set(node: &mut Node, name: &str, value: impl ToString) {
     let value = value.to_string();
     if !value.is_empty() {

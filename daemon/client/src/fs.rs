@@ -30,7 +30,7 @@ pub const CHUNK: usize = 64 << 10;
 
 /// How long a replacement on another node may take to request the files.
 const MIGRATION_GRACE: Duration = Duration::from_secs(15);
-/// How often the end of the migrations is checked.
+/// The interval between checks for finished migrations.
 const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(200);
 
 /// Why a file cannot be read.
@@ -141,7 +141,7 @@ pub enum Origin {
     End,
 }
 
-/// Whether a reader waits for more at the end.
+/// Whether a reader waits for more data at the end of the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Follow {
     /// It stops at the end.

@@ -72,8 +72,8 @@ fn is_needed_by_replacement(view: &View, now: Time) -> bool {
     )
 }
 
-/// The same before the servers know that the allocation is terminal. Until then no replacement can be placed, so there
-/// is no time limit.
+/// Like `is_needed_by_replacement`, before the servers know that the allocation is terminal. Until then no replacement
+/// can be placed, so there is no time limit.
 fn will_be_needed_by_replacement(view: &View) -> bool {
     view.group().is_some_and(|(_, group)| group.ephemeral_disk.is_sticky_or_migrated())
 }
@@ -173,8 +173,8 @@ fn ids_in(alloc_dir: &Path) -> Vec<AllocationId> {
 }
 
 impl Inner {
-    /// The allocations that may be collected, oldest first. One that the servers do not know to be terminal stays, or
-    /// they would run it again. So does one whose files are in use or awaited.
+    /// The allocations that may be collected, oldest first. One that the servers do not know to be terminal is
+    /// excluded, or they would run it again. So is one whose files are in use or needed by its replacement.
     fn collectable(&self) -> Vec<(Time, Arc<SharedAlloc>)> {
         let now = self.context.runtime.clock.now();
         self.terminal(|shared| {
@@ -182,7 +182,7 @@ impl Inner {
         })
     }
 
-    /// Terminal allocations that are not reported yet and whose files are not awaited.
+    /// Terminal allocations that are not reported yet and whose files no replacement needs.
     fn unreported(&self) -> Vec<(Time, Arc<SharedAlloc>)> {
         self.terminal(|shared| {
             let is_unreported = self.context.updates.has_pending(shared.id);
@@ -190,7 +190,7 @@ impl Inner {
         })
     }
 
-    /// The terminal allocations that match `wanted` and have no hold on their files, oldest first.
+    /// The terminal allocations that match `predicate` and have no hold on their files, oldest first.
     fn terminal(&self, wanted: impl Fn(&SharedAlloc) -> bool) -> Vec<(Time, Arc<SharedAlloc>)> {
         let all: Vec<Arc<SharedAlloc>> = self.lock().values().cloned().collect();
         let matching = all.into_iter().filter_map(|shared| {
@@ -243,7 +243,7 @@ impl Client {
         while self.0.remove_oldest_files().await {}
         let waits = self.0.lock().values().any(|shared| shared.lock().has_unstarted_task());
         if waits {
-            // The task may need one of them, and could not pull it again on a full disk.
+            // The task may need one of the images, and could not pull it again on a full disk.
             tracing::info!("skipping image garbage collection: a task has not started yet");
             return;
         }

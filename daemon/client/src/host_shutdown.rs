@@ -14,7 +14,7 @@ use crate::sync;
 
 /// How long to wait until the final task states are reported.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often that is checked.
+/// The interval between checks for pending updates.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often an allocation is checked for processes that are blocked in the kernel.
 const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ const HOST_SHUTDOWN_EVENT: &str = "Host shuts down";
 
 impl Client {
     /// Stops all tasks by their jobs' rules, including poststop tasks, and reports the allocations as pending. Resolves
-    /// when every task that can exit has done so and the servers know, or are unreachable.
+    /// when every task that can exit has done so, and the servers have the updates or are unreachable.
     pub async fn stop_with_host(&self, connection: &dyn Connection) {
         let inner = &self.0;
         inner.host_shutdown.store(true, Ordering::Release);

@@ -162,7 +162,7 @@ fn check(requested: &Changes) -> Result<(), MetadataError> {
     Ok(())
 }
 
-/// Whether a word is an HCL identifier.
+/// Whether a segment of a key is an HCL identifier.
 fn is_identifier(word: &str) -> bool {
     let mut letters = word.chars();
     letters.next().is_some_and(|first| first.is_alphabetic() || first == '_')

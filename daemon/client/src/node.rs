@@ -14,7 +14,7 @@ use crate::identity::Identity;
 pub const DEFAULT_IDENTITY: &str = "default";
 const SIGN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
 
-/// The node, for the parts of the client that change it or call servers in its name. Clones are cheap.
+/// The node, for the parts of the client that change it or call servers on its behalf. Clones are cheap.
 #[derive(Clone)]
 pub struct NodeHandle {
     /// The node's ID and secret.
@@ -33,7 +33,7 @@ impl std::fmt::Debug for NodeHandle {
 }
 
 impl NodeHandle {
-    /// `registration_due` is incremented whenever the node has to register again.
+    /// `registration_trigger` is incremented whenever the node has to register again.
     pub fn new(
         identity: Identity,
         connection: Arc<dyn Connection>,

@@ -167,7 +167,7 @@ impl Servers {
         self.0.refresh.notify_one();
     }
 
-    /// Notifies whether a server responds.
+    /// Watches whether the server in use responds.
     pub fn answering(&self) -> watch::Receiver<bool> {
         self.0.answering.subscribe()
     }

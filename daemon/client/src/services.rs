@@ -1,5 +1,6 @@
-//! The services of an allocation: resolved from the job (`spec`, `address`), held with their health (`registry`), and kept in step
-//! with their checks (`registration`). The allocation's runner reports the registry to servers whenever it changes.
+//! The services of an allocation: resolved from the job (`spec`, `address`), stored with their health (`registry`), and
+//! registered with running checks (`registration`). The allocation's runner reports the registry to servers whenever it
+//! changes.
 
 pub mod address;
 pub mod consul;

@@ -31,7 +31,7 @@ pub struct Storage {
     /// Held while a plugin's base directory is mounted or unmounted.
     base_dirs: tokio::sync::Mutex<()>,
     host: HostVolumes,
-    /// Whether each recorded host volume has been tried since the agent started.
+    /// Whether a restore of each recorded host volume has been attempted since the agent started.
     host_restored: watch::Sender<bool>,
 }
 

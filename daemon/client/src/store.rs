@@ -1,7 +1,7 @@
 //! The client's state on disk: for each allocation its assignment and its progress, each in a small file that is
 //! replaced atomically.
 //!
-//! These files are not synced. A power loss also ends the tasks, and the servers know the assignments and their last
+//! These files are not synced. A power loss also stops the tasks, and the servers know the assignments and their last
 //! state, so after a boot nothing starts before a server confirms it. Dynamic metadata exists only here, and is synced.
 //!
 //! Blocking; called on a pool.

@@ -124,7 +124,7 @@ async fn register(inner: &Inner, connection: &dyn Connection) -> Duration {
             }
             Err(error) => {
                 if !error.is_transient() {
-                    // Close the streams, so that a server does not take them for another agent's.
+                    // Close the streams, so that a server does not mistake them for another agent's.
                     inner.registered.send_replace(0);
                     let reason = error.to_string();
                     if reason != reported {
@@ -279,7 +279,7 @@ pub async fn alloc_sync_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>)
     }
 }
 
-/// Servers store services only once all of them are upgraded. Until then the runners offer theirs again at intervals.
+/// Servers store services only once all of them are upgraded. Until then the runners resend theirs at intervals.
 fn resend_services_later(inner: &Inner, updates: &[AllocationUpdate]) {
     let dropped = updates.iter().filter(|update| update.services.as_ref().is_some_and(|all| !all.is_empty()));
     let runners: Vec<_> = dropped.filter_map(|update| Some(inner.shared(update.id).ok()?.runner.clone())).collect();

@@ -3,6 +3,6 @@
 use std::sync::Mutex;
 
 /// The interface of the default route. A VPN may take over the route temporarily, so the interface that had it first is
-/// preferred whenever it has an address. A backup link replaces it only meanwhile.
+/// preferred whenever it has an address. A backup link replaces it only while it has none.
 #[derive(Debug, Default)]
 pub struct Uplink(pub Mutex<Option<String>>);

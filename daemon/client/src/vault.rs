@@ -17,7 +17,7 @@ const MAX_REASON_CHARS: usize = 300;
 /// A `vault` block of the agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VaultConfig {
-    /// The name that jobs give as `cluster`.
+    /// The name that jobs specify as `cluster`.
     pub name: String,
     /// Where Vault listens.
     pub endpoint: Endpoint,
@@ -142,7 +142,8 @@ impl Vault {
         }
     }
 
-    /// The mount of a path, if it is a KV engine of version 2. A token that may not ask has its path taken as it is.
+    /// The mount of a path, if it is a KV engine of version 2. If the token may not query mounts, the path is used
+    /// unchanged.
     async fn kv2_mount(&self, token: &str, path: &str) -> Result<Option<String>, VaultError> {
         match self.call(Method::GET, &format!("sys/internal/ui/mounts/{path}"), token, None).await {
             Ok(response) => {

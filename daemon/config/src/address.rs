@@ -335,8 +335,8 @@ fn network_contains(address: IpAddr, base: IpAddr, length: u8) -> bool {
     }
 }
 
-/// Splits a template into pipeline stages, and each stage into words. Strings in double quotes or backquotes keep their
-/// spaces and `|`.
+/// Splits a template into pipeline stages, and each stage into tokens. Strings in double quotes or backquotes keep
+/// their spaces and `|`.
 fn parse_pipeline(template: &str) -> Result<Vec<Vec<String>>, String> {
     let mut stages = vec![Vec::new()];
     let mut rest = template.trim();

@@ -25,7 +25,7 @@ pub fn of_task(context: &Context, shared: &SharedAlloc, name: &str) -> Option<En
     Some(environment)
 }
 
-/// The environment of a task as far as the job and the node determine it.
+/// The environment of a task from the job and the node alone, without what hooks add.
 pub fn without_hooks(context: &Context, shared: &SharedAlloc, name: &str) -> Option<Environment> {
     with_credentials(context, shared, name, &Credentials::default())
 }
@@ -47,7 +47,7 @@ fn with_credentials(
     build(context, &assigned, task, &paths, credentials)
 }
 
-/// The environment of the group, which has nothing of any task.
+/// The environment of the group, without task-specific variables.
 pub fn of_group(
     context: &Context,
     directory: &AllocationDirectory,

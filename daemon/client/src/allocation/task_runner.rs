@@ -1,7 +1,8 @@
-//! The runner of one task: calls its hooks and its driver as the allocation's runner orders, across all restarts of the task.
+//! The runner of one task: calls its hooks and its driver to reach the desired state that the allocation's runner sets,
+//! across all restarts of the task.
 //!
-//! Orders are a state in a `watch` channel, so the allocation's runner never waits for a task. A started process and an adopted one
-//! are supervised by the same code, and every stop passes `pre_kill`.
+//! The desired state is in a `watch` channel, so the allocation's runner never waits for a task. A started process and
+//! an adopted one are supervised by the same code, and every stop goes through `pre_kill`.
 
 pub mod driver;
 pub mod process;
@@ -21,14 +22,14 @@ use crate::allocation::task::StartFailure;
 use crate::context::Context;
 use crate::hooks::{self, AllocHandle, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 
-/// What the allocation's runner wants of a task.
+/// The state of a task that the allocation's runner requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Orders {
-    /// How many starts were ordered.
+    /// How many starts were requested.
     pub starts: u64,
     /// How often the task was restarted.
     pub restarts: u64,
-    /// The current start or process is no longer wanted.
+    /// The current start is to be cancelled, or the current process stopped.
     pub killing: bool,
     /// The process is to get this signal, and to be killed after this timeout.
     pub stop: Option<(i32, Duration)>,
@@ -38,7 +39,7 @@ pub struct Orders {
     exit: bool,
 }
 
-/// The allocation runner's end of a task runner.
+/// The allocation runner's handle to a task runner.
 #[derive(Debug)]
 pub struct TaskControl {
     orders: watch::Sender<Orders>,
@@ -67,7 +68,7 @@ impl TaskControl {
         Self { orders, runner: tasks.spawn(TaskKind::TaskRunner, runner.run(adopted)) }
     }
 
-    /// Changes the orders in one step.
+    /// Changes the desired state atomically.
     pub fn order(&self, change: impl FnOnce(&mut Orders)) {
         self.orders.send_if_modified(|orders| {
             let before = *orders;
@@ -76,7 +77,7 @@ impl TaskControl {
         });
     }
 
-    /// Whether the current process was ordered to stop.
+    /// Whether a stop of the current process was requested.
     pub fn is_stopping(&self) -> bool {
         self.orders.borrow().stop.is_some()
     }
@@ -86,14 +87,14 @@ impl TaskControl {
         self.order(|orders| orders.updates += 1);
     }
 
-    /// Ends the runner, and waits for its `stop` hooks.
+    /// Stops the runner, and waits for its `stop` hooks.
     pub async fn shut_down(self) {
         self.order(|orders| orders.exit = true);
         drop(self.runner.await);
     }
 }
 
-/// Why a start has no process.
+/// Why a start produced no process.
 enum NotStarted {
     Failed(StartFailure),
     Cancelled,
@@ -106,7 +107,7 @@ struct TaskRunner {
     /// Empty while the task is dead.
     hooks: Vec<(Box<dyn TaskHook>, TaskHandle)>,
     orders: watch::Receiver<Orders>,
-    /// The values of the counters in the orders that were acted on.
+    /// The values of the desired state's counters that were last acted on.
     starts: u64,
     updates: u64,
 }
@@ -192,7 +193,7 @@ impl TaskRunner {
         Ok(start)
     }
 
-    /// Follows a process until it exits, and reports the exit.
+    /// Supervises a process until it exits, and reports the exit.
     async fn supervise(&mut self, process: &Handle, origin: TaskOrigin) {
         self.build_hooks();
         let (context, shared, name) = (Arc::clone(&self.context), Arc::clone(&self.shared), self.name.clone());
@@ -209,7 +210,7 @@ impl TaskRunner {
         drop(shared.runner.send(Message::Exited(name, exit)).await);
     }
 
-    /// Runs the hooks of a running process, and stops it when ordered. Returns only when the runner is to exit.
+    /// Runs the hooks of a running process, and stops it on request. Returns only when the runner is to exit.
     async fn follow_orders(&mut self, process: &Handle, origin: TaskOrigin) {
         let is_wanted = match origin {
             TaskOrigin::Start => !self.orders.borrow().killing,
@@ -245,7 +246,8 @@ impl TaskRunner {
     }
 }
 
-/// Waits for orders that meet a condition. Their sender goes away only with the agent, which must leave the task as it is.
+/// Waits until the desired state meets a condition. The sender is dropped only when the agent exits, which must leave
+/// the task as it is.
 async fn wait_for(orders: &mut watch::Receiver<Orders>, condition: impl FnMut(&Orders) -> bool) -> Orders {
     let met = orders.wait_for(condition).await.map(|orders| *orders).ok();
     match met {

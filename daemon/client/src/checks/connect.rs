@@ -25,13 +25,13 @@ static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
 /// A connection without or with TLS.
 pub type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 
-/// Why a probe has no response.
+/// Why a probe got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum ProbeError {
-    /// No connection was made.
+    /// The TCP connection failed.
     #[error("cannot connect to {0}")]
     Connect(Endpoint, #[source] io::Error),
-    /// No TLS session was made.
+    /// The TLS handshake failed.
     #[error("TLS handshake with {0} failed")]
     Tls(Endpoint, #[source] io::Error),
     /// The method, path or a header of the check is not valid.
@@ -40,10 +40,10 @@ pub enum ProbeError {
     /// The target does not speak the protocol, or closed the connection.
     #[error(transparent)]
     Http(#[from] hyper::Error),
-    /// A redirect leads nowhere, or there are too many.
+    /// A redirect has an invalid location, or there are too many.
     #[error("cannot follow the redirect: {0}")]
     Redirect(&'static str),
-    /// The target took too long.
+    /// The probe timed out.
     #[error("no result within the timeout of {0:?}")]
     Timeout(Duration),
 }
@@ -57,7 +57,7 @@ pub async fn tcp(endpoint: &Endpoint) -> Result<TcpStream, ProbeError> {
 /// Opens a connection, with TLS if there are settings for it. `protocol` is offered by ALPN.
 pub async fn stream(endpoint: &Endpoint, tls: Option<&Tls>, protocol: &[u8]) -> Result<Stream, ProbeError> {
     let stream = tcp(endpoint).await?;
-    // Without it a request that is written in parts waits for a delayed acknowledgement; the check works either way.
+    // Without `TCP_NODELAY`, a request that is written in parts waits for a delayed ACK; the check works either way.
     drop(stream.set_nodelay(true));
     let Some(tls) = tls else { return Ok(Either::Left(stream)) };
     let handshake = async {

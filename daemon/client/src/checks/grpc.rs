@@ -10,7 +10,7 @@ use prost::Message;
 use crate::checks::connect::{self, ProbeError};
 use crate::checks::spec::{CheckResult, Endpoint, MAX_OUTPUT, Tls};
 
-/// A gRPC message follows a compression flag and its length.
+/// The length of a gRPC message's prefix: a compression flag and the message length.
 const PREFIX_LENGTH: usize = 5;
 const SERVING: i32 = 1;
 

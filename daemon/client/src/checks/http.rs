@@ -14,7 +14,7 @@ const MAX_REDIRECTS: usize = 10;
 /// Bounds the headers of a response, and what is buffered of its body.
 const MAX_BUFFER: usize = 64 << 10;
 
-/// Sends the request, and judges the final response by the provider's rules.
+/// Sends the request, and evaluates the final response by the provider's rules.
 pub async fn probe(first: &HttpProbe, provider: Provider) -> Result<CheckResult, ProbeError> {
     let mut redirected = None;
     for _ in 0..=MAX_REDIRECTS {
@@ -52,7 +52,7 @@ async fn exchange(probe: &HttpProbe) -> Result<Response<Vec<u8>>, ProbeError> {
     Ok(Response::from_parts(head, body_start(body).await))
 }
 
-/// The status decides the check, so a body that breaks off is only shorter.
+/// Reads the start of the body. The status decides the check, so a read error only truncates the output.
 async fn body_start(mut body: ResponseBody) -> Vec<u8> {
     let mut start = Vec::new();
     while start.len() < MAX_OUTPUT

@@ -1,4 +1,4 @@
-//! The loop of one check: probes its target, records the result, and restarts the task when `check_restart` says so.
+//! The loop of one check: probes its target, records the result, and restarts the task according to `check_restart`.
 
 use std::sync::Arc;
 use std::time::Duration;

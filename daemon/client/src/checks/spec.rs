@@ -15,9 +15,9 @@ pub struct CheckSpec {
     pub id: String,
     /// Its name.
     pub name: String,
-    /// Whose rules turn an HTTP status into a state.
+    /// The provider whose rules map an HTTP status to a state.
     pub provider: Provider,
-    /// What it does.
+    /// The probe to run.
     pub probe: Probe,
     /// The time between a result and the next run.
     pub interval: Duration,
@@ -25,15 +25,15 @@ pub struct CheckSpec {
     pub timeout: Duration,
     /// Its state before the first result; `None` is pending.
     pub initial: Option<CheckState>,
-    /// How many results in a row change its state.
+    /// How many consecutive results change its state.
     pub thresholds: Thresholds,
     /// Which of its states a deployment accepts.
     pub on_update: OnUpdate,
-    /// When it restarts its task.
+    /// Its `check_restart` block.
     pub restart: Option<RestartRule>,
 }
 
-/// What a check does.
+/// The probe that a check runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Probe {
     /// Opens a connection.
@@ -46,7 +46,7 @@ pub enum Probe {
         endpoint: Endpoint,
         /// Its TLS settings, if it uses TLS.
         tls: Option<Tls>,
-        /// The service to ask about; empty for the whole server.
+        /// The service to query; empty for the whole server.
         service: String,
     },
     /// Runs a command inside a task.
@@ -89,13 +89,13 @@ pub struct HttpProbe {
 /// How a server's certificate is verified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// The name to ask for and to expect; empty for the endpoint's host.
+    /// The name to send with SNI and to verify; empty for the endpoint's host.
     pub server_name: String,
     /// Whether any certificate is accepted.
     pub skip_verify: bool,
 }
 
-/// How many results in a row lead to each state. 0 means 1, and for `warning` the same as `critical`.
+/// How many consecutive results lead to each state. 0 means 1, and for `warning` the same as `critical`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Thresholds {
     /// `success_before_passing`.
@@ -122,7 +122,7 @@ pub enum OnUpdate {
 pub struct RestartRule {
     /// For how many intervals the check may be unhealthy.
     pub limit: u32,
-    /// How long after a start nothing counts.
+    /// How long after a start results are ignored.
     pub grace: Duration,
     /// Whether a warning counts as healthy.
     pub ignore_warnings: bool,

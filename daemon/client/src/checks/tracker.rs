@@ -6,7 +6,7 @@ use nomadd_model::CheckState;
 
 use crate::checks::spec::{RestartRule, Thresholds};
 
-/// Counts equal results in a row.
+/// Counts consecutive successes or failures.
 #[derive(Debug, Default)]
 pub struct Streak {
     successes: u32,
@@ -44,7 +44,7 @@ impl RestartWatch {
         Self { rule, tolerated, grace_ends: rule.grace, unhealthy_since: None }
     }
 
-    /// Whether to restart now, given the state after a result. The grace period begins again with a restart.
+    /// Whether to restart now, given the state after a result. A restart starts a new grace period.
     pub fn observe(&mut self, state: Option<CheckState>, now: Duration) -> bool {
         let is_healthy = match state {
             Some(CheckState::Passing) => true,

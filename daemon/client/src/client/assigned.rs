@@ -59,7 +59,8 @@ impl Inner {
         };
         // A successor comes after the allocation whose files it takes over.
         new.sort_by_key(|assigned| assigned.allocation.create_index);
-        // New allocations wait for these too. Their files are removed last, because a new one may take them over.
+        // New allocations also wait for the removed ones, whose files are deleted last because a new one may take them
+        // over.
         gone.iter().filter_map(|id| self.shared(*id).ok()).for_each(|shared| shared.mark_deleted());
         for assigned in existing.into_iter().chain(new) {
             self.assign(assigned, update_kind);

@@ -1,7 +1,7 @@
 //! The attributes from a cloud's metadata service, such as zone, instance type and spot status, with Nomad's names.
 //!
 //! The service is queried only if the host's firmware names the cloud. The first registration waits briefly for the
-//! response; after a later one the node registers again.
+//! response; if it arrives later, the node registers again.
 
 mod attributes;
 mod service;
@@ -36,7 +36,7 @@ enum Cloud {
 }
 
 impl Cloud {
-    /// Detects the cloud. `firmware` reads a file of `/sys/class/dmi/id`, and returns "" if it is missing.
+    /// Detects the cloud. `read_dmi` reads a file of `/sys/class/dmi/id`, and returns "" if it is missing.
     fn find(firmware: impl Fn(&str) -> String) -> Option<Self> {
         let vendor = firmware("sys_vendor");
         // Older AWS instances report Xen as their vendor.

@@ -1,6 +1,7 @@
 //! The attributes of the node's Vault clusters and of its Consul agent.
 //!
-//! Each is asked until it answers. Its attributes then stay, so that an outage moves no allocation.
+//! Each is queried until it responds. Its attributes are then retained, so that an outage does not reschedule
+//! allocations.
 
 use std::sync::Arc;
 use std::time::Duration;

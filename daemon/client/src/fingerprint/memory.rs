@@ -4,7 +4,7 @@ use nomadd_model::Node;
 
 use crate::config::ClientConfig;
 
-/// Adds the total, and what is reserved.
+/// Adds the total and the reserved memory.
 pub fn fingerprint(node: &mut Node, config: &ClientConfig) {
     let bytes = match config.memory_total_mb {
         Some(megabytes) => megabytes << 20,

@@ -72,7 +72,7 @@ pub async fn follow(context: Arc<Context>, registered: watch::Sender<u64>) {
         let renewing = Arc::clone(&context);
         if let Ok(true) = context.pool.run(move || refresh_addresses(&renewing)).await {
             tracing::info!("the host's addresses have changed");
-            // Close the streams first. With another network card, the servers would take them for those of a cloned
+            // Close the streams first. With another network card, the servers would mistake them for those of a cloned
             // node.
             registered.send_replace(0);
             context.metadata.request_registration();
@@ -113,7 +113,7 @@ pub fn fingerprint_again(context: &Context) -> Option<(Node, Vec<IpAddr>)> {
     Some((found, interfaces.into_iter().flat_map(|interface| interface.addresses).collect()))
 }
 
-/// Replaces the node's interfaces and addresses. `routed` is the interface of the default route.
+/// Replaces the node's interfaces and addresses. `route_interface` is the interface of the default route.
 fn addresses(
     node: &mut Node,
     config: &ClientConfig,
@@ -156,7 +156,7 @@ fn update_secondary_interfaces(node: &mut Node, config: &ClientConfig, interface
     networks.retain(|network| network.mode != HOST || network.device == default);
     let others = interfaces.iter().filter(|interface| interface.name != default);
     networks.extend(others.filter_map(|interface| offer(interface, "", config)));
-    // Use the order of `addresses`, because another order would count as a change.
+    // Use the order of `set_addresses`, because another order would count as a change.
     networks.sort_by(|one, other| one.device.cmp(&other.device));
 }
 
@@ -198,7 +198,7 @@ fn bridges(node: &mut Node, config: &ClientConfig) {
 }
 
 /// Adds the configured host networks. The host may have no address in one, because a VPN starts later or hosts share a
-/// configuration. Until it has one, jobs that ask for that network wait or run elsewhere.
+/// configuration. Until it has one, jobs that request that network wait or run elsewhere.
 fn host_networks(node: &mut Node, config: &ClientConfig) {
     for (name, network) in &config.host_networks {
         let HostNetwork { cidr, interface, reserved_ports } = network;
@@ -243,7 +243,7 @@ fn default_route() -> Option<String> {
     default_device(&read("/proc/net/route")).or_else(|| default_device6(&read("/proc/net/ipv6_route")))
 }
 
-/// The aliases under which the addresses of a device are offered; addresses without one are not.
+/// The addresses of a device, once per host network alias that matches; addresses without an alias are omitted.
 fn aliased(interface: &Interface, default: &str, networks: &BTreeMap<String, HostNetwork>) -> Vec<NodeNetworkAddress> {
     let mut offered = Vec::new();
     for address in &interface.addresses {

@@ -13,7 +13,7 @@ use nomadd_network::fingerprint::{programs, versions};
 use crate::context::Context;
 use crate::fingerprint::set;
 
-/// How often missing plugins are looked for.
+/// How often the plugin directories are polled while a bridge plugin is missing.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Fingerprints the plugins and registers the node again. It keeps polling while the bridge lacks one, which may be

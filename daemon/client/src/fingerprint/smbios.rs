@@ -59,7 +59,7 @@ mod tests {
         let whole: Vec<u8> = [structure(0, 0, 0, b"x\0\0"), structure(PROCESSOR, 2500, 2500, b"")].concat();
         assert_eq!(processor_speed(&whole), Some(2500));
         for end in 0..whole.len() {
-            assert_eq!(processor_speed(&whole[..end]), None, "cut off after {end} bytes");
+            assert_eq!(processor_speed(&whole[..end]), None, "truncated to {end} bytes");
         }
         // One without a length, and one that ends before its speeds.
         assert_eq!(processor_speed(&[PROCESSOR, 0, 0, 0, 0, 0]), None);

@@ -49,8 +49,8 @@ impl PendingVolume {
     }
 }
 
-/// Probes the configured volumes. One that is missing is not offered until it appears. One whose file system does not respond
-/// stays offered if it was `before`, so that its tasks wait for it as they did.
+/// Probes the configured volumes. One that is missing is not offered until it appears. One whose file system does not
+/// respond stays offered if it is in `previous`, so that its tasks keep waiting for it.
 pub async fn fingerprint(
     configured: &BTreeMap<String, HostVolume>,
     before: &BTreeMap<String, HostVolumeInfo>,
@@ -62,7 +62,7 @@ fn warn_missing(name: &str, path: &str) {
     tracing::warn!("host_volume {name:?}: {path} does not exist; the volume is not offered to jobs until it does");
 }
 
-/// A probe that has no answer while the path is missing.
+/// A probe that has no result while the path is missing.
 fn once_it_exists(path: &Path) -> Option<bool> {
     path_exists(path).filter(|exists| *exists)
 }

@@ -3,7 +3,7 @@
 use nomadd_model::{AllocFileInfo, Time};
 use rustix::fs::{FileType, Stat};
 
-/// The entry of a file in a list.
+/// A file's entry in a listing.
 pub fn of(name: &str, stat: &Stat) -> AllocFileInfo {
     let kind = FileType::from_raw_mode(stat.st_mode);
     #[expect(clippy::useless_conversion, reason = "the types of these fields differ between platforms")]

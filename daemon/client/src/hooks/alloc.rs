@@ -36,7 +36,7 @@ pub enum AllocEnd {
 /// Why an allocation cannot be set up. The tasks that have not started fail with this message.
 pub type SetupError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A step in the life of an allocation. The calls of one allocation never overlap; those of different allocations do.
+/// A lifecycle step of an allocation. The calls of one allocation never overlap; those of different allocations do.
 #[async_trait]
 pub trait AllocHook: Send + Sync {
     /// Names the hook in logs and keys its state, so it must not change between releases.
@@ -57,7 +57,7 @@ pub trait AllocHook: Send + Sync {
     /// Runs when the old processes of that restart have exited. It must not wait.
     async fn post_restart(&mut self, _alloc: &AllocHandle) {}
 
-    /// Runs when the allocation begins to stop, before the group's `shutdown_delay`. It must not wait.
+    /// Runs when the allocation starts stopping, before the group's `shutdown_delay`. It must not wait.
     async fn pre_kill(&mut self, _alloc: &AllocHandle) {}
     /// Runs in reverse order after all tasks have exited, also if `prerun` failed, was cancelled or was not reached, and again
     /// after each restart of the agent. It may retry for as long as it needs; the allocation's files stay until it returns. It is

@@ -12,7 +12,7 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
-/// The kernel asks for a retry when something was renamed during a lookup, which a task could do for ever.
+/// The kernel returns EAGAIN when something was renamed during a lookup, which a task could do forever.
 const MAX_LOOKUP_ATTEMPTS: usize = 16;
 const DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
 
@@ -27,7 +27,7 @@ pub(crate) enum BadDestination {
     ControlCharacter,
 }
 
-/// Where the paths of a task's blocks start, and what they must stay beneath.
+/// The base directory of the paths in a task's blocks, and the directory that confines them.
 #[derive(Clone, Debug)]
 pub(crate) struct Sandbox {
     pub alloc_dir: PathBuf,
@@ -37,12 +37,13 @@ pub(crate) struct Sandbox {
 }
 
 impl Sandbox {
-    /// A path relative to the allocation's directory, if its text stays beneath that. Links are checked when it is opened.
+    /// The path relative to the allocation's directory, if it is lexically beneath it. Symlinks are checked when it is
+    /// opened.
     pub fn relative(&self, path: &Path) -> Option<PathBuf> {
         normalize(&self.task_dir.join(path)).strip_prefix(normalize(&self.alloc_dir)).ok().map(Path::to_owned)
     }
 
-    /// The same for a destination, where an absolute path outside the allocation means that path below the task's directory.
+    /// Like `relative_path`, but an absolute path outside the allocation is taken as relative to the task's directory.
     pub fn destination(&self, path: &str) -> Result<PathBuf, BadDestination> {
         if path.contains(char::is_control) {
             return Err(BadDestination::ControlCharacter);
@@ -52,7 +53,7 @@ impl Sandbox {
     }
 }
 
-/// Removes `.` and `..` from a path without asking the file system.
+/// Removes `.` and `..` from a path without accessing the file system.
 pub(crate) fn normalize(path: &Path) -> PathBuf {
     let mut normal = PathBuf::new();
     for component in path.components() {
@@ -73,7 +74,7 @@ pub(crate) struct Permissions {
     pub gid: Option<u32>,
 }
 
-/// How a file that exists gets its new content.
+/// How an existing file is overwritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Replace {
     /// Readers see the old content or the new one.
@@ -82,7 +83,7 @@ pub(crate) enum Replace {
     InPlace,
 }
 
-/// Whether an error says that a path or one of its links leaves the allocation's directory.
+/// Whether an error means that a path or one of its symlinks leaves the allocation's directory.
 pub(crate) fn escapes(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::CrossesDevices
 }
@@ -122,7 +123,7 @@ pub(crate) fn write(sandbox: &Sandbox, output: &Output, random: u64) -> io::Resu
     let directory = make_directories(&open_root(sandbox)?, parent)?;
     let existing =
         locate(&directory, Path::new(name), OFlags::NOFOLLOW).and_then(|found| Ok((found.metadata()?, found)));
-    // A file with a second name may be a file of the host, which must not be changed through this one.
+    // A hard-linked file may be a file of the host, which must not be changed through this link.
     let existing = existing.ok().filter(|(metadata, _)| metadata.is_file() && metadata.nlink() == 1);
     let is_same = existing.as_ref().is_some_and(|(metadata, found)| has_content(found, metadata, content));
     match existing {

@@ -126,7 +126,7 @@ impl AllocHandle {
     pub fn pool(&self) -> &Pool {
         &self.context.pool
     }
-    /// The environment of the group, which has nothing of any task.
+    /// The environment of the group, without task-specific variables.
     pub fn environment(&self) -> Environment {
         task_env::of_group(&self.context, &self.shared.directory, &self.assigned()).unwrap_or_default()
     }
@@ -166,7 +166,7 @@ impl AllocHandle {
         self.shared.hook_data().volumes.get(name).cloned()
     }
 
-    /// What this hook last saved for the allocation, also under an earlier agent.
+    /// The state that this hook last saved for the allocation, possibly before an agent restart.
     pub async fn load_state<T: DeserializeOwned + Send + 'static>(&self) -> Result<Option<T>, StoreError> {
         self.load(None).await
     }
@@ -175,7 +175,7 @@ impl AllocHandle {
         self.save(None, state).await
     }
 
-    /// Records an event on a task, or on all, without waiting. It is dropped if the runner is too busy to take it.
+    /// Records an event on a task, or on all, without waiting. It is dropped if the runner's inbox is full.
     pub(crate) fn try_emit(&self, task: Owner, kind: TaskEventKind, message: String) {
         drop(self.shared.runner.try_send(Message::Event(task, self.event(kind, message))));
     }
@@ -277,7 +277,7 @@ impl TaskHandle {
         data.credentials.entry(self.name.clone()).or_default().variables.insert(name.to_owned(), value.to_owned());
     }
 
-    /// Sets what the references `${secret.NAME.KEY}` mean. They are not persisted.
+    /// Sets the values of the references `${secret.NAME.KEY}`. They are not persisted.
     pub fn provide_secrets(&self, secrets: SecretMap) {
         self.alloc.shared.hook_data().credentials.entry(self.name.clone()).or_default().secrets = secrets;
     }
@@ -302,7 +302,7 @@ impl TaskHandle {
         self.emit_event(self.alloc.event(kind, self.alloc.shared.redact(&self.name, message.into()))).await;
     }
 
-    /// Records an event with a message without waiting. It is dropped if the runner is too busy to take it.
+    /// Records an event with a message without waiting. It is dropped if the runner's inbox is full.
     pub fn try_emit(&self, kind: TaskEventKind, message: String) {
         self.alloc.try_emit(Some(self.name.clone()), kind, self.alloc.shared.redact(&self.name, message));
     }
@@ -310,7 +310,7 @@ impl TaskHandle {
     pub async fn emit_event(&self, event: TaskEvent) {
         self.alloc.send(Message::Event(Some(self.name.clone()), event)).await;
     }
-    /// Records a message of the task's driver. It is dropped if the runner is too busy to take it.
+    /// Records a message of the task's driver. It is dropped if the runner's inbox is full.
     pub fn emit_driver_message(&self, notice: DriverEvent) {
         drop(self.alloc.shared.runner.try_send(Message::DriverEvent(self.name.clone(), notice)));
     }
@@ -318,7 +318,7 @@ impl TaskHandle {
     pub async fn restart(&self, reason: impl Into<String>, kind: RestartKind) {
         self.alloc.send(Message::HookRestart(Some(self.name.clone()), reason.into(), kind.into())).await;
     }
-    /// Stops the task for good and marks it as failed.
+    /// Stops the task permanently and marks it as failed.
     pub async fn kill(&self, reason: impl Into<String>) {
         self.alloc.send(Message::HookKill(self.name.clone(), reason.into())).await;
     }
@@ -351,7 +351,7 @@ impl TaskHandle {
         tokio::time::timeout(timeout, run).await.unwrap_or(Err(ScriptError::Timeout(timeout)))
     }
 
-    /// What this hook last saved for the task, also under an earlier agent.
+    /// The state that this hook last saved for the task, possibly before an agent restart.
     pub async fn load_state<T: DeserializeOwned + Send + 'static>(&self) -> Result<Option<T>, StoreError> {
         self.alloc.load(Some(self.name.clone())).await
     }
@@ -365,7 +365,7 @@ impl TaskHandle {
     }
 }
 
-/// Waits for a command to exit, and keeps the start of what it writes.
+/// Waits for a command to exit, and returns the start of its output.
 async fn collect(session: ExecSession) -> ScriptOutput {
     let ExecSession { stdin, stdout, stderr, control } = session;
     drop(stdin);

@@ -1,4 +1,4 @@
-//! Backoff for hooks that wait out a failure of servers or Vault, with a task event that names the failure.
+//! Backoff for hooks that retry during an outage of the servers or Vault, with a task event that names the failure.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use crate::hooks::TaskHandle;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// A failure that passes this quickly, as during an election, is not worth an event.
+/// A failure that is shorter than this, as during an election, is not reported.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// The state of one series of retries.
 pub(crate) struct Retry {
-    /// Created at the first failure, which brings the source of jitter.
+    /// Created at the first failure, when the task handle provides the source of jitter.
     backoff: Option<Backoff>,
     started: Instant,
     reported: String,

@@ -58,9 +58,10 @@ impl TaskStart {
     }
 }
 
-/// A step in the life of a task. The calls of one task never overlap, and a hook lives across the task's restarts.
+/// A lifecycle step of a task. The calls of one task never overlap, and a hook lives across the task's restarts.
 ///
-/// Only `prestart` may wait for long. When the agent exits, hooks are dropped without a call and the task keeps running.
+/// Only `prestart` may wait for long. When the agent exits, hooks are dropped without a call and the task keeps
+/// running.
 #[async_trait]
 pub trait TaskHook: Send {
     /// Names the hook in logs and keys its state and environment, so it must not change between releases.

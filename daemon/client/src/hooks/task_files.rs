@@ -77,7 +77,7 @@ pub(crate) async fn write_token(task: &TaskHandle, path: &Path, token: &str) -> 
     write(task, path, token.into(), permissions).await
 }
 
-/// The uid and gid of a user, if there is one and the agent may give files away.
+/// The uid and gid of a user, if one is given and the agent may chown files.
 pub(crate) async fn user_ids(task: &TaskHandle, user: Option<String>) -> io::Result<Option<(u32, u32)>> {
     let Some(user) = user.filter(|user| !user.is_empty() && rustix::process::geteuid().is_root()) else {
         return Ok(None);
@@ -97,7 +97,7 @@ pub(crate) async fn save_private<T: Serialize>(task: &TaskHandle, name: &str, va
     }
 }
 
-/// What [`save_private`] has saved, if it is still there.
+/// Loads what [`save_private`] has saved, if it still exists.
 pub(crate) async fn load_private<T: DeserializeOwned>(task: &TaskHandle, name: &str) -> Option<T> {
     let (sandbox, path) = (task_sandbox(task), private_path(name));
     let content = task.alloc().pool().run(move || files::read(&sandbox, &path, (PRIVATE_MB as usize) << 20)).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nomadd_model::{AllocatedResources, Text};
 
-/// The addresses of a network namespace. One that it lacks is empty.
+/// The addresses of a network namespace. A missing one is empty.
 #[derive(Clone, Debug, Default)]
 pub struct NamespaceAddresses {
     /// IPv4.
@@ -17,13 +17,13 @@ pub struct NamespaceAddresses {
 /// Everything that determines the addresses of a group's or task's services.
 #[derive(Clone, Debug, Default)]
 pub struct Addresses {
-    /// The ports of the allocation, with the host's present addresses.
+    /// The ports of the allocation, with the host's current addresses.
     pub resources: Arc<AllocatedResources>,
     /// The task, whose own `network` block may define ports too.
     pub task: Option<Text>,
     /// The network of the allocation, if it has its own.
     pub alloc: Option<NamespaceAddresses>,
-    /// The network that the task's container has for itself.
+    /// The network of the task's container, if it has its own.
     pub container: Option<NamespaceAddresses>,
     /// The driver's `port_map`.
     pub port_map: BTreeMap<String, i64>,

@@ -1,4 +1,5 @@
-//! Registers the node's services of provider consul with a real Consul agent. An outage of Consul is waited out.
+//! Registers the node's services of provider consul with a real Consul agent. Requests are retried during a Consul
+//! outage.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::services::spec::ServiceSpec;
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Brings Consul up to date after each change of a service, and at intervals.
+/// Syncs Consul after each change of a service, and at intervals.
 pub async fn sync(inner: Arc<Inner>, consul: Consul) {
     let mut registrar = Registrar::new(consul, inner.context.identity.id);
     let (mut repair_at, mut outage) = (Instant::now(), String::new());

@@ -19,7 +19,7 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// Nothing is registered yet.
+    /// Creates an empty registration.
     pub fn new(owner: Owner) -> Self {
         Self { owner, checks: BTreeMap::new() }
     }
@@ -29,8 +29,8 @@ impl Registration {
         self.resolve(alloc).2.into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Registers the services of the job's current version in place of those before. A check that has not changed keeps running.
-    /// A service that cannot be registered is left out and reported in an event.
+    /// Registers the services of the job's current version, replacing the previous ones. A check that has not changed
+    /// keeps running. A service that cannot be registered is skipped and reported in an event.
     pub fn register(&mut self, alloc: &AllocHandle, registration_origin: RegistrationOrigin) {
         let (job_version, services, errors) = self.resolve(alloc);
         for error in errors {

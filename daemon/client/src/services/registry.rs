@@ -1,6 +1,7 @@
 //! The registered services of one allocation and the state of their checks. Pure.
 //!
-//! Its revision rises only with what servers store, so a check that keeps its state causes no report and no write.
+//! Its revision increases only when data that servers store changes, so a check that keeps its state causes no report
+//! and no write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,7 @@ api_struct! {
     /// The checks of an allocation as they are saved, so that a restart of the agent does not change their health.
     pub struct SavedChecks {
         pub states: BTreeMap<String, SavedCheck> = "States",
-        /// The checks that began under a running task and have never passed. They restart nothing.
+        /// The checks that were added to a running task and have never passed. They trigger no restart.
         pub never_passed: Vec<String> = "Unproven",
     }
 
@@ -32,7 +33,7 @@ api_struct! {
 /// Whether a registration is for processes that this agent has started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegistrationOrigin {
-    /// It is, and new checks begin in their initial state.
+    /// This agent started them, and new checks begin in their initial state.
     Started,
     /// They were running before, and checks continue in their saved state.
     Adopted,
@@ -58,25 +59,26 @@ pub struct Registry {
     never_passed: BTreeSet<String>,
     /// The states that an earlier agent saved, until their checks are registered again.
     restored: BTreeMap<String, SavedCheck>,
-    /// Owners whose services servers have, and which have yet to register with this agent.
+    /// Owners whose services the servers still have, and which have not registered with this agent yet.
     restoring: BTreeSet<Owner>,
     revision: u64,
 }
 
 impl Registry {
-    /// Rises with each change that servers or the disk have to get.
+    /// Increases with each change that must be reported or persisted.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Takes what an earlier agent saved. Nothing is reported until each of `owners` is registered or removed.
+    /// Loads the state that an earlier agent saved. Nothing is reported until each of `owners` is registered or
+    /// removed.
     pub fn restore(&mut self, saved: SavedChecks, owners: Vec<Owner>) {
         (self.restored, self.never_passed) = (saved.states, saved.never_passed.into_iter().collect());
         self.restoring = owners.into_iter().collect();
         self.revision += 1;
     }
 
-    /// What is to be saved; `None` while services are being restored.
+    /// The state to persist; `None` while services are being restored.
     pub fn saved(&self) -> Option<SavedChecks> {
         self.restoring.is_empty().then(|| SavedChecks {
             states: self.checks.iter().map(|(id, check)| (id.clone(), check.saved.clone())).collect(),
@@ -137,7 +139,7 @@ impl Registry {
         self.checks.contains_key(id) && !self.never_passed.contains(id)
     }
 
-    /// Records a result, with the new state if it reaches a threshold. Returns whether the revision rose.
+    /// Records a result, with the new state if it reaches a threshold. Returns whether the revision increased.
     pub fn record(&mut self, id: &str, state: Option<CheckState>, result: CheckResult, now: Time) -> bool {
         let Some(check) = self.checks.get_mut(id) else { return false };
         // A check that fails from the start keeps its state, but operators need its output.
@@ -186,7 +188,7 @@ impl Registry {
         Some(unhealthy.map(|service| service.instance.name.to_string()).collect())
     }
 
-    /// The latest result of each check by its ID. `allocation` is the allocation's name.
+    /// The latest result of each check by its ID.
     pub fn statuses(&self, allocation: &str) -> BTreeMap<String, AllocCheckStatus> {
         let mut statuses = BTreeMap::new();
         for (owner, registered) in &self.owners {

@@ -15,7 +15,7 @@ use crate::services::address::{AddressError, Addresses};
 /// The shortest interval and timeout of a check. Servers accept none below a second.
 const MIN_PERIOD: std::time::Duration = std::time::Duration::from_millis(10);
 
-/// Whose services they are: a task's, or with `None` the group's.
+/// The owner of services: a task, or `None` for the group.
 pub type Owner = Option<Text>;
 
 /// A service, resolved.
@@ -77,7 +77,7 @@ pub struct Workload<'a> {
     pub node: &'a Node,
     /// The task or the group.
     pub owner: &'a Owner,
-    /// What `${…}` refers to.
+    /// The environment for interpolation.
     pub environment: &'a Environment,
     /// Its addresses and ports.
     pub addresses: &'a Addresses,

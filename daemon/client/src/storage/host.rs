@@ -9,17 +9,17 @@ use nomadd_runtime::{Backoff, TaskKind};
 
 use crate::storage::{Storage, StorageError};
 
-/// How long the agent's start waits for plugins. What takes longer is advertised when it is ready.
+/// How long the agent's start waits for plugins. Slower ones are advertised when they are ready.
 const START_WAIT: Duration = Duration::from_secs(2);
 /// How many volumes are restored at a time.
 const RESTORE_CONCURRENCY: usize = 8;
-/// The pauses between attempts to restore a volume, whose disk may come late.
+/// The backoff between attempts to restore a volume, whose disk may be mounted late.
 const FIRST_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
 const PLUGIN_ATTRIBUTE: &str = "plugins.host_volume.";
 
 impl Storage {
-    /// Looks for host volume plugins again, as when the configuration is reloaded.
+    /// Detects the host volume plugins again, as when the configuration is reloaded.
     pub async fn fingerprint_host_plugins(&self) {
         let plugins = self.host.fingerprint().await;
         self.node.update(|node| {
@@ -30,7 +30,7 @@ impl Storage {
         });
     }
 
-    /// Waits until each recorded host volume has been tried since the agent started.
+    /// Waits until a restore of each recorded host volume has been attempted since the agent started.
     pub(crate) async fn host_volumes_restored(&self) {
         drop(self.host_restored.subscribe().wait_for(|restored| *restored).await);
     }

@@ -7,21 +7,21 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 const MIN_WAIT: Duration = Duration::from_millis(500);
-/// Vault rounds to seconds, so a replacement needs more than one before the end.
+/// Vault rounds to seconds, so a replacement must start more than one second before the expiry.
 const MIN_MARGIN: Duration = Duration::from_secs(2);
 
-/// The time that Vault has granted.
+/// A lease that Vault has granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lease {
     pub granted_at: Time,
-    /// The seconds from then on; 0 for no end.
+    /// The TTL in seconds from `granted_at`; 0 if it never expires.
     pub seconds: u64,
-    /// The seconds of the first grant, which each renewal asks for again.
+    /// The TTL of the first grant, which each renewal requests again.
     pub increment: u64,
     pub renewable: bool,
 }
 
-/// What a lease needs next.
+/// The next action that a lease needs, with its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Due {
     Renew(Time),
@@ -36,7 +36,7 @@ impl Lease {
         Self { granted_at: now, seconds, increment: seconds, renewable: grant["renewable"] == true }
     }
 
-    /// The lease of a secret. One that has none is read again when its content says so, or else after `default`.
+    /// The lease of a secret. One without a lease is read again at the expiry in its content, or else after `default`.
     pub fn of_secret(response: &Value, now: Time, default: Duration) -> Self {
         let lease = Self::granted(if response["auth"].is_object() { &response["auth"] } else { response }, now);
         let data = &response["data"];
@@ -58,7 +58,8 @@ impl Lease {
         self.seconds > 0 && after(self.granted_at, Duration::from_secs(self.seconds)) <= now
     }
 
-    /// A renewal that grants less than was asked has reached the maximum time to live, so the next step is a replacement.
+    /// The next action. A renewal that grants less than was requested has reached the maximum TTL, so a replacement
+    /// follows.
     pub fn due(&self) -> Due {
         let granted = Duration::from_secs(self.seconds);
         let at = |wait: Duration| after(self.granted_at, wait.max(MIN_WAIT));

@@ -33,10 +33,10 @@ async fn end(server: &Server, id: AllocationId, agent: Agent) {
 async fn files_are_listed_described_and_read() {
     let (server, dir, agent, id) = start_sleeping_task("web", "echo 0123456789; echo '{}' > local/x.json").await;
     let path = dir.path().join(format!("alloc/{id}/web/local/x.json"));
-    until("the file", || fs::read(&path).is_ok_and(|bytes| !bytes.is_empty())).await;
+    until("the task to write its file", || fs::read(&path).is_ok_and(|bytes| !bytes.is_empty())).await;
     // Output passes through the executor before it reaches the log.
     let log = dir.path().join(format!("alloc/{id}/alloc/logs/web.stdout.0"));
-    until("the log", || fs::read(&log).is_ok_and(|bytes| bytes.len() > 10)).await;
+    until("the output to reach the log", || fs::read(&log).is_ok_and(|bytes| bytes.len() > 10)).await;
     let files = agent.client.files(id).unwrap();
     let names = |entries: Vec<nomadd_model::AllocFileInfo>| {
         entries.into_iter().map(|entry| format!("{} {}", entry.file_mode, entry.name)).collect::<Vec<_>>()
@@ -180,7 +180,7 @@ impl HungMount {
 
 impl Drop for HungMount {
     fn drop(&mut self) {
-        // Close the server first, so that blocked requests fail.
+        // Close the FUSE device first, so that blocked requests fail.
         drop(self.server.take());
         let _ = unmount(&self.location, UnmountFlags::DETACH);
     }
@@ -202,7 +202,7 @@ async fn an_unresponsive_file_system_blocks_only_its_users() {
     let starting = [(); 8].map(|()| server.assign(allocation(JobType::Batch, vec![blocked_task.clone()])));
     for id in starting {
         let setup_message = "Building Task Directory".to_owned();
-        server.wait(id, "its start", |update| messages(update, "t").contains(&setup_message)).await;
+        server.wait(id, "the task setup event", |update| messages(update, "t").contains(&setup_message)).await;
     }
     another_runs().await;
     let files = agent.client.files(id).unwrap();
@@ -245,9 +245,9 @@ async fn restart_and_signal_reach_the_tasks_and_say_what_is_wrong() {
     let (server, dir, agent, id) =
         start_sleeping_task("web", "trap 'echo usr1' USR1; echo ready; while :; do sleep 0.02; done").await;
     let log = dir.path().join(format!("alloc/{id}/alloc/logs/web.stdout.0"));
-    until("the trap", || fs::read_to_string(&log).is_ok_and(|text| text == "ready\n")).await;
+    until("the signal trap to be installed", || fs::read_to_string(&log).is_ok_and(|text| text == "ready\n")).await;
     agent.client.signal(id, None, "SIGUSR1").await.unwrap();
-    until("the signal", || fs::read_to_string(&log).is_ok_and(|text| text == "ready\nusr1\n")).await;
+    until("the task to handle the signal", || fs::read_to_string(&log).is_ok_and(|text| text == "ready\nusr1\n")).await;
     let error = agent.client.signal(id, Some("web"), "SIGNOPE").await.unwrap_err().to_string();
     assert!(error.starts_with("1 error occurred:\n\t* Failed to signal task: web, err: "), "{error}");
     let error = agent.client.restart(id, Some("nope")).await.unwrap_err().to_string();
@@ -507,7 +507,7 @@ async fn unused_images_stay_until_the_grace_period_has_passed() {
     };
     let agent = Agent::start_with(&server, &dir, frequent_gc).await;
     if !agent.client.node().drivers["docker"].detected {
-        eprintln!("SKIPPED: the driver docker is not here");
+        eprintln!("SKIPPED: the docker driver is not available");
         return agent.crash().await;
     }
     let stray = dir.path().join(format!("alloc/{}", AllocationId([9; 16])));
@@ -524,7 +524,7 @@ async fn forced_collection_keeps_images_while_a_task_waits_to_start() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     if !agent.client.node().drivers["docker"].detected {
-        eprintln!("SKIPPED: the driver docker is not here");
+        eprintln!("SKIPPED: the docker driver is not available");
         return agent.crash().await;
     }
     let layer = dir.path().join("images/layers/old");
@@ -532,7 +532,7 @@ async fn forced_collection_keeps_images_while_a_task_waits_to_start() {
     let id = server.assign(assigned(JobType::Service, vec![script("t", "exit 1")], |group, _| {
         (group.restart_policy.attempts, group.restart_policy.delay) = (1, nomadd_model::Duration::from_secs(3600));
     }));
-    server.wait(id, "the wait for a restart", |update| update.task_states["t"].restarts == 1).await;
+    server.wait(id, "the restart delay", |update| update.task_states["t"].restarts == 1).await;
     agent.client.collect_garbage().await;
     assert!(layer.exists());
     server.stop(id);
@@ -551,7 +551,7 @@ async fn a_starting_agent_removes_its_own_leftover_container_roots_only() {
     let detected = agent.client.node().drivers["docker"].detected;
     agent.crash().await;
     if !detected {
-        return eprintln!("SKIPPED: the driver docker is not here");
+        return eprintln!("SKIPPED: the docker driver is not available");
     }
     let [unknown, corrupt, others] = [7, 8, 9].map(|byte| AllocationId([byte; 16]));
     let roots = [unknown, corrupt, others].map(|id| dir.path().join(format!("images/roots/{id}.web")));
@@ -577,11 +577,11 @@ async fn a_failed_removal_is_retried() {
     let places =
         ["alloc", "alloc/strays", "client/allocations"].map(|location| dir.path().join(format!("{location}/{id}")));
     let path = places[0].join("web/local/held");
-    until("the file", || path.exists()).await;
+    until("the task to write its file", || path.exists()).await;
     let immutable_file = fs::File::open(path).unwrap();
     let make_immutable = |flags: IFlags| ioctl_setflags(&immutable_file, flags | IFlags::IMMUTABLE).map(|()| flags);
     let Ok(flags) = ioctl_getflags(&immutable_file).and_then(make_immutable) else {
-        eprintln!("SKIPPED: every file can be removed here");
+        eprintln!("SKIPPED: the file system does not support immutable files");
         return end(&server, id, agent).await;
     };
     server.stop(id);

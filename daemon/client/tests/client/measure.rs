@@ -21,13 +21,13 @@ async fn from_an_assignment_to_a_running_process_and_back() {
         spans.push(started.elapsed());
     }
     spans.sort();
-    println!("assigned to told running: p50 {:?}, p90 {:?}, max {:?}", spans[25], spans[45], spans[49]);
+    println!("assigned to reported running: p50 {:?}, p90 {:?}, max {:?}", spans[25], spans[45], spans[49]);
     let started = Instant::now();
     agent.crash().await;
     let ended = started.elapsed();
     let started = Instant::now();
     let agent = Agent::start(&server, &dir).await;
-    println!("50 tasks left in {ended:?}, adopted after {:?}", started.elapsed());
+    println!("agent with 50 tasks exited in {ended:?}, tasks adopted after {:?}", started.elapsed());
     for id in agent.client.allocations() {
         server.stop(id);
     }

@@ -16,7 +16,7 @@ fn log(dir: &TempDir, id: nomadd_model::AllocationId, name: &str) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-/// A task that prints `ready`, and runs `last` when it gets its kill signal.
+/// A task that prints `ready`, and runs `on_signal` when it gets its kill signal.
 fn slow_to_stop(name: &str, last: &str) -> Task {
     let mut task = script(name, &format!("trap '{last}; exit' INT; echo ready; while :; do sleep 0.01; done"));
     task.kill_timeout = Duration::from_secs(25);
@@ -74,7 +74,7 @@ async fn a_task_that_ignores_its_signal_is_killed_after_its_timeout() {
     let obedient = traps("obedient", "echo got TERM; exit", Duration::from_secs(25));
     let id = server.assign(allocation(JobType::Service, vec![stubborn, obedient]));
     for file in ["stubborn.stdout.0", "obedient.stdout.0"] {
-        until("the trap", || log(&dir, id, file) == "ready\n").await;
+        until("the signal trap to be installed", || log(&dir, id, file) == "ready\n").await;
     }
     server.stop(id);
     let update = server.wait_status(id, ClientStatus::Complete).await;
@@ -115,7 +115,7 @@ async fn a_restart_returns_when_the_old_process_has_exited() {
     let id = server.assign(allocation(JobType::Service, vec![slow]));
     // The task may print before the agent knows that it runs, and only running tasks are restarted.
     server.wait_status(id, ClientStatus::Running).await;
-    until("the trap", || log(&dir, id, "t.stdout.0") == "ready\n").await;
+    until("the signal trap to be installed", || log(&dir, id, "t.stdout.0") == "ready\n").await;
     agent.client.restart(id, None).await.unwrap();
     let events = log(&dir, id, "t.stdout.0");
     assert!(events.starts_with("ready\nended\n"), "{events}");
@@ -256,8 +256,8 @@ async fn a_port_that_is_held_while_an_allocation_runs_keeps_none_of_its_tasks_fr
     let all_run = |update: &nomadd_rpc::AllocationUpdate| {
         update.task_states.values().all(|task| task.state == TaskStatus::Running)
     };
-    server.wait(id, "both to run", all_run).await;
-    // Like a process that the first task started through `su`, this holder cannot be traced to its allocation.
+    server.wait(id, "both tasks to run", all_run).await;
+    // Like a process that the first task started through `su`, this socket's owner cannot be traced to its allocation.
     let socket = std::net::TcpListener::bind("127.0.0.78:0").unwrap();
     let value = i64::from(socket.local_addr().unwrap().port());
     server.change(id, |allocation| {
@@ -267,13 +267,13 @@ async fn a_port_that_is_held_while_an_allocation_runs_keeps_none_of_its_tasks_fr
         Arc::make_mut(&mut allocation.allocated_resources).shared.networks.push(network);
     });
     let networks = || agent.client.assigned()[0].allocation.allocated_resources.shared.networks.len();
-    until("the port to be known", || networks() == 1).await;
+    until("the client to receive the port", || networks() == 1).await;
     agent.client.restart(id, Some("side")).await.unwrap();
     let again = |update: &nomadd_rpc::AllocationUpdate| {
         let side = &update.task_states["side"];
         side.restarts == 1 && side.state != TaskStatus::Pending
     };
-    let update = server.wait(id, "another start", again).await;
+    let update = server.wait(id, "the task to restart", again).await;
     assert!(all_run(&update), "{:?}", messages(&update, "side"));
     server.stop(id);
     server.wait_status(id, ClientStatus::Complete).await;
@@ -288,7 +288,7 @@ async fn a_task_with_an_unresponsive_executor_is_stopped_gracefully() {
     let append_line = |what: &str| format!("echo {what} >> {}", order.display());
     let id = server.assign(allocation(JobType::Service, vec![slow_to_stop("web", &append_line("first"))]));
     server.wait_status(id, ClientStatus::Running).await;
-    until("the trap", || log(&dir, id, "web.stdout.0") == "ready\n").await;
+    until("the signal trap to be installed", || log(&dir, id, "web.stdout.0") == "ready\n").await;
     agent.crash().await;
     let state =
         fs::read_to_string(dir.path().join(format!("client/allocations/{id}/tasks/web/executor.state"))).unwrap();
@@ -397,7 +397,7 @@ async fn deployment_health_is_reported() {
         })
     };
     let good = server.assign(with_deployment(script("web", "exec sleep 1000"), Duration::from_millis(50)));
-    // On a slow machine even this runs for a while, and must not pass for healthy.
+    // On a slow machine even this task runs for a while, and must not count as healthy.
     let bad = server.assign(with_deployment(script("web", "exit 1"), Duration::from_secs(300)));
     let healthy = |update: &nomadd_rpc::AllocationUpdate| update.deployment_status.as_ref().and_then(|s| s.healthy);
     server.wait(good, "health", |update| healthy(update) == Some(true)).await;
@@ -406,7 +406,7 @@ async fn deployment_health_is_reported() {
     // An in-place update evaluates the health again.
     let reported = server.updates(good).len();
     server.change(good, |allocation| allocation.deployment_id = nomadd_model::DeploymentId::from_random([8; 16]));
-    until("a new verdict", || server.updates(good)[reported..].iter().any(|update| healthy(update) == Some(true)))
+    until("a new health report", || server.updates(good)[reported..].iter().any(|update| healthy(update) == Some(true)))
         .await;
     server.stop(good);
     server.wait_status(good, ClientStatus::Complete).await;
@@ -435,7 +435,7 @@ async fn an_allocation_starts_when_its_predecessors_are_terminal() {
     let end = "until test -e $NOMAD_TASK_DIR/end; do sleep 0.01; done";
     let slow = slow_to_stop("t", &format!("{end}; echo first >> {order}"));
     let first = server.assign(allocation(JobType::Service, vec![slow]));
-    until("the trap", || log(&dir, first, "t.stdout.0") == "ready\n").await;
+    until("the signal trap to be installed", || log(&dir, first, "t.stdout.0") == "ready\n").await;
     let append_line = |what: &str| allocation(JobType::Batch, vec![script("t", &format!("echo {what} >> {order}"))]);
     server.stop(first);
     let second = server.assign(append_line("second"));
@@ -449,7 +449,8 @@ async fn an_allocation_starts_when_its_predecessors_are_terminal() {
     fs::write(dir.path().join(format!("alloc/{first}/t/local/end")), "").unwrap();
     server.wait_status(third, ClientStatus::Complete).await;
     assert_eq!(fs::read_to_string(dir.path().join("order")).unwrap(), "first\nthird\n");
-    // Once the second and the late one are terminal, the servers reassign resources that the first used until its exit.
+    // Once the two stopped successors are terminal, the servers reassign resources that the first allocation used until
+    // its exit.
     let ended = |id| server.updates(id).last().map(|update| (update.client_status, update.time)).unwrap();
     let [first, second, late] = [first, second, late].map(ended);
     assert_eq!([first.0, second.0, late.0], [ClientStatus::Complete; 3]);
@@ -505,13 +506,13 @@ async fn an_allocation_with_volumes_waits_for_all_stopping_allocations_of_its_jo
     };
     let end = "until test -e $NOMAD_TASK_DIR/end; do sleep 0.01; done";
     let first = server.assign(numbered(0, slow_to_stop("t", end)));
-    until("the trap", || log(&dir, first, "t.stdout.0") == "ready\n").await;
+    until("the signal trap to be installed", || log(&dir, first, "t.stdout.0") == "ready\n").await;
     server.stop(first);
     // A stopped allocation gets a runner only while it waits for another.
     let mut second = numbered(1, script("t", "true"));
     second.allocation.desired_status = DesiredStatus::Stop;
     let second = server.assign(second);
-    until("the second one to wait", || agent.client.allocations().contains(&second)).await;
+    until("the second allocation to wait", || agent.client.allocations().contains(&second)).await;
     fs::write(dir.path().join(format!("alloc/{first}/t/local/end")), "").unwrap();
     server.wait_status(second, ClientStatus::Complete).await;
     agent.crash().await;
@@ -524,7 +525,7 @@ async fn an_allocation_waits_for_a_deleted_one_with_the_same_name() {
     let order = dir.path().join("order");
     let slow = slow_to_stop("t", &format!("sleep 0.3; echo first >> {}", order.display()));
     let first = server.assign(allocation(JobType::Service, vec![slow]));
-    until("the trap", || log(&dir, first, "t.stdout.0") == "ready\n").await;
+    until("the signal trap to be installed", || log(&dir, first, "t.stdout.0") == "ready\n").await;
     server.remove(first);
     let second = script("t", &format!("echo second >> {}", order.display()));
     let second = server.assign(allocation(JobType::Batch, vec![second]));
@@ -541,7 +542,7 @@ async fn an_allocation_waits_for_memory_used_by_an_unrelated_stopping_one() {
     let order = dir.path().join("order");
     let slow = slow_to_stop("t", &format!("sleep 0.3; echo first >> {}", order.display()));
     let first = server.assign(allocation(JobType::Service, vec![slow]));
-    until("the trap", || log(&dir, first, "t.stdout.0") == "ready\n").await;
+    until("the signal trap to be installed", || log(&dir, first, "t.stdout.0") == "ready\n").await;
     server.stop(first);
     let second = script("t", &format!("echo second >> {}", order.display()));
     let second = server.assign(assigned(JobType::Batch, vec![second], |_, allocation| {

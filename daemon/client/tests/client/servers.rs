@@ -118,7 +118,7 @@ async fn an_unreachable_server_stops_nothing_and_gets_all_updates_later() {
     server.wait_status(batch, ClientStatus::Running).await;
     server.reachable(false);
     fs::write(&go, "").unwrap();
-    until("the end of the batch task", || agent.client.allocation_status(batch).unwrap() == ClientStatus::Complete)
+    until("the batch task to complete", || agent.client.allocation_status(batch).unwrap() == ClientStatus::Complete)
         .await;
     assert_eq!(agent.client.allocation_status(service).unwrap(), ClientStatus::Running);
     server.reachable(true);
@@ -153,7 +153,7 @@ async fn on_a_full_disk_files_are_removed_before_the_terminal_status_is_reported
     fs::write(&end, "").unwrap();
     let exists = |id| dir.path().join(format!("alloc/{id}")).exists();
     until("the files to be removed", || !exists(finished)).await;
-    until("the wait for a restart", || agent.client.allocation_status(delayed) == Ok(ClientStatus::Pending)).await;
+    until("the restart delay", || agent.client.allocation_status(delayed) == Ok(ClientStatus::Pending)).await;
     let refused = loop {
         match agent.client.collect(sticky).await {
             Err(RequestError::StillRunning(_)) => tokio::task::yield_now().await,

@@ -57,7 +57,7 @@ fn healthy(update: &AllocationUpdate) -> Option<bool> {
     update.deployment_status.as_ref().and_then(|status| status.healthy)
 }
 
-/// Every set of instances that servers were sent.
+/// Every set of instances that was sent to the server.
 fn reports(server: &Server, id: AllocationId) -> Vec<Vec<ServiceInstance>> {
     server.updates(id).into_iter().filter_map(|update| update.services).collect()
 }
@@ -67,7 +67,7 @@ async fn wait_for(
     id: AllocationId,
     condition: impl Fn(&[ServiceInstance]) -> bool,
 ) -> Vec<ServiceInstance> {
-    until("the services", || reports(server, id).last().is_some_and(|last| condition(last))).await;
+    until("the expected service report", || reports(server, id).last().is_some_and(|last| condition(last))).await;
     reports(server, id).pop().unwrap()
 }
 
@@ -83,7 +83,7 @@ async fn stop(server: &Server, id: AllocationId, agent: Agent) {
     agent.crash().await;
 }
 
-/// A script check that appends a line to `runs` and fails; returns how often it has run.
+/// Returns a script check that always fails, and a function that counts its runs.
 fn counted_failure(dir: &TempDir) -> (ServiceCheck, impl Fn() -> usize + use<>) {
     let runs = dir.path().join("runs");
     let args = vec!["-c".to_owned(), format!("echo >> {}; exit 2", runs.display())];
@@ -212,7 +212,7 @@ async fn a_restart_of_the_agent_leaves_a_passing_service_passing() {
     wait_state(&server, id, CheckState::Passing).await;
     let saved = dir.path().join(format!("client/allocations/{id}/hooks/alloc/checks"));
     let is_saved = || std::fs::read(&saved).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains("passing"));
-    until("the saved check", is_saved).await;
+    until("the check state to be persisted", is_saved).await;
     agent.crash().await;
     let before = reports(&server, id).len();
     let agent = Agent::start(&server, &dir).await;

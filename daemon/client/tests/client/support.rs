@@ -58,7 +58,7 @@ pub struct Server {
     snapshot_responses: watch::Sender<Vec<Vec<u8>>>,
     /// Whether the allocations of other nodes still run.
     peers_running: watch::Sender<bool>,
-    /// An allocation that was lost before it began, and the one before it on the same node.
+    /// An allocation that was lost before it started, and its predecessor on the same node.
     lost: Mutex<Option<[AllocationId; 2]>>,
 }
 
@@ -74,7 +74,7 @@ struct State {
     /// Control streams.
     controls: Vec<mpsc::Sender<Vec<u8>>>,
     registrations: u32,
-    /// Whether services are dropped, as while some servers are of release 0.1.
+    /// Whether services are dropped, as while some servers still run release 0.1.
     defers_services: bool,
 }
 
@@ -137,7 +137,7 @@ impl Server {
     pub fn set_peers_running(&self, run: bool) {
         self.peers_running.send_replace(run);
     }
-    /// Reports an allocation of another node as lost before it could replace `before`.
+    /// Reports an allocation of another node as lost before it could replace `predecessor`.
     pub fn set_lost_peer_allocation(&self, lost: AllocationId, before: AllocationId) {
         *self.lost.lock().unwrap() = Some([lost, before]);
     }
@@ -153,7 +153,7 @@ impl Server {
     pub fn is_subscribed(&self) -> bool {
         !self.state.lock().unwrap().subscribers.is_empty()
     }
-    /// Sets whether responses say that services cannot be stored.
+    /// Sets whether responses report that services cannot be stored.
     pub fn defer_services(&self, defers: bool) {
         self.state.lock().unwrap().defers_services = defers;
     }
@@ -318,7 +318,7 @@ pub fn http(body: &[u8]) -> Vec<u8> {
     [format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", body.len()).as_bytes(), body].concat()
 }
 
-/// Converts a message to the lean form, which has each job once.
+/// Moves the jobs of a message into its job table, which has each job once.
 fn lean(mut message: NodeAllocations) -> NodeAllocations {
     for job in message.changed.iter_mut().filter_map(|received| received.job.take()) {
         let encoded = Bytes(encode(&*job).unwrap());

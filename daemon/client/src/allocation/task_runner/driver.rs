@@ -32,7 +32,7 @@ pub struct Attempt {
     pub resumed_from: Option<Time>,
 }
 
-/// Starts the process of a task. The notes say what the host does not provide or enforce.
+/// Starts the process of a task. The returned notes list what the host does not provide or enforce.
 pub async fn start(
     context: &Arc<Context>,
     shared: &SharedAlloc,
@@ -66,7 +66,7 @@ pub async fn start(
         Ok(Err(error)) => return Err(StartFailure::of_driver(&error)),
         Err(error) => return Err(StartFailure::new(Step::Driver, error, Recoverability::Recoverable)),
     };
-    // This follows the driver, whose configuration may ask for more limits.
+    // This comes after the driver's preparation, because its configuration may add limits.
     if let Launch::Process(process) | Launch::Machine(process) | Launch::Container(process, _) = &mut launch {
         process.limits.cores = allowed_cores(process.limits.cores.take(), &context.node());
         notes.extend(context.supervisor.enforcement().note(&process.limits));
@@ -90,7 +90,7 @@ pub async fn start(
     }
 }
 
-/// Everything that the driver is given.
+/// Builds the driver's input for a task.
 fn task_context(
     context: &Context,
     shared: &SharedAlloc,
@@ -202,7 +202,7 @@ pub async fn explain_exit(context: &Context, directory: &AllocationDirectory, ex
 pub async fn destroy_task(context: &Arc<Context>, assigned: &AssignedAllocation, name: &str) {
     if task_of(assigned, name).is_some_and(|task| Registry::needs_cleanup(&task.driver)) {
         let (cleaning, id) = (Arc::clone(context), handle_id(assigned, name));
-        // The pool ends with the agent, and the next agent removes what is left.
+        // The pool stops when the agent exits, and the next agent removes what is left.
         drop(context.cleanup_pool.run(move || cleaning.drivers.destroy_task(&id)).await);
     }
 }

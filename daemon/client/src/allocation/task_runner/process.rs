@@ -56,7 +56,7 @@ async fn request_stop(handle: &Handle, signal: i32, timeout: Duration) -> Durati
     Duration::ZERO
 }
 
-/// Waits for a process to exit, and emits events for its problems meanwhile.
+/// Waits for a process to exit, and emits an event for each new warning condition meanwhile.
 pub async fn wait_exit(handle: &Handle, emit: impl Fn(DriverEvent)) -> Exit {
     let mut receiver = handle.conditions();
     let mut before = TaskConditions::default();

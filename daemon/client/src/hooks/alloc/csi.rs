@@ -1,6 +1,8 @@
-//! Claims and mounts the volumes of a group that servers have to grant, and releases them after the last task has exited.
+//! Claims and mounts the volumes of a group that servers have to grant, and releases them after the last task has
+//! exited.
 //!
-//! Those are CSI volumes, and host volumes that a `create` block asks for. A claim is released only after its volume is unmounted.
+//! Those are CSI volumes, and host volumes that a `create` block requests. A claim is released only after its volume is
+//! unmounted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +21,7 @@ use crate::storage::{Storage, alloc_index};
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// How long a step may take before an event says that the allocation waits for it.
+/// How long a step may take before a task event reports that the allocation waits for it.
 const SLOW_STEP: Duration = Duration::from_secs(5);
 
 struct CsiHook {
@@ -72,7 +74,7 @@ impl AllocHook for CsiHook {
             return;
         }
         let (assigned, node) = (alloc.assigned(), &self.storage.node);
-        // Also for a volume that was never mounted: the answer to its claim may have been lost.
+        // This includes volumes that were never mounted: the response to their claim may have been lost.
         for (_, request) in self.requests.iter().filter(|(_, request)| request.is_csi()) {
             let release = VolumeReleaseRequest {
                 node_id: node.identity.id,
@@ -91,7 +93,8 @@ impl AllocHook for CsiHook {
                 {
                     Ok(_) => break,
                     Err(error) if error.is_transient() => retry.log_and_pause(error.to_string()).await,
-                    // The leader asks this node about the claims of terminal allocations, which frees the claim as well.
+                    // The leader queries this node about the claims of terminal allocations, which frees the claim as
+                    // well.
                     Err(error) => break tracing::warn!(%error, alloc = %alloc.id(), "a volume's release was refused"),
                 }
             }
@@ -163,7 +166,7 @@ impl CsiHook {
     }
 }
 
-/// The backoff of one piece of work, which reports each new reason to wait once.
+/// The backoff of one operation. Each new reason for waiting is reported once.
 struct Retry<'a> {
     alloc: &'a AllocHandle,
     subject: String,
@@ -177,7 +180,7 @@ impl<'a> Retry<'a> {
         Self { alloc, subject, reason: String::new(), backoff }
     }
 
-    /// Runs a step, and says so if it is slow and no better reason has been given.
+    /// Runs a step, and reports it if it is slow and no more specific reason has been reported.
     async fn step<T>(&mut self, reason: &str, work: impl Future<Output = T>) -> T {
         tokio::pin!(work);
         if let Ok(done) = timeout(SLOW_STEP, &mut work).await {
@@ -198,7 +201,7 @@ impl<'a> Retry<'a> {
         Ok(())
     }
 
-    /// For an allocation whose tasks are dead and take no more events.
+    /// Logs the reason instead of emitting an event, because dead tasks accept no more events.
     async fn log_and_pause(&mut self, reason: String) {
         if reason != self.reason {
             tracing::warn!(alloc = %self.alloc.id(), %reason, "an allocation is waiting for {}", self.subject);

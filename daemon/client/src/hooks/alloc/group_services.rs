@@ -1,4 +1,5 @@
-//! Registers the services of a group and runs their checks, from before the first task until the allocation begins to stop.
+//! Registers the services of a group and runs their checks, from before the first task until the allocation starts
+//! stopping.
 
 use async_trait::async_trait;
 

@@ -1,4 +1,4 @@
-//! Sets up the network that the tasks of an allocation share, and takes down all networks of the allocation.
+//! Sets up the network that the tasks of an allocation share, and tears down all networks of the allocation.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ impl AllocHook for NetworkHook {
         let assigned = alloc.assigned();
         let group = group_of(&assigned).map(|(_, group)| group).filter(|group| network::network_of(group).is_some());
         let Some(first) = group.and_then(|group| group.tasks.first()) else { return Ok(()) };
-        // References to a task in the network block mean the first one.
+        // Task references in the network block resolve to the first task.
         let environment = alloc.task(&first.name).base_environment();
         Ok(network::set_up(&self.0, &assigned, &environment).await?)
     }

@@ -15,7 +15,7 @@ use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, ta
 const MAX_PARALLEL_DOWNLOADS: usize = 3;
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The artifacts that are in place, by their index. One in `secrets` is lost at a reboot, so it has the ID of the boot.
+/// The downloaded artifacts by index. One in `secrets` is lost at a reboot, so its value is the boot ID.
 type Downloaded = BTreeMap<usize, Option<String>>;
 
 struct ArtifactsHook(Arc<Context>);

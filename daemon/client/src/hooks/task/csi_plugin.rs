@@ -19,12 +19,12 @@ use crate::storage::{Storage, StorageError};
 
 const SOCKET: &str = "csi.sock";
 const DEFAULT_HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pauses between probes of a plugin that is starting.
+/// The backoff between probes of a plugin that is starting.
 const FIRST_PROBE: Duration = Duration::from_millis(10);
 const MAX_STARTUP_PROBE: Duration = Duration::from_secs(1);
 const HEALTHY_INTERVAL: Duration = Duration::from_secs(30);
 const UNHEALTHY_INTERVAL: Duration = Duration::from_secs(5);
-/// How long other allocations get to begin stopping together with the plugin, as at a shutdown.
+/// How long other allocations get to start stopping together with the plugin, as at a shutdown.
 const STOP_GRACE: Duration = Duration::from_millis(250);
 /// How long a plugin's stop is delayed so that it can unmount the volumes of those allocations.
 const RELEASE_WAIT: Duration = Duration::from_secs(15);

@@ -29,7 +29,7 @@ struct Token {
     renew_at: Option<Time>,
 }
 
-/// The identities that the task itself gets to see.
+/// The identities that are exposed to the task as a variable or file.
 pub(super) fn exposed(task: &Task) -> impl Iterator<Item = &WorkloadIdentity> {
     task.identity.iter().chain(&task.identities).filter(|identity| identity.env || identity.file)
 }

@@ -1,4 +1,4 @@
-//! Chooses the network of a task: the allocation's, the host's, or one that a container gets for itself.
+//! Chooses the network of a task: the allocation's, the host's, or a container's own.
 
 use std::path::Path;
 use std::sync::Arc;

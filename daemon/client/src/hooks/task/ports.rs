@@ -1,4 +1,4 @@
-//! Checks that no other program holds the ports of a task in the host's network.
+//! Checks that no other process has bound the ports of a task in the host's network.
 
 use std::sync::Arc;
 
@@ -48,7 +48,8 @@ impl TaskHook for PortsHook {
             )
         };
         match context.start_pool.run(probe).await {
-            // A sibling task may be the holder, since a process started through `su` or `docker run` does not show its allocation.
+            // A sibling task may have bound the port, since a process started through `su` or `docker run` cannot be
+            // traced to its allocation.
             Ok((Some(port_conflict), _)) if !task.alloc().has_running_tasks() => {
                 return Err(StartFailure::recoverable(port_conflict));
             }

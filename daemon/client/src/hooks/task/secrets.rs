@@ -18,7 +18,7 @@ use crate::hooks::retry::Retry;
 use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
 
 const PRIVATE_NAME: &str = "secrets";
-/// A variable usually arrives at once, so the hook has to wait this long before an event says so.
+/// How long a variable may be missing before a task event reports it. It usually arrives at once.
 const MISSING_EVENT_DELAY: Duration = Duration::from_secs(3);
 
 type Items = BTreeMap<String, String>;
@@ -136,7 +136,8 @@ fn vault_items(response: &Value, is_kv2: bool) -> Items {
     items.map(|(key, value)| (key.clone(), value.as_str().map_or_else(|| value.to_string(), str::to_owned))).collect()
 }
 
-/// A reference to a key that the secret lacks would reach the task as its own text, and become its password.
+/// Fails if the task refers to a key that its secret lacks. The literal `${…}` text would otherwise reach the task, for
+/// example as its password.
 fn check_references(task: &Task, secrets: &SecretMap) -> Result<(), StartFailure> {
     let fields = serde_json::json!([task.env, task.config, task.artifacts]).to_string();
     let references = fields.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0.trim()));

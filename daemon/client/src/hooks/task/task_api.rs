@@ -1,4 +1,4 @@
-//! The Task API: a Unix socket in the task's `secrets` directory that leads to the agent's HTTP API.
+//! The Task API: a Unix socket in the task's `secrets` directory that serves the agent's HTTP API.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -22,7 +22,7 @@ use crate::hooks::{Background, StartFailure, TaskHandle, TaskHook, TaskOrigin, T
 const SOCKET: &str = "api.sock";
 /// Further connections of a task wait until one of these is closed.
 const MAX_CONNECTIONS: usize = 64;
-/// The pause after a failed `accept`, as when the agent has no file descriptors left.
+/// The backoff after a failed `accept`, as when the agent has no file descriptors left.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 struct TaskApiHook {
@@ -45,7 +45,7 @@ impl TaskHook for TaskApiHook {
         false
     }
 
-    /// Most tasks never use the socket, so a task starts without it if it cannot be made.
+    /// Most tasks never use the socket, so a task starts without it if it cannot be created.
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
         if self.serving.is_some() {
             return Ok(());

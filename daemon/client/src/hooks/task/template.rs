@@ -1,7 +1,7 @@
 //! Renders the templates of a task before it starts, and keeps them current while it runs.
 //!
-//! Nothing is written between `prestart` and `poststart`, when it is unknown what the new process has read. A change of that time
-//! is rendered after the start and gets its `change_mode`.
+//! Nothing is written between `prestart` and `poststart`, when it is unknown what the new process has read. A change in
+//! that window is rendered after the start and triggers its `change_mode`.
 
 mod block;
 mod change_mode;
@@ -31,7 +31,7 @@ pub(super) fn hook(context: &Arc<Context>, task: &Task, vault: Option<Session>) 
 struct TemplateHook {
     context: Arc<Context>,
     vault: Option<Session>,
-    /// Lives across restarts, so that its subscriptions keep their data while no server answers.
+    /// Lives across restarts, so that its subscriptions keep their data while no server responds.
     watcher: Option<Arc<Mutex<Watcher>>>,
     /// Holds the watcher's lock from `poststart` to `pre_kill` or the next `prestart`.
     watching: Option<Background>,
@@ -64,7 +64,7 @@ impl TaskHook for TemplateHook {
         self.watching = Some(task.alloc().spawn(async move { watcher.lock().await.watch().await }));
     }
 
-    /// A script that dies with the task must not count as a failure, and a task that is ending needs no restart.
+    /// A script that dies with the task must not count as a failure, and a task that is stopping needs no restart.
     async fn pre_kill(&mut self, _task: &TaskHandle) {
         self.watching = None;
     }

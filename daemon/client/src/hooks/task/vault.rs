@@ -1,6 +1,7 @@
 //! Logs a task in to Vault with its workload identity, and keeps its token valid until the task is dead.
 //!
-//! An outage of Vault is waited out. Only a refused first login fails the task, and only a new token has a `change_mode`.
+//! Requests are retried during a Vault outage. Only a rejected first login fails the task, and only a new token
+//! triggers `change_mode`.
 
 mod secrets;
 mod session;
@@ -89,11 +90,11 @@ impl Login {
         token.lease.renewable && !self.block.allow_token_expiration
     }
 
-    /// Logs in, and waits for as long as Vault has no answer.
+    /// Logs in, and retries for as long as Vault is unavailable.
     async fn log_in(&self) -> Result<Token, VaultError> {
         let (mut retry, name) = (Retry::new(), format!("vault_{}", session::cluster(&self.block)));
         loop {
-            // An outage may last longer than an identity.
+            // An outage may outlast the identity's TTL.
             let jwt = identity::sign(&self.task, &name).await;
             let now = self.task.alloc().runtime().clock.now();
             match self.session.vault().login(&self.block.role, &jwt).await {
@@ -132,7 +133,7 @@ impl Login {
         }
     }
 
-    /// Returns when the token is about to reach its maximum time to live, or Vault refuses it.
+    /// Returns when the token is about to reach its maximum TTL, or Vault rejects it.
     async fn renew_while_possible(&self, mut token: Token) {
         let (clock, vault) = (&self.task.alloc().runtime().clock, self.session.vault());
         while let Due::Renew(time) = token.lease.due() {

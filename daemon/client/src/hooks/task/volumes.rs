@@ -34,7 +34,7 @@ impl TaskHook for VolumesHook {
             || of_task(&definition, group, &assigned.allocation.name, &alloc.node().host_volumes, &csi, &environment);
         let mut mounts = resolve();
         if mounts.is_err() {
-            // After a reboot, the plugin of a dynamic volume may still be at work.
+            // After a reboot, the plugin of a dynamic volume may still be restoring it.
             self.0.host_volumes_restored().await;
             mounts = resolve();
         }
@@ -59,7 +59,7 @@ async fn published(task: &TaskHandle, definition: &Task) -> Result<BTreeMap<Stri
     Ok(volumes)
 }
 
-/// The mounts of a task, or which volume is not available.
+/// The mounts of a task, or an error that names the unavailable volume.
 fn of_task(
     task: &Task,
     group: &TaskGroup,
@@ -146,7 +146,7 @@ mod tests {
         assert!(mounts(|request, _, _| request.per_alloc = true).is_ok());
         let error = mounts(|request, _, _| (request.source, request.per_alloc) = ("x".into(), true)).unwrap_err();
         assert!(error.message.starts_with("volume \"v\": this node offers no host_volume \"x[7]\""), "{error:?}");
-        assert_eq!(error.retry, Recoverability::Recoverable, "its file system may answer later");
+        assert_eq!(error.retry, Recoverability::Recoverable, "its file system may respond later");
     }
 
     #[test]

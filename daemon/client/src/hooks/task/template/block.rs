@@ -21,7 +21,7 @@ impl Permissions {
     }
 }
 
-/// A change is rendered when the data has been quiet for `min`, and at the latest `max` after it.
+/// The `wait` block: a change is rendered once the data has not changed for `min`, and at the latest after `max`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Wait {
     pub min: Duration,

@@ -1,4 +1,4 @@
-//! Tells a running task that its templates have changed.
+//! Applies `change_mode`: notifies a running task that its templates have changed.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use nomadd_model::{ChangeScript, TaskEventKind, Template};
 
 use crate::hooks::{RestartKind, ScriptOutput, TaskHandle};
 
-/// Acts on the changes of one round. A restart makes the rest unnecessary.
+/// Applies the change modes of a batch of changed templates. A restart makes the others unnecessary.
 pub(super) async fn apply(task: &TaskHandle, changed: &[&Template]) {
     let with_mode = |mode: &'static str| changed.iter().filter(move |template| template.change_mode == mode);
     if with_mode("restart").next().is_some() {
@@ -30,7 +30,7 @@ pub(super) async fn run_scripts(task: &TaskHandle, scripts: Vec<&ChangeScript>) 
 async fn run_script(task: &TaskHandle, script: &ChangeScript) {
     let environment = task.environment();
     let argv = [&script.command].into_iter().chain(&script.args).map(|word| environment.interpolate(word)).collect();
-    // The event has the words as the job wrote them, because interpolation may insert secrets.
+    // The event has the command as the job wrote it, because interpolation may insert secrets.
     let described = format!("script {} with arguments: [{}]", script.command, script.args.join(" "));
     let failure = match task.exec(argv, script.timeout.to_std()).await {
         Ok(ScriptOutput { exit_code: 0, .. }) => {

@@ -8,7 +8,7 @@ use nomadd_template::{EnvFileError, TemplateError, UnknownEngine};
 use crate::hooks::StartFailure;
 use crate::hooks::files::BadDestination;
 
-/// A problem of one `template` block, worded as its task event.
+/// An error of one `template` block, worded as its task event.
 #[derive(Debug, thiserror::Error)]
 #[error("Template failed{}: {destination}: {problem}", if matches!(.problem, Problem::EnvFile(_)) { " to read environment variables" } else { "" })]
 pub(super) struct Failure {
@@ -36,7 +36,7 @@ pub(super) enum Problem {
     Engine(#[from] UnknownEngine),
     #[error(transparent)]
     Render(#[from] TemplateError),
-    #[error("the template asks for new data in each of {0} passes; the names that it looks up must settle")]
+    #[error("the template requests new data in each of {0} passes; the names that it looks up must converge")]
     TooManyPasses(usize),
     #[error(transparent)]
     EnvFile(#[from] EnvFileError),

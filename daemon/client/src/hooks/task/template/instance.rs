@@ -1,4 +1,5 @@
-//! One template of a task: its subscriptions, when it is due, and the passes that bring its file up to date.
+//! One template of a task: its subscriptions, when it is rendered next, and the render passes that bring its file up to
+//! date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -34,17 +35,17 @@ pub(super) struct Scope {
     pub vault: Option<Session>,
     pub settings: TemplateSettings,
     pub sandbox: Sandbox,
-    /// The task's environment with the directories as the host sees them.
+    /// The task's environment with its directories as host paths.
     pub paths: Environment,
-    /// What the requests of all its templates share.
+    /// The render request fields that all its templates share.
     pub request: Request,
 }
 
 pub(super) struct Instance {
     pub block: Template,
-    /// What its last output sets, if it has `env = true`.
+    /// The variables from its last output, if it has `env = true`.
     pub variables: Vec<(String, String)>,
-    /// What its last pass waits for.
+    /// The data that its last pass is waiting for.
     pub missing: BTreeSet<String>,
     /// When it is rendered next.
     pub due: Option<Instant>,
@@ -58,7 +59,7 @@ pub(super) struct Instance {
     files: Files,
     /// When the oldest change that is not rendered yet arrived.
     changed_at: Option<Instant>,
-    /// Passes that asked for new data since the last complete one.
+    /// Passes that requested new data since the last complete one.
     incomplete_passes: usize,
     /// A hash of the last output. While that stays the same, the file is left alone even if the task has edited it.
     written: Option<u64>,
@@ -99,7 +100,7 @@ impl Instance {
         self.written.is_some()
     }
 
-    /// Makes the next output be compared with the file on disk.
+    /// Forces the next output to be compared with the file on disk.
     pub fn reset(&mut self) {
         self.written = None;
         self.due = Some(Instant::now());
@@ -130,14 +131,14 @@ impl Instance {
         !self.files.is_empty()
     }
 
-    /// Notes the changes that its subscriptions have received.
+    /// Records the changes that its subscriptions have received.
     pub fn collect_changes(&mut self, now: Instant) {
         if self.changes().filter_map(|change| change.now_or_never()).count() > 0 {
             self.note_change(now);
         }
     }
 
-    /// Schedules a pass. Only a complete template waits for its data to become quiet.
+    /// Schedules a pass. Only a complete template is debounced.
     pub fn note_change(&mut self, now: Instant) {
         let first = *self.changed_at.get_or_insert(now);
         let is_complete = self.is_written() && self.missing.is_empty();
@@ -170,7 +171,7 @@ impl Instance {
         result
     }
 
-    /// Runs passes until one has all that has arrived of the data that it reads.
+    /// Runs passes until the template is complete, or needs data that has not arrived yet.
     async fn render(&mut self, scope: &Scope) -> Result<Option<Vec<u8>>, Problem> {
         loop {
             let (inputs, denied) = self.inputs();
@@ -237,7 +238,7 @@ impl Instance {
         if self.written == hash {
             return Ok(false);
         }
-        // An output that is no valid environment file must not replace one that is.
+        // An invalid environment file must not replace a valid one.
         let variables = if self.block.envvars { parse_variables(&content, &self.request)? } else { Vec::new() };
         let sandbox = scope.sandbox.clone();
         let host_path = normalize(&sandbox.alloc_dir.join(&self.destination));
@@ -275,7 +276,7 @@ async fn read_source(scope: &Scope, path: String) -> Result<String, Problem> {
     }
 }
 
-/// Reads what the `file` function asks for. The files of one call share one limit on their size.
+/// Reads the files that the `file` function requests. The files of one call share one size limit.
 async fn read_files(scope: &Scope, paths: Vec<String>) -> Result<Files, Problem> {
     if paths.is_empty() {
         return Ok(Files::new());

@@ -1,7 +1,7 @@
-//! Runs passes in worker processes, which are started on demand and end when they are idle.
+//! Runs render passes in worker processes, which are started on demand and stopped when they are idle.
 //!
-//! A pass starts in the fast lane. One that takes long moves to the slow lane, so that runaway templates delay mostly each other,
-//! and the number of workers stays small.
+//! A pass starts with a fast-pass permit. One that takes long exchanges it for a slow-pass permit, so that runaway
+//! templates delay mostly each other, and the number of workers stays small.
 
 use std::io;
 use std::process::Stdio;
@@ -52,7 +52,7 @@ pub(super) async fn render(runtime: &Runtime, request: &Request, inputs: Inputs)
     }
     let slow_lane = SLOW_LANE.try_acquire();
     if slow_lane.is_err() {
-        // This kills the worker. The pass starts again when its turn has come.
+        // This kills the worker. The pass restarts once it has a permit.
         pass = Box::pin(exchange(runtime, &frame));
     }
     drop(fast_lane);
@@ -75,7 +75,7 @@ async fn exchange(runtime: &Runtime, frame: &[u8]) -> io::Result<Rendered> {
             let status = child.wait().await?;
             worker::exceeded_limit(status)
                 .map(Rendered::failed)
-                .ok_or_else(|| io::Error::other(format!("it ended with {status}")))
+                .ok_or_else(|| io::Error::other(format!("it exited with {status}")))
         }
         Err(error) => Err(error),
     }
@@ -94,7 +94,7 @@ async fn send_and_receive(child: &mut Child, frame: &[u8]) -> io::Result<Rendere
 }
 
 fn spawn() -> io::Result<Child> {
-    // The link leads to this very program, also after an upgrade has replaced the file.
+    // The link resolves to the running binary, even after an upgrade has replaced the file.
     let mut command = Command::new("/proc/self/exe");
     command.arg0(PROGRAM_NAME).env_clear().current_dir("/").process_group(0).kill_on_drop(true);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()

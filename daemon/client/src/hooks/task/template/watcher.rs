@@ -1,6 +1,7 @@
-//! All templates of one task: the first render, and the loop that follows their data.
+//! All templates of one task: the first render, and the loop that watches their data.
 //!
-//! Once the task has started, no failure of a template ends it. The file keeps its content and an event says why.
+//! Once the task has started, a template failure does not stop it. The file keeps its content and an event reports the
+//! error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -21,7 +22,7 @@ use crate::hooks::files::Sandbox;
 use crate::hooks::task::vault::Session;
 use crate::hooks::{TaskHandle, task_files};
 
-/// Data usually arrives at once, so a template has to wait this long before an event says so.
+/// How long data may be missing before a task event reports it. It usually arrives at once.
 const MISSING_EVENT_DELAY: Duration = Duration::from_secs(3);
 const MAX_NAMED_MISSING: usize = 3;
 const FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,7 +40,8 @@ pub(super) struct Watcher {
     scope: Scope,
     templates: Vec<Instance>,
     phase: Phase,
-    /// The templates whose file has changed and whose `change_mode` has not acted. It is persisted for the next agent.
+    /// The templates whose file has changed and whose `change_mode` has not been applied. It is persisted across agent
+    /// restarts.
     pending_changes: BTreeSet<usize>,
     change_mode_at: Option<Instant>,
     missing: BTreeSet<String>,
@@ -115,7 +117,7 @@ impl Watcher {
         self.schedule_change_mode();
     }
 
-    /// Follows the data until it is cancelled.
+    /// Watches the data until it is cancelled.
     pub async fn watch(&mut self) {
         if std::mem::replace(&mut self.phase, Phase::Watching) == Phase::Rendered {
             let blocks =
@@ -143,7 +145,7 @@ impl Watcher {
         }
     }
 
-    /// Renders the templates whose time has come, and returns those whose file changed.
+    /// Renders the templates that are due, and returns those whose file changed.
     async fn refresh(&mut self, is_due: impl Fn(Instant) -> bool) -> Vec<usize> {
         let mut changed = Vec::new();
         for index in 0..self.templates.len() {
@@ -193,7 +195,8 @@ impl Watcher {
         }
     }
 
-    /// Notes all changes with one time, which it returns, so that templates with the same data are due together.
+    /// Records all changes with the same timestamp, which it returns, so that templates with the same data are due
+    /// together.
     fn collect_changes(&mut self) -> Instant {
         let now = Instant::now();
         self.templates.iter_mut().for_each(|template| template.collect_changes(now));
@@ -295,7 +298,7 @@ async fn sleep_until_some(deadline: Option<Instant>) {
 }
 
 fn describe_missing(missing: &BTreeSet<String>) -> String {
-    // A denial explains the rest, so it must not be among those that are only counted.
+    // A permission denial explains the other entries, so it must be listed and not just counted.
     let mut named: Vec<&str> = missing.iter().map(String::as_str).collect();
     named.sort_by_key(|name| !name.starts_with(PERMISSION));
     named.truncate(MAX_NAMED_MISSING);

@@ -1,6 +1,7 @@
-//! Keeps one secret of a task's templates current: renews its lease, and fetches it again before that ends.
+//! Keeps one secret of a task's templates current: renews its lease, and fetches it again before the lease expires.
 //!
-//! A secret that Vault generates is saved, so that the next agent continues its lease instead of giving the task a new one.
+//! A secret that Vault generates is saved, so that the next agent continues its lease instead of giving the task a new
+//! one.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::vault::{Due, Lease, Vault, VaultError};
 
 type Slot = Option<Arc<str>>;
 
-/// The work that follows a secret. It ends with the last reader.
+/// The background task that keeps a secret current. It is cancelled when the last reader is dropped.
 pub(super) struct Follower {
     receiver: watch::Receiver<Slot>,
     _work: Background,
@@ -34,7 +35,7 @@ pub(in crate::hooks::task) struct SecretWatch {
 struct Secret {
     response: Value,
     lease: Lease,
-    /// The token that fetched it, with which its lease ends.
+    /// The token that fetched it. The lease expires with that token.
     token: Redacted<String>,
 }
 
@@ -82,7 +83,7 @@ impl Secret {
         self.response["lease_id"].as_str().filter(|id| !id.is_empty())
     }
 
-    /// The token that the secret is, if it is one.
+    /// The secret's token, if the secret is a child token.
     fn child_token(&self) -> Option<&str> {
         self.response["auth"]["client_token"].as_str()
     }
@@ -119,7 +120,7 @@ impl Renewer {
         }
     }
 
-    /// Fetches the secret. A refusal is retried like an outage: the secret or the policy may be written later.
+    /// Fetches the secret. A rejection is retried like an outage: the secret or the policy may be written later.
     async fn fetch(&self) -> Secret {
         let mut retry = Retry::new();
         loop {

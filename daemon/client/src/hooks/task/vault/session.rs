@@ -1,4 +1,5 @@
-//! What the hooks of one task share of Vault: the cluster, the current token, and the secrets that its templates read.
+//! The Vault state that the hooks of one task share: the cluster, the current token, and the secrets that its templates
+//! read.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -47,7 +48,7 @@ impl Session {
         self.0.token.send_replace(token);
     }
 
-    /// Follows a secret for as long as a reader of it exists.
+    /// Keeps a secret current for as long as a reader of it exists.
     pub fn watch(&self, task: &TaskHandle, query: &SecretQuery) -> SecretWatch {
         let mut followers = self.0.followers.lock().unwrap_or_else(PoisonError::into_inner);
         let follower = followers.get(query).and_then(Weak::upgrade).unwrap_or_else(|| {
