@@ -48,7 +48,8 @@ async fn write_and_cut(server: &mut Server, ledger: &Ledger, seed: u64, cut: u64
         worker.await.unwrap();
     }
     println!(
-        "cut {cut}: {} acknowledged in all, {} under way, {} flushes; not flushed: {} sectors kept, {} lost; log at boot: {}",
+        "cut {cut}: {} acknowledged in total, {} in flight, {} flushes; not flushed: {} sectors kept, {} lost; log \
+         at boot: {}",
         ledger.acknowledged(),
         ledger.in_flight(),
         server.flushes(),
@@ -75,7 +76,7 @@ async fn what_was_acknowledged_survives_power_cuts() {
         let lost = ledger.compare(&server.content().await);
         assert!(lost.is_empty(), "after cut {cut} (seed {seed}): {lost:#?}\n{}", server.console_tail());
     }
-    println!("{cuts} power cuts: all of {} acknowledged writes are there", ledger.acknowledged());
+    println!("{cuts} power cuts: all {} acknowledged writes survived", ledger.acknowledged());
 }
 
 #[tokio::test]
@@ -90,13 +91,13 @@ async fn without_fdatasync_power_cuts_take_what_was_acknowledged() {
     for cut in 1..=CUTS_WITHOUT {
         // Not at a flush, which may never come.
         write_and_cut(&mut server, &ledger, seed, cut, Moment::Any).await;
-        // A server that does not start because its files are corrupt has also lost them.
+        // A server that does not start because its files are corrupt counts as having lost writes.
         let lost = match server.boot().await {
             Ok(()) => ledger.compare(&server.content().await),
             Err(console) => vec![console],
         };
         if let Some(first) = lost.first() {
-            println!("without fdatasync cut {cut} took {} of {}: {first}", lost.len(), ledger.acknowledged());
+            println!("without fdatasync cut {cut} lost {} of {}: {first}", lost.len(), ledger.acknowledged());
             return;
         }
     }

@@ -11,7 +11,7 @@ use super::units::{event, job, register, until_status};
 const AGENT: &str = "data_dir = \"/home/alice/nomadd\"\nserver {\n  enabled = true\n}\nclient {\n  enabled = true\n}\n\
     plugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
 
-/// Runs a line of shell as the user.
+/// Runs a shell command as the unprivileged user.
 async fn as_user(host: &Booted, line: &str) -> String {
     let shell = ["runuser", "-u", "alice", "--", "sh", "-c"];
     let line = format!("cd; export XDG_RUNTIME_DIR=/run/user/$(id -u); {line}");
@@ -95,10 +95,10 @@ async fn user_service(lab: Lab) {
     until_status(&host, "mine", "running").await;
     let signal =
         Request::put(format!("/v1/client/allocation/{id}/signal")).json(&json!({ "Signal": "SIGUSR1" })).unwrap();
-    until("the task takes a signal", || async { host.ask::<Value>(signal.clone()).await }).await;
+    until("the signal request succeeds", || async { host.ask::<Value>(signal.clone()).await }).await;
     let ended = until_status(&host, "mine", "failed").await;
     assert_eq!(event(&ended, "t", "Terminated")["Details"]["exit_code"], "3");
-    until("its unit is gone", || async {
+    until("the task's unit is removed", || async {
         let units = as_user(&host, list).await;
         if units.is_empty() { Ok(()) } else { Err(units) }
     })
@@ -126,13 +126,13 @@ async fn delegated_cgroup(lab: Lab) {
     register(&host, &job("mine", "service", &[("t", "sleep 1000 & exec sleep 1000")])).await;
     until_status(&host, "mine", "running").await;
     let find_cgroup = "find /sys/fs/cgroup -path '*/alices.service/nomad.slice/*.t' -type d";
-    until("the task's processes are in a cgroup of its own", || async {
+    until("the task's processes are in their own cgroup", || async {
         let found = host.sh(&format!("cat $({find_cgroup})/cgroup.procs")).await;
         if found.lines().count() == 2 { Ok(()) } else { Err(found) }
     })
     .await;
     let _: Value = host.ask(Request::delete("/v1/job/mine")).await.unwrap();
-    until("both are gone, and the cgroup with them", || async {
+    until("both processes have exited and the cgroup is removed", || async {
         let left = host.sh(&format!("{find_cgroup}; pgrep -u alice sleep; true")).await;
         if left.is_empty() { Ok(()) } else { Err(left) }
     })

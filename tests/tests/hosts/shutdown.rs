@@ -56,7 +56,7 @@ async fn until_recorded(host: &Booted, count: usize) -> Vec<String> {
     .await
 }
 
-/// Waits until the only allocation of the job runs; its id.
+/// Waits until the job's only allocation is running, and returns its ID.
 async fn runs(host: &Booted) -> String {
     until("the job runs", || async {
         let stubs = host.get("/v1/job/web/allocations").await?;
@@ -166,7 +166,7 @@ async fn drains(lab: Lab) {
     units::register(&first, &body).await;
     let runs = |on_second: bool| {
         let (first, node) = (&first, &node);
-        until("the job runs where it should", move || async move {
+        until("the job runs on the expected node", move || async move {
             let all = first.get("/v1/job/web/allocations").await?;
             let is_placed = |one: &Value| {
                 one["ClientStatus"] == "running"

@@ -55,7 +55,7 @@ async fn full(lab: Lab) {
     let registry = Registry::start_in(host.network()).await;
     let small = registry.push("small:1", "", &[]);
     let large = registry.push("large:1", "head -c 40000000 /dev/urandom > large", &[]);
-    // The image store leaves 256 MB free. The disk is memory, and what a task writes to it counts as the task's.
+    // The image store keeps 256 MB free. The disk is a tmpfs, so what a task writes to it counts as the task's memory.
     host.disk("/tmp/small", 280);
     host.file("agent.hcl", AGENT);
     host.start("agent", "-config=/tmp/agent.hcl");
@@ -79,7 +79,7 @@ async fn full(lab: Lab) {
     );
     host.ctl(&["job", "stop", "-purge", "leaves"]).await.ok();
     host.ctl(&["system", "gc"]).await.ok();
-    until("its files are gone", || async {
+    until("the allocation's files are removed", || async {
         let used = host.sh("df --output=pcent /tmp/small | tail -1");
         if used.trim().trim_end_matches('%').parse::<u32>().unwrap() < 50 { Ok(()) } else { Err(used) }
     })

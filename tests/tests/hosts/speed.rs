@@ -114,10 +114,10 @@ async fn seconds_to_start(host: &Booted, body: &Value, count: usize) -> f64 {
     started_at.elapsed().as_secs_f64()
 }
 
-/// Removes a job, and waits until nothing of it runs.
+/// Purges a job, and waits until all its units are removed.
 async fn purge(host: &Booted, id: &str) {
     let _answer: Value = host.ask(Request::delete(format!("/v1/job/{id}")).query("purge", true)).await.unwrap();
-    until_within(LIMIT, "all units are gone", || async {
+    until_within(LIMIT, "all units are removed", || async {
         let left = host.units().await.len();
         if left == 0 { Ok(()) } else { Err(left) }
     })
@@ -125,7 +125,7 @@ async fn purge(host: &Booted, id: &str) {
 }
 
 async fn one_by_one(host: &Booted, what: &str, image: Option<&str>, network: &str) {
-    // The first ones wait for the node to know its drivers, and for the image.
+    // The first jobs wait for driver fingerprinting and for the image pull.
     const WARM_UP_JOBS: usize = 5;
     const JOBS: usize = 30;
     let mut durations = Vec::new();
@@ -162,7 +162,7 @@ async fn at_once(host: &Booted, what: &str, image: Option<&str>) {
     for _ in 0..3 {
         let seconds = seconds_to_start(host, &shells("many", TASKS, image, "host"), TASKS).await;
         starts.push(TASKS as f64 / seconds);
-        let ids = until_within(LIMIT, "all are running", || async {
+        let ids = until_within(LIMIT, "all allocations are running", || async {
             let stubs = host.get("/v1/job/many/allocations").await?;
             let running = stubs.as_array().into_iter().flatten().filter(|stub| stub["ClientStatus"] == "running");
             let ids: Vec<String> = running.filter_map(|stub| Some(stub["ID"].as_str()?.to_owned())).collect();
@@ -190,15 +190,15 @@ async fn at_once(host: &Booted, what: &str, image: Option<&str>) {
             .await;
         }
         adoptions.push(started_at.elapsed().as_secs_f64());
-        assert_eq!(host.sh("pgrep -x sleep").await, before, "a task was disturbed");
+        assert_eq!(host.sh("pgrep -x sleep").await, before, "a task was restarted");
         purge(host, "many").await;
     }
     let (rate, helper) = if image.is_some() { (25.0, 2.0) } else { (80.0, 1.0) };
     row(&format!("{TASKS} {what} started, PUT to the last process"), "1/s", "higher", starts, rate);
-    row(&format!("{TASKS} {what}, systemctl restart to all taken back"), "s", "lower", adoptions, 1.0);
-    row(&format!("{TASKS} {what}: memory of the helper of each"), "MB", "lower", helpers, helper);
+    row(&format!("{TASKS} {what}, systemctl restart to all adopted"), "s", "lower", adoptions, 1.0);
+    row(&format!("{TASKS} {what}: memory per executor"), "MB", "lower", helpers, helper);
     row(&format!("{TASKS} {what}: memory of the agent"), "MB", "lower", agents, 60.0);
-    row(&format!("{TASKS} {what}: the same without its program's pages"), "MB", "lower", heaps, f64::NAN);
+    row(&format!("{TASKS} {what}: anonymous memory of the agent"), "MB", "lower", heaps, f64::NAN);
 }
 
 async fn logs(lab: Lab) {
@@ -218,7 +218,7 @@ async fn logs(lab: Lab) {
         let speed = amount / seconds_to_start(&host, &body, 1).await;
         let events = until_status(&host, id, "complete").await["TaskStates"]["t"]["Events"].to_string();
         assert!(!events.contains("could not be written"), "{events}");
-        row(&format!("log of a task to its files, the journal along: {id}"), unit, "higher", vec![speed], goal);
+        row(&format!("task log to files and journal: {id}"), unit, "higher", vec![speed], goal);
     }
     // For comparison, journald's own rate on a unit's output, with a task's number of fields and with none.
     let fields = ["NAMESPACE", "JOB_ID", "GROUP", "TASK", "ALLOC_ID", "NODE_ID"];
@@ -229,8 +229,8 @@ async fn logs(lab: Lab) {
     }
     for (what, journal_match, goal) in [
         ("lines of a task arriving in the journal", "NOMAD_JOB_ID=lines SYSLOG_IDENTIFIER=t", 50_000.0),
-        ("the same of a service of systemd with the same fields", "SYSLOG_IDENTIFIER=named", f64::NAN),
-        ("the same of a service of systemd without them", "SYSLOG_IDENTIFIER=plain", f64::NAN),
+        ("lines of a systemd service with the same fields arriving in the journal", "SYSLOG_IDENTIFIER=named", f64::NAN),
+        ("lines of a systemd service without extra fields arriving in the journal", "SYSLOG_IDENTIFIER=plain", f64::NAN),
     ] {
         let rate = "awk 'NR == 1 { first = $1 } { last = $1 } END { print (NR - 1) / (last - first) }'";
         let journal = format!("journalctl --sync && journalctl -q -o short-unix {journal_match}");

@@ -1,4 +1,4 @@
-//! A cluster with mutual TLS and encrypted gossip rejects untrusted peers, and tells each which setting to change.
+//! A cluster with mutual TLS and encrypted gossip rejects untrusted peers, and the error names the setting to change.
 
 use nomadd_tests::lab::{CLIENT, Host, Lab, on_hosts, server_text};
 use nomadd_tests::until;
@@ -35,9 +35,9 @@ fn start(lab: &Lab, name: &str, configuration: &str) -> Host {
     host
 }
 
-/// Waits until an agent on the host has logged all these words in one line.
+/// Waits until the host's agent has logged a line that contains all these fragments.
 async fn until_logged(host: &Host, words: &[&str]) {
-    until(&format!("{} says {words:?}", host.name()), || async {
+    until(&format!("{} logs {words:?}", host.name()), || async {
         let log = host.log("agent");
         let is_logged = log.lines().any(|line| words.iter().all(|word| line.contains(word)));
         if is_logged { Ok(()) } else { Err(log) }
@@ -46,7 +46,7 @@ async fn until_logged(host: &Host, words: &[&str]) {
 }
 
 async fn untrusted_peers(lab: Lab) {
-    // The first host gets 10.77.0.1, and makes the certificates before its server starts.
+    // The first host gets 10.77.0.1, and creates the certificates before its server starts.
     let first = lab.host("s1");
     let make = |directory: &str, command: &str| {
         first
@@ -68,7 +68,7 @@ async fn untrusted_peers(lab: Lab) {
         let listed = first.get("/v1/nodes").await?;
         Ok::<_, String>(listed.as_array().map_or(0, Vec::len))
     };
-    until("the client with a good certificate is there", || async {
+    until("the client with a valid certificate is registered", || async {
         match nodes().await {
             Ok(1) => Ok(()),
             other => Err(format!("{other:?} {}", first.log("agent"))),
@@ -86,13 +86,13 @@ async fn untrusted_peers(lab: Lab) {
 
     // A server with the gossip key and a client certificate joins gossip but not Raft.
     let impostor = start(&lab, "s7", &server_text("s7", 0, &encrypt(&key), &tls("ca", "ca", "client")));
-    until("it answers", || impostor.get("/v1/agent/self")).await;
+    until("the agent responds", || impostor.get("/v1/agent/self")).await;
     impostor.join_with_retry("10.77.0.1").await;
     until_logged(&first, &["client.global.nomad", "tls.cert_file"]).await;
     let peers = first.get("/v1/operator/raft/configuration").await.unwrap();
     assert_eq!(peers["Servers"].as_array().unwrap().len(), 1, "{peers}");
 
-    // Servers with another key of gossip, and without one.
+    // Servers with a different gossip key, and without one.
     let dropped = || async {
         let shown = first.ctl(&["agent-info"]).await.ok();
         nomadd_tests::ctl::value(&shown, "packets_dropped").parse::<u64>().unwrap()
@@ -102,7 +102,7 @@ async fn untrusted_peers(lab: Lab) {
     let wrong_key = start(&lab, "s8", &server_text("s8", 0, &encrypt(&other), &secure));
     let no_key = start(&lab, "s9", &server_text("s9", 0, "", &secure));
     for (outsider, message) in [(&wrong_key, "`encrypt`"), (&no_key, "set `encrypt`")] {
-        until("it answers", || outsider.get("/v1/agent/self")).await;
+        until("the agent responds", || outsider.get("/v1/agent/self")).await;
         outsider.until_join_fails("10.77.0.1", message).await;
     }
     until("undecryptable packets are counted", || async {
@@ -113,9 +113,9 @@ async fn untrusted_peers(lab: Lab) {
 
     // A server with the right key and certificate is admitted, and the key is rotated while both run.
     let second = start(&lab, "s2", &server_text("s2", 0, &encrypt(&key), &secure));
-    until("it answers", || second.get("/v1/agent/self")).await;
+    until("the agent responds", || second.get("/v1/agent/self")).await;
     second.join_with_retry("10.77.0.1").await;
-    until("it becomes a Raft peer", || async {
+    until("s2 becomes a Raft peer", || async {
         let peers = first.get("/v1/operator/raft/configuration").await?;
         let is_peer = peers["Servers"].as_array().into_iter().flatten().any(|one| one["Node"] == "s2.global");
         if is_peer { Ok(()) } else { Err(peers.to_string()) }

@@ -1,4 +1,4 @@
-//! Tasks as systemd's units, on a host that systemd has booted, with the agent as the packages install it.
+//! Tasks as systemd units, on a host booted with systemd, with the agent as the packages install it.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ pub fn job(id: &str, kind: &str, tasks: &[(&str, &str)]) -> Value {
     } })
 }
 
-/// Escapes a text for use in a path.
+/// Percent-encodes a URL path segment.
 fn escaped(text: &str) -> String {
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
     text.bytes().map(|byte| if plain(&byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
@@ -66,7 +66,7 @@ pub async fn until_status(host: &Booted, id: &str, status: &str) -> Value {
     .await
 }
 
-/// The details of the last event of a kind of a task.
+/// A task's most recent event of this type.
 pub fn event<'a>(allocation: &'a Value, task: &str, kind: &str) -> &'a Value {
     let events = allocation["TaskStates"][task]["Events"].as_array().unwrap();
     events.iter().rev().find(|event| event["Type"] == kind).unwrap_or_else(|| panic!("no {kind}: {allocation}"))
@@ -77,7 +77,8 @@ fn short(allocation: &Value) -> String {
     allocation["ID"].as_str().unwrap().chars().filter(char::is_ascii_alphanumeric).take(12).collect()
 }
 
-/// The one unit of a task that runs. An allocation runs as soon as one of its tasks does.
+/// Waits until a task has exactly one unit, and returns its name. An allocation is running as soon as one of its tasks
+/// is.
 pub async fn unit_of(host: &Booted, allocation: &Value, task: &str) -> String {
     let short = short(allocation);
     until("a task has its unit", || async {
@@ -122,7 +123,7 @@ async fn limits_and_ends(lab: Lab) {
     assert_eq!(host.sh(&limit).await.trim(), (32 << 20).to_string());
     let first = format!("$(cat $(find /sys/fs/cgroup -path '*{path}/task/cgroup.procs') | head -n1)");
     let check = format!("pid={first}; tr '\\0' ' ' </proc/$pid/cmdline; cat /proc/$pid/cgroup; true");
-    let line = until("the shell has become the program", || async {
+    let line = until("the shell has exec'd the command", || async {
         let line = host.sh(&check).await;
         if line.starts_with("sleep 100000") { Ok(line) } else { Err(line) }
     })
@@ -158,12 +159,12 @@ async fn limits_and_ends(lab: Lab) {
     many["Job"]["TaskGroups"][0]["Count"] = json!(150);
     many["Job"]["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({ "CPU": 1, "MemoryMB": 10 });
     register(&host, &many).await;
-    until("all of them are complete", || async {
+    until("all allocations are complete", || async {
         let all = host.get("/v1/job/many/allocations").await?;
         let count =
             |status: &str| all.as_array().into_iter().flatten().filter(|one| one["ClientStatus"] == status).count();
         assert_eq!(count("failed"), 0, "{all}");
-        if count("complete") == 150 { Ok(()) } else { Err(format!("{} are", count("complete"))) }
+        if count("complete") == 150 { Ok(()) } else { Err(format!("{} complete", count("complete"))) }
     })
     .await;
 
@@ -171,7 +172,7 @@ async fn limits_and_ends(lab: Lab) {
     let script = "trap '' INT TERM; touch /lab/own/ignores; while :; do sleep 1; done";
     register(&host, &job("stubborn", "service", &[("t", script)])).await;
     let stubborn = until_status(&host, "stubborn", "running").await;
-    until("it ignores signals", || async { if host.path("ignores").exists() { Ok(()) } else { Err("not yet") } }).await;
+    until("the task ignores signals", || async { if host.path("ignores").exists() { Ok(()) } else { Err("not yet") } }).await;
     let id = stubborn["ID"].as_str().unwrap();
     let _: Value = host.ask(Request::delete("/v1/job/stubborn")).await.unwrap();
     until("the stubborn task is killed", || async {
@@ -222,7 +223,7 @@ async fn isolated(lab: Lab) {
     assert_eq!(host.sh(&file.replace("{}", &path)).await.trim(), (32 << 20).to_string());
     host.kill_agent().await;
     until_status(&host, "inside", "running").await;
-    assert!(host.sh(&main).await.split_whitespace().any(|one| one == pid), "it is the same process");
+    assert!(host.sh(&main).await.split_whitespace().any(|one| one == pid), "the task keeps its PID");
     host.sh(&format!("kill -USR1 {pid}")).await;
     until("its exit is reported", || async {
         let id = allocation["ID"].as_str().unwrap();
@@ -263,7 +264,7 @@ async fn names(lab: Lab) {
     for id in ids {
         let _: Value = host.ask(Request::delete(format!("/v1/job/{}", escaped(id)))).await.unwrap();
     }
-    until("all units are gone", || async {
+    until("all units are removed", || async {
         let units = host.units().await;
         if units.is_empty() { Ok(()) } else { Err(units) }
     })
@@ -295,7 +296,7 @@ async fn restarts(lab: Lab) {
     }
     host.kill_agent().await;
     until_status(&host, "stays", "running").await;
-    until("the leftover is removed", || async {
+    until("the orphaned unit is removed", || async {
         let units = host.units().await;
         let mut expected = vec![format!("{foreign}.service"), format!("{unlabelled}.service"), unit.clone()];
         expected.sort();
@@ -306,7 +307,7 @@ async fn restarts(lab: Lab) {
     // Isolating another target stops every unit that it does not want, including the agent.
     let target = "printf '[Unit]\\nRequires=basic.target\\nAllowIsolate=yes\\n' >/run/systemd/system/quiet.target";
     host.sh(&format!("{target} && systemctl daemon-reload && systemctl isolate quiet.target")).await;
-    assert!(host.units().await.contains(&unit), "it was stopped");
+    assert!(host.units().await.contains(&unit), "the task's unit was stopped");
     host.sh("systemctl start nomadd").await;
     until_status(&host, "stays", "running").await;
 
@@ -340,12 +341,12 @@ async fn forgotten(lab: Lab) {
     let unit = unit_of(&host, &allocation, "t").await;
     host.sh("systemctl stop nomadd").await;
     host.start_agent(&AGENT.replace("client {\n", "client {\n  state_dir = \"/lab/own/new\"\n")).await;
-    until("the log says how to end it", || async {
+    until("the log explains how to stop the unit", || async {
         let log = host.agent_log().await;
         if log.contains(&format!("systemctl stop {unit}")) { Ok(()) } else { Err(log) }
     })
     .await;
-    assert_eq!(host.property(&unit, "ActiveState").await, "active", "it may be another agent's");
+    assert_eq!(host.property(&unit, "ActiveState").await, "active", "the unit may belong to another agent");
 }
 
 #[test]
@@ -362,7 +363,7 @@ async fn orphaned(lab: Lab) {
     let failed = until_status(&host, "web", "failed").await;
     let details = &event(&failed, "t", "Terminated")["Details"];
     assert_eq!(details["exit_message"], "the task's executor died, so the task was killed", "{details}");
-    until("nothing of it is left", || async {
+    until("the task's processes and unit are removed", || async {
         let left = (host.sh("pgrep -x sleep; true").await, host.units().await);
         if left.0.is_empty() && left.1.is_empty() { Ok(()) } else { Err(left) }
     })
@@ -385,7 +386,7 @@ async fn hangs(lab: Lab) {
     host.sh(&format!("{short_watchdog} && systemctl daemon-reload && systemctl restart nomadd")).await;
     let before = host.property("nomadd", "MainPID").await;
     host.sh("systemctl kill -s STOP --kill-whom=main nomadd").await;
-    until("systemd has started another one", || async {
+    until("systemd has restarted the agent", || async {
         let (state, pid) = (host.property("nomadd", "ActiveState").await, host.property("nomadd", "MainPID").await);
         if state == "active" && pid != before && pid != "0" { Ok(()) } else { Err((state, pid)) }
     })
@@ -408,7 +409,7 @@ async fn reloads(lab: Lab) {
     let before = host.agent_log().await;
     assert!(!before.contains("[INFO]"), "{before}");
     host.sh("systemctl reload nomadd").await;
-    until("what the new level lets through is logged", || async {
+    until("INFO messages are logged", || async {
         let log = host.agent_log().await;
         if log.contains("[INFO]") && log.contains("configuration reloaded") { Ok(()) } else { Err(log) }
     })
@@ -457,7 +458,7 @@ async fn no_sockets(lab: Lab) {
     register(&host, &job("after", "service", &[("t", "exec sleep 10000")])).await;
     until_status(&host, "after", "running").await;
     assert_eq!(host.units().await, [unit]);
-    until("the log says why", || async {
+    until("the log reports the reason", || async {
         let log = host.agent_log().await;
         if log.contains("D-Bus cannot pass a socket to systemd") { Ok(()) } else { Err(log) }
     })
@@ -565,7 +566,7 @@ async fn unit_name_conflict(lab: Lab) {
         second.cloned().ok_or(units)
     })
     .await;
-    until("the API says running", || async {
+    until("the API reports the task as running", || async {
         let found = host.get(&format!("/v1/allocation/{id}")).await?;
         let state = &found["TaskStates"]["t"];
         if state["State"] == "running" && state["Restarts"] == 1 { Ok(()) } else { Err(state.to_string()) }
@@ -578,7 +579,7 @@ async fn unit_name_conflict(lab: Lab) {
         host.sh(&format!("systemd-run --unit {unit} sleep 10000")).await;
     }
     let _: Value = host.ask(restart()).await.unwrap();
-    until("the third try runs", || async {
+    until("the third attempt runs", || async {
         let units = host.units().await;
         if units.contains(&unit_name(3)) { Ok(()) } else { Err(units) }
     })

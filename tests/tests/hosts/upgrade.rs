@@ -1,5 +1,6 @@
 //! A rolling upgrade while jobs run under a write workload. The same binary simulates the next release: an environment
-//! variable gives it one more command set.
+//! variable gives it one more command set (a numbered group of Raft commands, applied only once all servers support
+//! it).
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, on_hosts, server_text};
@@ -22,7 +23,7 @@ async fn upgrade(lab: Lab) {
     fleet.service("web", 10).await;
     let writer = Writer::start(&fleet);
     assert_undisturbed(&fleet, &writer, "the beginning").await;
-    until("this release does not know the path", || async {
+    until("the current release returns 404 for the path", || async {
         match fleet.servers[0].get(REHEARSAL).await {
             Err(unknown) if unknown.contains("404") => Ok(()),
             other => Err(other),
@@ -73,7 +74,7 @@ async fn upgrade(lab: Lab) {
     assert_eq!(refused.code, 1, "{refused:?}");
     assert!(refused.err.contains("needs command set 3 of a newer release"), "{refused:?}");
     LabCluster::start(down);
-    assert_undisturbed(&fleet, &writer, "an attempt to go back").await;
+    assert_undisturbed(&fleet, &writer, "a downgrade attempt").await;
 
     // A new server of the previous release is not admitted either.
     let old_server = fleet.lab.host("late");
@@ -97,13 +98,13 @@ async fn restart_as_next_release(host: &Host) {
     LabCluster::stop(host).await;
     host.sh(&format!("export {NEXT}=1"));
     LabCluster::start(host);
-    until("it is back", || host.get("/v1/agent/self")).await;
+    until("the restarted agent responds", || host.get("/v1/agent/self")).await;
 }
 
 /// Makes a server the leader.
 async fn make_leader(fleet: &LabCluster, server: &Host) {
     let index = fleet.servers.iter().position(|other| other.name() == server.name());
-    until("the upgraded server leads", || async {
+    until("the upgraded server is the leader", || async {
         if Some(fleet.leader().await) == index {
             return Ok(());
         }

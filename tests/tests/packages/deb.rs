@@ -1,4 +1,4 @@
-//! The Debian package in a fresh root, by dpkg without a chroot.
+//! Installs the Debian package into a fresh root, using dpkg without a chroot.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -34,7 +34,7 @@ fn check(package: &Path) {
     }
 }
 
-/// The same package under the next version.
+/// Repacks the package with the next version number, and returns its path.
 pub fn next_version(package: &Path, directory: &Path) -> String {
     let (opened, next) = (directory.join("opened"), directory.join("next.deb"));
     output_of(Command::new("dpkg-deb").arg("-R").args([package, &opened]));
@@ -119,7 +119,7 @@ fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
     for name in needed.split([',', '|']).filter_map(|each| each.split_whitespace().next()) {
         assert!(
             ["libc6", "libgcc-s1", "ca-certificates"].contains(&name) || name.starts_with("systemd"),
-            "it needs {name}"
+            "unexpected dependency {name}"
         );
     }
     assert_eq!(fs::read_link(root.join("etc/alternatives/nomad")).unwrap(), Path::new("/usr/bin/nomadctl"));
@@ -135,7 +135,7 @@ fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
             .output()
             .unwrap();
         let text = String::from_utf8_lossy(&verify.stderr);
-        // This root has no kill.
+        // This root has no `/bin/kill`.
         let reported = |line: &&str| line.contains("nomadd.service:") && !line.contains("/bin/kill");
         let ours: Vec<&str> = text.lines().filter(reported).collect();
         assert!(unit.is_file() && ours.is_empty(), "{ours:#?}");
@@ -156,14 +156,14 @@ fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
     let original = fs::read_to_string(&before_removal).unwrap();
     fs::write(&before_removal, format!("{original}\nexit 1\n")).unwrap();
     assert!(!dpkg_command(&root, &["-r", "nomadd"]).output().unwrap().status.success());
-    assert!(root.join("etc/alternatives/nomad").symlink_metadata().is_ok(), "the alternative is there again");
+    assert!(root.join("etc/alternatives/nomad").symlink_metadata().is_ok(), "the alternative is restored");
     fs::write(&before_removal, original).unwrap();
 
     dpkg(&root, &["-r", "nomadd"]);
     assert!(configuration.is_file() && !root.join("usr/bin/nomadd").exists());
     assert!(root.join("etc/alternatives/nomad").symlink_metadata().is_err(), "the alternative is removed");
     let text = dpkg(&root, &["-P", "nomadd"]);
-    assert!(!configuration.exists() && root.join("var/lib/nomadd/server").is_dir(), "data stays unless asked");
+    assert!(!configuration.exists() && root.join("var/lib/nomadd/server").is_dir(), "data is retained unless its removal is requested");
     assert!(text.contains("/var/lib/nomadd stays"), "{text}");
 
     dpkg(&root, &["-i", &package.display().to_string()]);
@@ -176,6 +176,6 @@ fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
         eprintln!("SKIPPED: nothing can be mounted here");
     }
     dpkg(&root, &["-P", "nomadd"]);
-    assert!(!root.join("var/lib/nomadd").exists(), "and goes when asked");
+    assert!(!root.join("var/lib/nomadd").exists(), "data is removed on request");
     assert!(share.join("kept").exists(), "mounted data is not purged");
 }

@@ -13,8 +13,8 @@ use nomadd_tests::machine::{self, Machine};
 use super::deb::next_version;
 use crate::{build, has, is_root, output_of, tree};
 
-/// Two boots and all steps take ten minutes on two cores that four others share. Each step has its own limit; this is more than
-/// all of them together.
+/// Two boots and all steps take ten minutes on two cores shared with four other jobs. Each step has its own timeout;
+/// this exceeds their sum.
 const TIMEOUT: Duration = Duration::from_secs(5400);
 
 /// Copies what the machine needs into a directory.

@@ -64,8 +64,8 @@ fn the_rpm_package_installs_upgrades_and_uninstalls_keeping_user_data() {
 
     rpm(&root, &["-e", "nomadd"]);
     assert!(!root.join("usr/bin/nomadd").exists() && !configuration.exists());
-    assert!(root.join("etc/nomad.d/nomad.hcl.rpmsave").is_file(), "changed configuration is set aside");
-    assert!(root.join("var/lib/nomadd/kept").is_file(), "data stays");
+    assert!(root.join("etc/nomad.d/nomad.hcl.rpmsave").is_file(), "modified configuration is saved as .rpmsave");
+    assert!(root.join("var/lib/nomadd/kept").is_file(), "data is retained");
 
     on_hosts(move |lab| upgrade_at_work(lab, first, second));
 }

@@ -48,8 +48,8 @@ fn the_unit_never_stops_limits_or_outlives_the_watch_over_tasks() {
         );
     }
     let after = unit.lines().find_map(|line| line.strip_prefix("After=")).unwrap();
-    assert!(after.contains("nss-user-lookup.target"), "a task fails for good whose user is not known yet");
-    assert!(!unit.contains("MemoryMax") && !unit.contains("MemoryHigh"), "a limit of the agent would hit its tasks");
+    assert!(after.contains("nss-user-lookup.target"), "a task fails permanently if its user cannot be resolved yet");
+    assert!(!unit.contains("MemoryMax") && !unit.contains("MemoryHigh"), "a limit on the agent would also apply to its tasks");
 }
 
 #[test]
@@ -57,9 +57,9 @@ fn configurations_of_nomads_mean_the_same_under_the_units() {
     let read = |name: &str| std::fs::read_to_string(tree().join("systemd").join(name)).unwrap();
     let (unit, for_users) = (read("nomadd.service"), read("nomadd-user.service"));
     for unit in [&unit, &for_users] {
-        assert!(unit.contains("\nKillSignal=SIGINT\n"), "leave_on_interrupt is to decide what a stop does");
+        assert!(unit.contains("\nKillSignal=SIGINT\n"), "leave_on_interrupt must control what a stop does");
     }
-    assert!(unit.contains("\nEnvironmentFile=-/etc/nomad.d/nomad.env\n"), "the agent lacks its variables");
+    assert!(unit.contains("\nEnvironmentFile=-/etc/nomad.d/nomad.env\n"), "the unit does not load nomad.env");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn the_default_configuration_is_valid_and_serves_only_this_host() {
 #[test]
 fn the_rpm_is_built_without_the_macros_of_a_distribution() {
     let spec = std::fs::read_to_string(tree().join("rpm/nomadd.spec")).unwrap();
-    assert!(!spec.contains("%{_"), "paths are written out");
+    assert!(!spec.contains("%{_"), "paths must be literal");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use nomadd_tests::wait::until_within;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-/// Concurrent writes.
+/// The number of concurrent writers.
 const LANES: u64 = 4;
 /// The timeout for one write, or for all writes before a cut, on a starved machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -37,7 +37,7 @@ struct Records {
     failures_expected: bool,
 }
 
-/// All that was written to one server over its boots.
+/// All writes to one server, across its reboots.
 #[derive(Clone, Default)]
 pub struct Ledger(Arc<Mutex<Records>>);
 
@@ -72,7 +72,7 @@ impl Ledger {
                 }
                 Ok(Err(_)) if records.failures_expected => return,
                 Ok(Err(error)) => return records.failure = Some(format!("{key:?}: {error:?}")),
-                Err(_) => return records.failure = Some(format!("{key:?}: no answer within {TIMEOUT:?}")),
+                Err(_) => return records.failure = Some(format!("{key:?}: no response within {TIMEOUT:?}")),
             }
         }
     }
@@ -122,7 +122,7 @@ impl Ledger {
             let unanswered = in_flight_writes.get(&key);
             if actual != acknowledged && Some(&actual) != unanswered {
                 let in_flight_writes =
-                    unanswered.map(|value| format!("; {value:?} was not answered")).unwrap_or_default();
+                    unanswered.map(|value| format!("; {value:?} was in flight")).unwrap_or_default();
                 violations.push(format!("{key:?} is {actual:?}; {acknowledged:?} was acknowledged{in_flight_writes}"));
             }
             records.known.insert(key, actual);
@@ -131,8 +131,8 @@ impl Ledger {
     }
 }
 
-/// The next write of a lane: mostly new namespaces, also overwrites of the lane's namespace, and multi-sector jobs of
-/// which every other one is purged.
+/// A writer's next write: mostly new namespaces, also overwrites of the writer's own namespace, and multi-sector jobs
+/// of which every other one is purged.
 fn write(lane: u64, number: u64, job: &mut Option<String>) -> (Key, Option<String>, Request) {
     let put = |path: &str, body: &Value| Request::put(path).json(body).unwrap();
     if let Some(id) = job.take_if(|_| number % 8 > 3) {
@@ -176,7 +176,7 @@ fn a_lost_and_a_stale_value_are_wrong_and_an_unanswered_one_is_not() {
     assert_eq!(compare(&[("a", "1"), ("b", "3"), ("c", "4")]), 0);
     assert_eq!(compare(&[("b", "2")]), 1, "a is lost");
     assert_eq!(compare(&[("a", "1"), ("b", "1")]), 1, "b is older than what was acknowledged");
-    assert_eq!(compare(&[("a", "1"), ("b", "2"), ("gone", "5")]), 1, "gone is back");
+    assert_eq!(compare(&[("a", "1"), ("b", "2"), ("gone", "5")]), 1, "the deleted key reappeared");
     // A value that was observed once must persist.
     assert_eq!(compare(&[("a", "1"), ("b", "3"), ("c", "4")]), 0);
     let content = Content::from([(key("a"), "1".to_owned()), (key("b"), "2".to_owned())]);

@@ -17,12 +17,12 @@ use super::ledger::{Content, Key};
 const TIMEOUT: Duration = Duration::from_secs(240);
 /// The request timeout during boot.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The disk, in MiB: a server wants 256 MiB free.
+/// The disk size: a server requires 256 MiB free.
 const DISK: u64 = 640;
-/// The memory, in MiB.
+/// The guest's memory.
 const MEMORY: u32 = 512;
 
-/// Snapshots are made, and the log before them removed, every few writes.
+/// Takes a snapshot and truncates the log every few writes.
 const CONFIGURATION: &str = r#"name = "machine"
 data_dir = "/data/nomadd"
 bind_addr = "10.0.2.15"
@@ -75,7 +75,7 @@ pub enum Durability {
 pub enum Moment {
     /// Now.
     Any,
-    /// When the machine has written and asks for a flush.
+    /// When the guest next flushes after a write.
     Flush,
 }
 
@@ -102,7 +102,7 @@ impl Server {
             let (source, library) = (directory.path().join("no-sync.c"), directory.path().join("no-sync.so"));
             std::fs::write(&source, NO_SYNC).unwrap();
             let compiled = Command::new("gcc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status();
-            assert!(compiled.unwrap().success(), "gcc makes a library");
+            assert!(compiled.unwrap().success(), "gcc builds the library");
             initrd.program("lib/no-sync.so", &library);
         }
         let archive = directory.path().join("initrd");

@@ -79,7 +79,7 @@ async fn a_token_finds_nothing_of_another_namespace() {
         "scaling/policies",
         &node_allocations,
     ] {
-        // The management token asks first, so its answer is in the cache.
+        // The management token goes first, so its response is in the cache.
         let path = format!("/v1/{list}?namespace=*");
         assert!(root.get(&agent, &path).await.to_string().contains("hidden"), "{list}");
         let seen = token.get(&agent, &path).await.to_string();

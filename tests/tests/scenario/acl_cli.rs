@@ -64,7 +64,7 @@ async fn the_acl_commands_go_as_recorded() {
     session.play_on(56, &role, &[]).await;
 }
 
-/// Runs a command line, which is split at blanks, with a token.
+/// Runs a command line, split at spaces, with a token.
 async fn run(agent: &Agent, token: &str, line: &str) -> nomadd_tests::ctl::Finished {
     agent.ctl(&[vec!["-token", token], line.split(' ').collect()].concat()).await
 }

@@ -1,4 +1,5 @@
-//! Artifacts in jobs: a task finds them in place, and a failure is an event without secrets.
+//! Artifacts in jobs: they are downloaded before the task starts, and a failure is reported as an event without
+//! secrets.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;

@@ -33,7 +33,7 @@ async fn connections_over_the_limit_are_rejected_with_a_message() {
     })
     .await;
     drop(connections);
-    nomadd_tests::until("others are served again", || async {
+    nomadd_tests::until("new connections are served again", || async {
         let mut stream = TcpStream::connect(("127.0.0.1", agent.port)).unwrap();
         let response = exchange(&mut stream, b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
         if response.starts_with("HTTP/1.1 200") { Ok(()) } else { Err(response) }
@@ -102,7 +102,7 @@ async fn links_and_pipes_of_a_job_lead_nowhere() {
     agent.file("esc.nomad.hcl", &jobs::job("esc", "service", 1, "", script));
     agent.ctl(&["job", "run", "-detach", "esc.nomad.hcl"]).await.ok();
     let all =
-        agent.allocations_until("esc", "it runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
+        agent.allocations_until("esc", "the task runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
     let id = all[0]["ID"].as_str().unwrap();
     nomadd_tests::until("the task has created the files", || async {
         let listed = agent.ctl(&["alloc", "fs", id, "alloc/"]).await;

@@ -1,4 +1,5 @@
-//! Limits on cgroups 2, whatever version this machine has: a virtual machine whose first process only starts the agent.
+//! Resource limits on cgroup v2, whichever version this host has: uses a virtual machine whose init only starts the
+//! agent.
 
 use std::time::Duration;
 
@@ -57,7 +58,7 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
     let machine = Machine::boot(&hardware, &directory.path().join("console"));
     let ask = async |request: Request| {
         let result = tokio::time::timeout(Duration::from_secs(20), api(port).call::<Value>(request)).await;
-        result.map_err(|_| "no answer".to_owned())?.map(|response| response.value).map_err(|error| error.to_string())
+        result.map_err(|_| "no response".to_owned())?.map(|response| response.value).map_err(|error| error.to_string())
     };
     let node = until_within(TIMEOUT, "the node is ready", || async {
         let nodes = ask(Request::get("/v1/nodes")).await.map_err(|error| (error, machine.console_tail()))?;
@@ -68,7 +69,7 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
         }
     })
     .await;
-    let node = until_within(TIMEOUT, "the node is shown", || async {
+    let node = until_within(TIMEOUT, "the node can be read", || async {
         let shown = ask(Request::get(format!("/v1/node/{}", node.as_str().unwrap()))).await?;
         if shown["ID"] == node { Ok(shown) } else { Err(shown.to_string()) }
     })

@@ -1,4 +1,5 @@
-//! The recorded sessions about rollouts, batch jobs and task behaviour, and the command line's view of dependencies.
+//! Replays recorded Nomad CLI sessions (rollouts, batch jobs, task behaviour), and tests how the CLI shows
+//! dependencies.
 
 pub mod transcript;
 
@@ -44,8 +45,8 @@ async fn events(agent: &Agent, id: &str, expected: &[&str]) {
 async fn rolling_updates_go_as_recorded() {
     let agent = Agent::dev().await;
     let Some(session) = Session::open("03-rolling-update", &agent) else { return };
-    // The recorded deadlines are multiples of the reschedule delay, so what they meet would depend on the load.
-    // These fall between two attempts, when the failed allocation waits for its replacement.
+    // The recorded deadlines are multiples of the reschedule delay, so the state in which they expire would depend on
+    // the load. These fall between two attempts, when the failed allocation waits for its replacement.
     rewrite(&agent, "roll-v4-broken-revert.nomad.hcl", "\"20s\"", "\"18s\"");
     rewrite(&agent, "roll-v6-broken.nomad.hcl", "\"10s\"", "\"13s\"");
     session.play(&[1, 2, 3]).await;
@@ -183,7 +184,7 @@ fn rewrite(agent: &Agent, file: &str, from: &str, to: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: waits for failing checks and for a node to be found silent"]
+#[ignore = "slow: waits for failing checks and for a node to miss its heartbeats"]
 async fn tasks_behave_as_recorded() {
     let agent = Agent::durable().await;
     let Some(session) = Session::open("10-task-behaviour", &agent) else { return };

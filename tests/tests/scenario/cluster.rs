@@ -49,7 +49,7 @@ pub async fn until_running(agent: &Agent, job: &str, count: usize) -> Vec<(Strin
 
 /// Waits until an agent reports this many voters.
 pub async fn until_peers(agent: &Agent, voters: usize) {
-    until("the servers vote", || async {
+    until("the expected number of servers are voters", || async {
         let found = try_get(agent, "/v1/operator/raft/configuration").await?;
         let count = found["Servers"].as_array().into_iter().flatten().filter(|server| server["Voter"] == true).count();
         if count == voters { Ok(()) } else { Err(found.to_string()) }
@@ -71,7 +71,7 @@ pub async fn until_members(agent: &Agent, count: usize) {
 
 /// Runs `server join`, retrying on timeouts, and returns its output.
 pub async fn join_with_retry(server: &Agent, to: &Agent) -> String {
-    until("it joins", || async {
+    until("the server joins", || async {
         let output = server.ctl(&["server", "join", &to.serf_address()]).await;
         if output.code == 0 { Ok(output.out) } else { Err(output) }
     })
@@ -80,7 +80,7 @@ pub async fn join_with_retry(server: &Agent, to: &Agent) -> String {
 
 /// Waits until a join between two servers fails with this message.
 async fn until_refused(server: &Agent, by: &Agent, message: &str) {
-    until("it is refused", || async {
+    until("the join is rejected", || async {
         let output = server.ctl(&["server", "join", &by.serf_address()]).await;
         if output.code == 1 && output.err.contains(message) { Ok(()) } else { Err(output) }
     })
@@ -92,12 +92,12 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     let mut cluster = Cluster::form(3, 2).await;
     let leader = cluster.leader().await;
 
-    // Every agent shows the same servers; one of them leads.
+    // Every agent shows the same servers, with one leader.
     for agent in cluster.servers.iter().chain(&cluster.clients) {
         until_members(agent, 3).await;
     }
 
-    // A client's own API takes the job; its allocations run on both clients.
+    // The job is submitted through a client's API; its allocations run on both clients.
     let second = &cluster.clients[1];
     second.file("spread.nomad.hcl", SPREAD);
     second.ctl_with_retry(&["job", "run", "-detach", "spread.nomad.hcl"]).await;
@@ -167,12 +167,12 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     let members = table(&cluster.servers[follower].ctl(&["server", "members"]).await.ok(), "Name");
     assert!(members.iter().any(|row| row["Name"] == dead && row["Status"] == "left"), "{members:?}");
 
-    // It comes back, and votes again.
+    // The old leader restarts and becomes a voter again.
     cluster.servers[leader].restart().await;
     cluster.leader().await;
     until_peers(&cluster.servers[leader], 3).await;
 
-    // All servers die at once and start again: the jobs are there, the tasks never stopped.
+    // All servers crash at once and restart: the jobs persist, and the tasks never stop.
     for server in &mut cluster.servers {
         server.kill();
     }
@@ -230,7 +230,7 @@ async fn the_client_of_a_server_without_its_log_follows_the_other_servers() {
     server.kill();
     std::fs::remove_dir_all(server.path().join("data/server/raft/log")).unwrap();
     server.restart().await;
-    until("it refuses to participate", || async {
+    until("the server logs that its disk was lost", || async {
         if server.log().contains("its disk was lost") { Ok(()) } else { Err(server.log()) }
     })
     .await;
@@ -258,7 +258,7 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     cluster.leader().await;
     until_peers(&cluster.servers[2], 3).await;
 
-    // The leadership is handed over on request; an election may come between.
+    // Leadership is transferred on request; an election may intervene.
     let next = (cluster.leader().await + 1) % 3;
     let address = cluster.servers[next].rpc_address();
     until("the leadership is transferred", || async {
@@ -281,7 +281,7 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     cluster.leader().await;
     until_peers(&cluster.servers[remaining], 2).await;
     let left = format!("s{}.global", next + 1);
-    until("it shows as left", || async {
+    until("the server shows as left", || async {
         let members = table(&cluster.servers[remaining].ctl(&["server", "members"]).await.ok(), "Name");
         let is_left = members.iter().any(|row| row["Name"] == left && row["Status"] == "left");
         if is_left { Ok(()) } else { Err(members) }
@@ -362,7 +362,7 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
     let cluster = Cluster::form_with(3, 1, &more).await;
     let first = &cluster.servers[0];
 
-    // A client without a certificate is told which setting it lacks, and its node is not registered.
+    // A client without a certificate logs the missing setting, and its node is not registered.
     let mut outsider = client("stranger", &cluster.servers);
     outsider.restart().await;
     until("the client logs the missing TLS setting", || async {
@@ -373,12 +373,12 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
     cluster.ready(first, 1).await;
     assert_eq!(try_get(first, "/v1/nodes").await.unwrap().as_array().map(Vec::len), Some(1));
 
-    // So is a server without the key of gossip.
+    // A server without the gossip key is rejected too.
     let mut other = server("s9", 3, "");
     other.restart().await;
     until_refused(&other, first, "requires encrypted gossip and this agent has no key: set `encrypt`").await;
 
-    // The key is changed while all run.
+    // The key is rotated while all servers run.
     for server in &cluster.servers {
         until_members(server, 3).await;
     }
@@ -391,7 +391,7 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
         })
         .await;
     }
-    until("all have the new key and no other", || async {
+    until("all servers have only the new key", || async {
         let keys = cluster.servers[2].ctl(&["operator", "gossip", "keyring", "list"]).await;
         let is_changed = keys.out.contains(next.trim()) && !keys.out.contains(key.trim());
         if is_changed { Ok(()) } else { Err(keys) }
@@ -417,7 +417,8 @@ async fn a_stale_answer_says_how_old_it_may_be() {
         })
         .await;
     }
-    // With two of three gone, the last server and a client that asks it report how long there has been no leader.
+    // With two of three servers down, the last one and a client that forwards to it report how long there has been no
+    // leader.
     let last = (leader + 1) % 3;
     for number in [leader, (leader + 2) % 3] {
         cluster.servers[number].kill();

@@ -153,7 +153,7 @@ async fn with_acls_the_api_serves_only_what_a_token_allows() {
 }
 
 #[tokio::test]
-#[ignore = "slow: needs the consul program"]
+#[ignore = "slow: needs the consul binary"]
 async fn consuls_command_line_manages_keys() {
     if Command::new("consul").arg("version").env("CHECKPOINT_DISABLE", "1").output().await.is_err() {
         return nomadd_kept::skip("consul is not installed");

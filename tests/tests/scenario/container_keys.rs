@@ -21,7 +21,7 @@ async fn a_task_has_a_terminal_or_an_open_input_when_it_asks_for_one() {
         let out = output(&agent, name, &docker(&jobs::batch(name, 1, script), &image, more)).await;
         assert_eq!(out, "/dev/console\r\n/dev/console\r\nto the terminal\r\n24 80\r\n", "{name}");
     }
-    // A shell without a script waits for its input; without the key it would have ended.
+    // The task blocks reading stdin; without the key it would exit.
     for (name, more) in [("open", "interactive = true"), ("shell", "tty = true")] {
         let job = docker(&jobs::service(name, 1, "", "cat; echo over"), &image, more);
         run(&agent, name, &job).await;
@@ -48,7 +48,7 @@ async fn a_hard_limit_on_processors_is_in_force() {
     let registry = Registry::start().await;
     let image = registry.push("limit:1", "", &[]);
     let cores = std::thread::available_parallelism().unwrap().get();
-    // Of 2000 MHz on so many processors the task asks for 10.
+    // The task requests 10 of the 2000 MHz that all cores provide together.
     let quota = 10 * cores * 400_000 / 2000;
     let script = "cat /sys/fs/cgroup/cpu/cpu.cfs_period_us /sys/fs/cgroup/cpu/cpu.cfs_quota_us 2>/dev/null || cat /sys/fs/cgroup/cpu.max";
     let more = "cpu_hard_limit = true\ncpu_cfs_period = 400000\n";
@@ -115,7 +115,7 @@ async fn an_image_says_which_signal_ends_it_and_how_it_is_asked_for_its_health()
     let mut ids = Vec::new();
     for name in ["image", "job"] {
         let id = until_status(&agent, name, "running").await["ID"].as_str().unwrap().to_owned();
-        until("it has set its traps", || async {
+        until("the task has set its traps", || async {
             let logs = agent.ctl(&["alloc", "logs", &id]).await;
             if logs.out.contains("up") { Ok(()) } else { Err(logs) }
         })
@@ -137,7 +137,7 @@ async fn an_image_says_which_signal_ends_it_and_how_it_is_asked_for_its_health()
     agent.kill();
     agent.restart().await;
     agent.node_ready().await;
-    until("it is unhealthy for the new agent, too", || async {
+    until("the restarted agent also reports the container as unhealthy", || async {
         let events = events(&agent.allocations("image").await[0]);
         if events.matches("Container is unhealthy").count() == 2 { Ok(()) } else { Err(events) }
     })

@@ -1,4 +1,5 @@
-//! Containers: images made here and pulled from a registry on this host, run by the docker driver without any Docker.
+//! Containers: locally built images, pulled from a registry on this host and run by the docker driver without a Docker
+//! daemon.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, process, until};
@@ -12,12 +13,12 @@ pub async fn skip(agent: &Agent) -> bool {
     let driver = &nodes[0]["Drivers"]["docker"];
     let unavailable = driver["Detected"] != true;
     if unavailable {
-        eprintln!("SKIPPED: the driver docker is not here: {}", driver["HealthDescription"]);
+        eprintln!("SKIPPED: the docker driver is unavailable: {}", driver["HealthDescription"]);
     }
     unavailable
 }
 
-/// A job of the docker driver instead of raw_exec; `more` goes into the task's config.
+/// Converts a raw_exec job to the docker driver; `more` is added to the task's config.
 pub fn docker(job: &str, image: &str, more: &str) -> String {
     let config = format!("config {{\n        image = \"{image}\"\n{more}\n");
     job.replace("driver = \"raw_exec\"", "driver = \"docker\"").replace("config {\n", &config)
@@ -34,12 +35,12 @@ pub async fn until_status(agent: &Agent, name: &str, status: &str) -> Value {
     agent.allocations_until(name, status, has_status).await.remove(0)
 }
 
-/// The output of a job's only allocation, once it has completed.
+/// Runs a job, and returns the output of its only allocation once it has completed.
 pub async fn output(agent: &Agent, name: &str, text: &str) -> String {
     run(agent, name, text).await;
     let ended =
         |all: &[Value]| all.iter().any(|one| matches!(one["ClientStatus"].as_str(), Some("complete" | "failed")));
-    let all = agent.allocations_until(name, "it has ended", ended).await;
+    let all = agent.allocations_until(name, "the allocation is terminal", ended).await;
     let id = all[0]["ID"].as_str().unwrap();
     let logs = agent.ctl(&["alloc", "logs", "-task", "t", id]).await.ok();
     let errors = agent.ctl(&["alloc", "logs", "-stderr", "-task", "t", id]).await.ok();
@@ -74,7 +75,7 @@ async fn a_container_is_pulled_runs_and_supports_all_task_operations() {
     let running = until_status(&agent, "web", "running").await;
     let id = running["ID"].as_str().unwrap();
     assert!(events(&running).contains("Downloading image"), "{}", events(&running));
-    until("it writes", || async {
+    until("the task writes its output", || async {
         let logs = agent.ctl(&["alloc", "logs", id]).await.ok();
         if logs.starts_with("from the image\n/tmp\nimage task /local\n") { Ok(()) } else { Err(logs) }
     })
@@ -134,7 +135,7 @@ async fn the_task_config_takes_effect_inside_the_container() {
         "{out}"
     );
 
-    // The volume is there again for another job, and the root is not.
+    // The volume persists for another job; the root file system does not.
     let again = docker(
         &jobs::batch("again", 1, "cat /data/file; ls /x"),
         &image,
@@ -202,7 +203,7 @@ async fn a_container_outlives_the_agent_and_goes_without_a_trace() {
     assert_eq!(response.trim(), "still here");
     agent.ctl(&["job", "stop", "-detach", "lasting"]).await.ok();
     until_status(&agent, "lasting", "complete").await;
-    until("its root is gone", || async {
+    until("the container's root is removed", || async {
         let left = std::fs::read_dir(&roots).unwrap().count();
         if left == 0 { Ok(()) } else { Err(left) }
     })
@@ -212,7 +213,7 @@ async fn a_container_outlives_the_agent_and_goes_without_a_trace() {
     // Garbage collection removes all unused images. An allocation uses its image until the servers know that it is
     // terminal.
     let layers = agent.path().join("data/images/layers");
-    until("the image is gone", || async {
+    until("the image is removed", || async {
         agent.api().bytes(nomadd_api::Request::put("/v1/client/gc")).await.unwrap();
         let left = std::fs::read_dir(&layers).unwrap().count();
         if left == 0 { Ok(()) } else { Err(left) }
@@ -234,10 +235,10 @@ async fn stopping_a_job_cancels_its_image_pull() {
     let is_downloading = |all: &[Value]| {
         all.iter().any(|one| one["TaskStates"]["t"].is_object() && events(one).contains("Downloading image"))
     };
-    agent.allocations_until("waits", "it downloads", is_downloading).await;
+    agent.allocations_until("waits", "the image is downloading", is_downloading).await;
     agent.ctl(&["job", "stop", "-detach", "waits"]).await.ok();
     let is_dead = |all: &[Value]| all.iter().any(|one| one["TaskStates"]["t"]["State"] == "dead");
-    agent.allocations_until("waits", "it is terminal", is_dead).await;
+    agent.allocations_until("waits", "the task is dead", is_dead).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -251,7 +252,7 @@ async fn an_image_is_loaded_from_an_archive_that_the_job_has() {
     let registry = Registry::start().await;
     let archive = agent.path().join("image.tar");
     registry.archive("some/thing:1", "echo loaded > etc/motd", &archive);
-    // A first task puts it where the others find it.
+    // A prestart task copies the archive into the main task's directory.
     let fetch = jobs::task("fetch", &format!("cp {} $NOMAD_ALLOC_DIR/data/image.tar", archive.display()));
     let fetch = fetch.replace("driver =", "lifecycle {\n hook = \"prestart\"\n}\n driver =");
     let inner = format!("{}{fetch}", jobs::ONCE);
@@ -276,6 +277,6 @@ async fn jobs_of_other_container_drivers_run_and_a_tag_is_pulled_again_on_reques
     };
     assert_eq!(output(&agent, "of-podman", &job_for("of-podman", "podman", "")).await, "first\n");
     registry.push("moving:1", "echo second > etc/motd", &[]);
-    assert_eq!(output(&agent, "of-oci", &job_for("of-oci", "oci", "")).await, "first\n", "it is here already");
+    assert_eq!(output(&agent, "of-oci", &job_for("of-oci", "oci", "")).await, "first\n", "the cached image is used");
     assert_eq!(output(&agent, "forced", &job_for("forced", "docker", "force_pull = true")).await, "second\n");
 }

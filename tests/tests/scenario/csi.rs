@@ -1,4 +1,5 @@
-//! CSI and dynamic host volumes with the test plugin as a job: data survives, steps resume, and there is one writer.
+//! CSI and dynamic host volumes, with the test plugin as a job: data survives, interrupted steps resume, and a volume
+//! has only one writer.
 
 use std::fs;
 use std::path::PathBuf;
@@ -69,7 +70,7 @@ impl Provider {
         log.lines().filter_map(|line| Some(line.rsplit_once(' ')?.1.to_owned())).collect()
     }
 
-    /// Makes a call hang, and returns what waits until the plugin has received it.
+    /// Makes a call hang, and returns a future that completes once the plugin has received the call.
     fn hang(&self, call: &'static str) -> impl Future<Output = ()> {
         let count = move || self.calls().iter().filter(|it| *it == call).count();
         let before = count();
@@ -201,7 +202,7 @@ async fn a_second_job_waits_until_the_first_has_released_the_volume() {
     run(&agent, "first", &writer("first", 1, DATA)).await;
     provider.until_writers(&agent, "first", 1).await;
     run(&agent, "second", &writer("second", 1, DATA)).await;
-    until("the reason is given", || async {
+    until("`job why` names the claim", || async {
         let why = agent.ctl(&["job", "why", "second"]).await;
         if why.out.contains("claim") { Ok(()) } else { Err(why) }
     })
@@ -254,7 +255,7 @@ async fn a_plugin_may_crash_in_the_middle_of_each_step() {
     assert_eq!(agent.allocations("db").await.len(), 1, "the allocation waited and did not fail");
     purge(&agent, "db").await;
     until_released(&agent).await;
-    assert_eq!(fs::read_dir(provider.0.join("faults")).unwrap().count(), 0, "each crash has happened");
+    assert_eq!(fs::read_dir(provider.0.join("faults")).unwrap().count(), 0, "every injected crash was triggered");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -287,7 +288,7 @@ async fn a_node_that_is_cut_off_keeps_its_claim_until_it_has_unmounted() {
     let first = containers::until_status(&server, "db", "running").await;
     let holder = &mut clients[usize::from(first["NodeName"] == "b")];
 
-    // Its task goes on writing.
+    // Its task keeps running.
     holder.kill();
     let waits =
         |all: &[Value]| all.iter().any(|it| it["ID"] != first["ID"] && it.to_string().contains("Waiting for volume"));

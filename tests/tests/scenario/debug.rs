@@ -1,4 +1,4 @@
-//! `operator debug` against real agents: what is in the archive, what is left out of it, and how it ends.
+//! `operator debug` against real agents: what the archive contains and omits, and how the command exits.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -120,7 +120,7 @@ async fn a_debug_archive_has_the_diagnostics_and_no_secret() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_data_is_named_and_an_interrupted_capture_is_kept() {
-    // In development enable_debug is on.
+    // Not a dev agent, which has enable_debug on.
     let agent = Agent::durable().await;
     // The client learns a moment later than the servers that its node is registered.
     until("the agent is healthy", || nomadd_tests::cluster::try_get(&agent, "/v1/agent/health")).await;

@@ -1,4 +1,4 @@
-//! `depends_on` with the real programs: between jobs, across a restart, and in dispatched and periodic pipelines.
+//! `depends_on` with the real binaries: between jobs, across a restart, and in dispatched and periodic pipelines.
 
 use nomadd_tests::{Agent, until};
 use serde_json::Value;
@@ -11,9 +11,9 @@ fn depends_on(name: &str, condition: &str) -> String {
     format!("depends_on \"{name}\" {{\n  condition = \"{condition}\"\n}}\n")
 }
 
-/// Waits until a child of a job is dead and has not been seen before, and returns its list entry.
+/// Waits until a child of a job other than `seen` is dead, and returns its list entry.
 async fn dead_child(agent: &Agent, parent: &str, seen: &Value) -> Value {
-    until("a child has ended", || async {
+    until("a child job is dead", || async {
         let all = agent.get("/v1/jobs").await;
         let is_new = |job: &&Value| job["ParentID"] == parent && job["Status"] == "dead" && job["ID"] != seen["ID"];
         all.as_array().unwrap().iter().find(is_new).cloned().ok_or_else(|| all.to_string())
@@ -45,7 +45,7 @@ async fn a_service_waits_for_a_healthy_database_across_a_restart_and_outlives_it
     assert_eq!(agent.allocations("web").await, Vec::<Value>::new());
     agent.ctl(&["job", "run", "db.nomad.hcl"]).await.ok();
     let web =
-        agent.allocations_until("web", "it runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
+        agent.allocations_until("web", "the task runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
     let db = agent.allocations("db").await;
     assert!(db[0]["DeploymentStatus"]["ModifyIndex"].as_u64().unwrap() < web[0]["CreateIndex"].as_u64().unwrap());
     assert_eq!(agent.get("/v1/job/web/dependencies").await[0]["State"], "met");
@@ -73,7 +73,7 @@ async fn the_pipeline_example_runs_in_order_and_stops_at_a_failed_step() {
     assert_eq!(top.split_whitespace().collect::<Vec<_>>(), ["2", "be", "2", "to"]);
     let first = dead_child(&agent, "pipeline", &Value::Null).await;
 
-    // No directory can be made below a file.
+    // A directory cannot be created below a file.
     let failed = dispatch(directory.path().join("top/below").to_str().unwrap()).await;
     assert_ne!(failed.code, 0, "{failed:?}");
     let child = dead_child(&agent, "pipeline", &first).await;

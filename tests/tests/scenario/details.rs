@@ -42,7 +42,7 @@ async fn allocation_fields_have_nomads_names() {
     let stop = agent.ctl(&["job", "stop", "web"]).await.ok();
     assert!(stop.contains("Evaluation within deployment") && stop.contains("Monitoring deployment"), "{stop}");
     agent
-        .allocations_until("web", "it is terminal", |all| all.iter().all(|alloc| alloc["ClientStatus"] == "complete"))
+        .allocations_until("web", "the allocation is terminal", |all| all.iter().all(|alloc| alloc["ClientStatus"] == "complete"))
         .await;
     let signal = agent.ctl(&["alloc", "signal", id]).await.code(1);
     assert!(signal.err.contains("* Failed to signal task: t, err: Task not running"), "{signal:?}");
@@ -54,7 +54,7 @@ async fn restarts_in_quick_succession_are_one() {
     agent.file("web.nomad.hcl", &jobs::job("web", "service", 1, "", "exec sleep 600"));
     agent.ctl(&["job", "run", "-detach", "web.nomad.hcl"]).await.ok();
     let all =
-        agent.allocations_until("web", "it runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
+        agent.allocations_until("web", "the task runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
     let id = all[0]["ID"].as_str().unwrap();
     agent.ctl(&["alloc", "restart", id]).await.ok();
     agent.ctl(&["alloc", "restart", id, "t"]).await.ok();
@@ -65,7 +65,7 @@ async fn metrics_cover_the_node_jobs_and_tasks() {
     let agent = Agent::dev().await;
     agent.file("web.nomad.hcl", &jobs::job("web", "service", 1, "", "exec sleep 600"));
     agent.ctl(&["job", "run", "-detach", "web.nomad.hcl"]).await.ok();
-    agent.allocations_until("web", "it runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
+    agent.allocations_until("web", "the task runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
     let gauges = [
         ("nomad.nomad.job_summary.running", "task_group"),
         ("nomad.client.allocs.memory.rss", "alloc_id"),
@@ -76,7 +76,7 @@ async fn metrics_cover_the_node_jobs_and_tasks() {
         ("nomad.client.uptime", "host"),
     ];
     // A task's usage is omitted if its statistics are late.
-    until("all gauges are there", || async {
+    until("all gauges are reported", || async {
         let metrics = agent.get("/v1/metrics").await;
         let is_there = |(name, label): &(&str, &str)| {
             let mut all = metrics["Gauges"].as_array().into_iter().flatten();
@@ -132,11 +132,11 @@ async fn an_agent_whose_output_cannot_be_written_serves_and_leaves_no_task_behin
     agent.file("web.nomad.hcl", &jobs::job("web", "service", 1, "", "exec sleep 600"));
     agent.ctl(&["job", "run", "-detach", "web.nomad.hcl"]).await.ok();
     let all =
-        agent.allocations_until("web", "it runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
+        agent.allocations_until("web", "the task runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
     let id = all[0]["ID"].as_str().unwrap();
     assert!(!process::with_environment(id).is_empty());
     let pid = started.id().unwrap().to_string();
     assert!(std::process::Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
-    assert_eq!(started.wait().await.unwrap().code(), Some(1), "it exits because of the signal, not a panic");
-    assert!(process::with_environment(id).is_empty(), "its tasks go with it");
+    assert_eq!(started.wait().await.unwrap().code(), Some(1), "the agent exits because of the signal, not a panic");
+    assert!(process::with_environment(id).is_empty(), "the agent stops its tasks");
 }

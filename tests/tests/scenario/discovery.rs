@@ -15,7 +15,7 @@ use nomadd_tests::{Agent, until};
 use super::containers::{run, until_status};
 
 const UPSTREAM: &str = "10.99.0.53";
-/// The tests' harness switches the listeners off; these are the agent's defaults.
+/// The test harness disables the listeners; these are the agent's defaults.
 const LISTENERS: &str =
     "discovery {\n  dns_address = \"127.0.0.1:8600\"\n  consul_api_address = \"127.0.0.1:8500\"\n}\n";
 
@@ -47,12 +47,12 @@ job "web" {
 }
 "#;
 
-/// Runs a test with an agent on a host of its own.
+/// Runs a test with an agent in its own network and mount namespaces.
 fn on_own_host<F: Future<Output = ()>>(test: impl FnOnce(Agent) -> F + Send + 'static) {
     on_own_host_with(LISTENERS, test);
 }
 
-/// The same with other settings in place of the listeners.
+/// Like `on_own_host`, with `settings` in place of the default listeners.
 fn on_own_host_with<F: Future<Output = ()>>(settings: &'static str, test: impl FnOnce(Agent) -> F + Send + 'static) {
     let outcome = std::thread::spawn(move || {
         if let Err(error) = unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS) {
@@ -126,7 +126,7 @@ async fn run_resolving(agent: &Agent, name: &str, network: &str) -> String {
     format!("cat {}/data/alloc/{}/alloc/data/seen", agent.path().display(), allocation["ID"].as_str().unwrap())
 }
 
-/// The host's name server. It knows `outside.example` and denies every other name.
+/// The host's name server. It resolves `outside.example` and returns NXDOMAIN for every other name.
 async fn serve_upstream(socket: tokio::net::UdpSocket) {
     let mut buffer = [0; 512];
     while let Ok((length, peer)) = socket.recv_from(&mut buffer).await {
@@ -141,7 +141,7 @@ async fn serve_upstream(socket: tokio::net::UdpSocket) {
     }
 }
 
-/// Asks every server of a `resolv.conf` from one socket, as musl does, and returns the response codes.
+/// Queries every server of a `resolv.conf` from one socket, as musl does, and returns the response codes.
 fn ask_all_at_once(resolv_conf: &str) -> Vec<u8> {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
@@ -273,7 +273,7 @@ fn prometheus_discovers_a_service() {
 }
 
 #[test]
-#[ignore = "slow: needs the consul program"]
+#[ignore = "slow: needs the consul binary"]
 fn tasks_resolve_consul_names_from_the_sites_consul_which_keeps_its_ports() {
     let Some(consul) = installed("consul") else { return nomadd_kept::skip("consul is not installed") };
     on_own_host_with("consul {\n  address = \"127.0.0.1:8500\"\n}\n", |agent| async move {

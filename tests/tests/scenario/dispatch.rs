@@ -1,4 +1,4 @@
-//! Dispatch over HTTP: what reaches the task, Nomad's refusals, and a parent that is also periodic.
+//! Dispatch over HTTP: what reaches the task, Nomad's errors, and a parent that is also periodic.
 
 use nomadd_api::{ApiError, Request};
 use nomadd_tests::{Agent, until};
@@ -52,7 +52,7 @@ async fn a_child_gets_its_payload_and_meta_and_a_refusal_makes_none() {
     let child = first["DispatchedJobID"].as_str().unwrap();
     assert!(child.starts_with("greet/dispatch-eu-"), "{child}");
     let done =
-        agent.allocations_until(child, "it ends", |all| all.iter().any(|one| one["ClientStatus"] == "complete")).await;
+        agent.allocations_until(child, "the child completes", |all| all.iter().any(|one| one["ClientStatus"] == "complete")).await;
     assert_eq!(agent.ctl(&["alloc", "logs", done[0]["ID"].as_str().unwrap()]).await.ok(), "hello you greet\nhi");
     assert_eq!(agent.get(&format!("/v1/job/{child}")).await["Priority"], 70);
     let again = dispatch(&agent, path, body).await.unwrap();
@@ -67,7 +67,7 @@ async fn a_dispatch_of_a_periodic_parent_makes_a_child_that_launches() {
     let dispatched = dispatch(&agent, "/v1/job/both/dispatch", json!({})).await.unwrap();
     assert_eq!(dispatched["EvalID"], "");
     let prefix = format!("/v1/jobs?prefix={}/periodic-", dispatched["DispatchedJobID"].as_str().unwrap());
-    until("a launch has ended", || async {
+    until("a launched job is dead", || async {
         let launches = agent.get(&prefix).await;
         if launches[0]["Status"] == "dead" { Ok(()) } else { Err(launches) }
     })

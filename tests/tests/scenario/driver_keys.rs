@@ -1,4 +1,4 @@
-//! Keys of Nomad's docker and podman drivers in the forms that real jobs have them.
+//! Config keys of Nomad's docker and podman drivers, as real jobs write them.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, until};
@@ -64,7 +64,7 @@ async fn podmans_forms_and_mounted_file_systems_reach_the_container() {
     let tun = if std::path::Path::new("/dev/net/tun").exists() { "\ntun" } else { "" };
     assert_eq!(printed.trim(), format!("seed\nshared\n8192\nread-only\nwritten{tun}"));
     let id = agent.allocations("volumes").await[0]["ID"].as_str().unwrap().to_owned();
-    until("its file systems are unmounted", || async {
+    until("the container's file systems are unmounted", || async {
         let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
         if mounts.contains(&format!("/mounts/{id}")) { Err(mounts) } else { Ok(()) }
     })

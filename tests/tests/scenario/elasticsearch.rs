@@ -1,6 +1,6 @@
-//! The Elasticsearch scenario and `examples/elasticsearch`, on a server and two clients in a network namespace of their own.
+//! The Elasticsearch scenario and `examples/elasticsearch`, on a server and two clients in their own network namespace.
 //!
-//! Only images and limits are replaced in the job files. The quick test uses a stand-in for Elasticsearch; the slow ones use
+//! Only images and limits are replaced in the job files. The quick test uses a fake Elasticsearch; the slow ones use
 //! the real one.
 
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ const ADDRESSES: &str = "{{ range service \"es-req\" }}{{ .Address }}:{{ .Port }
 /// Five JVMs start on two cores.
 const STARTUP: Duration = Duration::from_secs(600);
 
-/// Serves its volume on both ports, and counts its starts there.
+/// Builds a fake Elasticsearch, which serves its volume on both ports.
 const STAND_IN: &str = r#"mkdir -p opt/elasticsearch/bin opt/elasticsearch/config srv
 cat > opt/elasticsearch/bin/elasticsearch <<'END'
 #!/bin/sh
@@ -36,7 +36,7 @@ wait
 END
 chmod +x opt/elasticsearch/bin/elasticsearch"#;
 
-/// Stands in for Kibana: serves what the Elasticsearch of its rendered `kibana.yml` answers.
+/// Builds a fake Kibana, which serves the response of the Elasticsearch named in its rendered `kibana.yml`.
 const KIBANA: &str = r#"mkdir -p opt/kibana/bin opt/kibana/config srv
 cat > opt/kibana/bin/kibana <<'END'
 #!/bin/sh
@@ -51,16 +51,16 @@ fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// Runs a flow on a thread with a network namespace of its own, which everything that it starts inherits.
+/// Runs a test on a thread with its own network namespace, which every process it starts inherits.
 fn isolated<F: Future<Output = ()>>(flow: impl FnOnce() -> F + Send + 'static) {
     let thread = std::thread::spawn(|| {
         if let Err(error) = nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET) {
-            return eprintln!("SKIPPED: no network namespace can be made here: {error}");
+            return eprintln!("SKIPPED: cannot create a network namespace: {error}");
         }
         assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(flow());
     });
-    assert!(thread.join().is_ok(), "the flow failed");
+    assert!(thread.join().is_ok(), "the test thread panicked");
 }
 
 struct Site {
@@ -107,7 +107,7 @@ impl Site {
         self.registry.push("elasticsearch:7.12.1", &script, &config)
     }
 
-    /// Runs the test plugin under the name of the scenario's, and registers the scenario's volumes.
+    /// Runs the test plugin under the scenario's plugin ID, and registers the scenario's volumes.
     async fn register_volumes(&self, specification: &str) {
         let plugin = format!(
             r#"job "plugin" {{
@@ -154,10 +154,10 @@ impl Site {
         self.server.ctl(&["job", "run", "-detach", file]).await.ok();
     }
 
-    /// Purges a job and waits until its tasks have ended.
+    /// Purges a job and waits until its allocations are terminal.
     async fn purge(&self, namespace: &str, job: &str) {
         self.server.ctl(&["job", "stop", "-namespace", namespace, "-purge", "-detach", job]).await.ok();
-        until("its allocations have ended", || async {
+        until("the job's allocations are terminal", || async {
             let all = self.server.get(&format!("/v1/allocations?namespace={namespace}")).await;
             let is_live = |one: &&Value| {
                 one["JobID"] == job && matches!(one["ClientStatus"].as_str(), Some("running" | "pending"))
@@ -245,7 +245,7 @@ impl Files {
         })
     }
 
-    /// Puts in the test's images, and lowers the limits to what this host can grant.
+    /// Substitutes the test's images, and lowers the limits to what this host can grant.
     fn adapt(&mut self, site: &Site, elasticsearch: &str) {
         let kibana = site.registry.push("kibana:7.12.1", KIBANA, &["--config.workingdir", "/opt/kibana"]);
         let limit = |flag: &str, factor: u64| {

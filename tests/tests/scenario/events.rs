@@ -1,4 +1,5 @@
-//! The event stream: the events of a job's life, resuming at an index, and dropping a subscriber that does not read.
+//! The event stream: the events of a job's life cycle, resuming at an index, and dropping a subscriber that does not
+//! read.
 
 use nomadd_api::Request;
 use nomadd_tests::Agent;
@@ -12,7 +13,7 @@ async fn put(agent: &Agent, path: &str, body: &Value) {
     agent.api().bytes(request).await.unwrap();
 }
 
-/// The next line of a stream that holds events.
+/// Returns the next line that contains events, skipping heartbeats.
 async fn next(lines: &mut nomadd_api::Lines) -> Value {
     loop {
         let line = lines.next().await.unwrap().unwrap();
@@ -101,7 +102,7 @@ async fn a_slow_subscriber_is_dropped_with_the_reason() {
     assert!(reported["Error"].as_str().is_some_and(|error| error.contains("it read too slowly")), "{last:.200}");
 }
 
-/// Writes a node pool again and again over one connection.
+/// Writes a node pool repeatedly over one connection.
 async fn write_pools(port: u16, writer: usize, count: usize) {
     let pool = json!({"Name": format!("pool-{writer}"), "Meta": {"text": "x".repeat(4000)}}).to_string();
     let request = format!("PUT /v1/node/pools HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{pool}", pool.len());
@@ -111,7 +112,7 @@ async fn write_pools(port: u16, writer: usize, count: usize) {
         socket.write_all(request.as_bytes()).await.unwrap();
         response.clear();
         while !response.ends_with(b"\r\n\r\n") {
-            assert!(socket.read_buf(&mut response).await.unwrap() > 0, "the agent hung up");
+            assert!(socket.read_buf(&mut response).await.unwrap() > 0, "the agent closed the connection");
         }
         assert!(response.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&response));
     }

@@ -46,7 +46,7 @@ async fn a_task_that_cannot_start_says_what_is_missing() {
 }
 
 async fn failed(agent: &Agent, job: &str) -> Vec<Value> {
-    agent.allocations_until(job, "it has failed", |all| all.iter().any(|one| one["ClientStatus"] == "failed")).await
+    agent.allocations_until(job, "the allocation has failed", |all| all.iter().any(|one| one["ClientStatus"] == "failed")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,7 +68,7 @@ async fn a_stop_waits_for_a_graceful_exit_and_kills_after_the_timeout() {
         .await;
         agent.ctl(&["job", "stop", "-detach", job]).await.ok();
         let all = agent
-            .allocations_until(job, "it has ended", |all| all.iter().all(|one| one["ClientStatus"] == "complete"))
+            .allocations_until(job, "the allocation is complete", |all| all.iter().all(|one| one["ClientStatus"] == "complete"))
             .await;
         let events = all[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
         let ended = events.iter().find(|event| event["Type"] == "Terminated").unwrap_or_else(|| panic!("{events:?}"));

@@ -1,4 +1,4 @@
-//! The HTTP API answers as Nomad does in edge cases, and the agent binary logs requests and cleans up after `-dev`.
+//! The HTTP API responds as Nomad does in edge cases, and the agent binary logs requests and cleans up after `-dev`.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -26,7 +26,7 @@ impl Response {
     }
 }
 
-/// Sends an HTTP/1.0 request, so that the response is not chunked. A `Null` body is none.
+/// Sends an HTTP/1.0 request, so that the response is not chunked. `Null` sends no body.
 fn send(agent: &Agent, method: &str, path: &str, body: &Value) -> Response {
     let body = if body.is_null() { String::new() } else { body.to_string() };
     let mut stream = TcpStream::connect(("127.0.0.1", agent.port)).unwrap();

@@ -16,7 +16,7 @@ async fn changing_the_log_limits_replaces_the_allocation() {
     let job = jobs::service("web", 1, "", "exec sleep 600");
     run(&agent, &job).await;
     let first =
-        agent.allocations_until("web", "it runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
+        agent.allocations_until("web", "the task runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
     run(&agent, &job.replace("max_files = 2", "max_files = 1")).await;
     let all = agent
         .allocations_until("web", "the new version runs", |all| {

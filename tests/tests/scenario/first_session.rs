@@ -21,8 +21,8 @@ async fn the_flow_of_a_first_session_works() {
     assert!(again.err.contains("already exists"), "{}", again.err);
     let file = agent.path().join("example.nomad.hcl");
     let text = std::fs::read_to_string(&file).unwrap();
-    assert!(text.contains("redis-server"), "the example runs what this host has:\n{text}");
-    // A port of all interfaces would do, too; and the default of 10 s until healthy only makes the test long.
+    assert!(text.contains("redis-server"), "the example must run a binary that this host has:\n{text}");
+    // The default `min_healthy_time` of 10 s would only slow the test down.
     let text = text.replacen("  group", "  update {\n    min_healthy_time = \"0s\"\n  }\n\n  group", 1);
     std::fs::write(&file, &text).unwrap();
     agent.ctl(&["job", "validate", "example.nomad.hcl"]).await.ok();
@@ -60,7 +60,7 @@ async fn the_flow_of_a_first_session_works() {
 
     let ports: Vec<u16> = agent.allocations("example").await.iter().map(port).collect();
     // They count as healthy as soon as they run, which is before they listen.
-    until("three redis-servers answer", || async {
+    until("three redis-servers accept connections", || async {
         if ports.iter().filter(|port| accepts_connections(**port)).count() == 3 { Ok(()) } else { Err(ports.clone()) }
     })
     .await;
@@ -74,7 +74,7 @@ async fn the_flow_of_a_first_session_works() {
         }
     })
     .await;
-    assert!(!ports.iter().any(|port| accepts_connections(*port)), "none runs any more");
+    assert!(!ports.iter().any(|port| accepts_connections(*port)), "a redis-server is still listening");
     agent.ctl(&["job", "stop", "-purge", "example"]).await.ok();
     let gone = agent.ctl(&["job", "status", "example"]).await.code(1);
     assert!(gone.err.contains("No job(s) with prefix or ID \"example\" found"), "{}", gone.err);
@@ -124,7 +124,7 @@ async fn inspect(agent: &Agent, id: &str) {
     assert_eq!(logs.wait_for_exit().await.code(), Some(0));
 }
 
-/// The port that an allocation was given.
+/// An allocation's first port.
 fn port(allocation: &Value) -> u16 {
     let value = &allocation["AllocatedResources"]["Shared"]["Ports"][0]["Value"];
     value.as_u64().and_then(|port| port.try_into().ok()).unwrap_or_else(|| panic!("no port: {allocation}"))

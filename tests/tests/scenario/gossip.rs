@@ -1,4 +1,5 @@
-//! The host pool with real agents: joining through any member, following the servers, the host list, and witnesses.
+//! The host pool (the gossip pool of all agents) with real agents: joining through any member, tracking server changes,
+//! the host list, and witnesses (clients that probe a node for the servers).
 
 use std::time::Duration;
 
@@ -60,7 +61,7 @@ async fn until_nodes(server: &Host, expected: &[&str]) {
 }
 
 async fn until_voters(server: &Host, count: usize) {
-    until(&format!("there are {count} servers, which all vote"), || async {
+    until(&format!("there are {count} servers, all voters"), || async {
         let found = server.get("/v1/operator/raft/configuration").await?;
         let servers = found["Servers"].as_array().cloned().unwrap_or_default();
         if servers.len() == count && servers.iter().all(|one| one["Voter"] == true) {
@@ -111,7 +112,7 @@ async fn replace_all_servers(lab: Lab) {
     })
     .await;
 
-    // From here on no server can tell the clients about the new ones over RPC.
+    // From here on, the clients cannot learn of the new servers over RPC.
     for client in [&first, &second] {
         old.iter().for_each(|server| client.drop_out(&format!("ip daddr {} tcp dport 4647", server.address())));
     }
@@ -134,7 +135,7 @@ async fn replace_all_servers(lab: Lab) {
     until_nodes(&second, &["c1 ready", "c2 ready"]).await;
     until_hosts(&first, &["s1 server failed", "s4 server alive", "s5 server alive", "s6 server alive"]).await;
 
-    // The address in its configuration is gone, and it still finds its way back after a restart.
+    // The server in its configuration no longer exists, but the client still reconnects after a restart.
     first.kill("agent");
     first.start("agent", "-config=/tmp/agent.hcl");
     until_nodes(&first, &["c1 ready", "c2 ready"]).await;
@@ -218,7 +219,7 @@ async fn rotation(lab: Lab) {
         let changed = server.ctl(&["operator", "gossip", "keyring", change, key]).await;
         assert_eq!(changed.code, 0, "{changed:?}");
     }
-    // The second client cannot gossip with the server, so only the first one can bring it into the pool.
+    // The second client cannot gossip with the server, so it can join the pool only through the first.
     second.drop_in(&format!("ip saddr {} meta l4proto udp", server.address()));
     start_client(&second, &server);
     until_nodes(&server, &["c2 ready"]).await;
@@ -250,6 +251,6 @@ async fn agents_that_share_a_host_gossip_without_any_setting_and_server_members_
     assert_eq!(
         try_get(&cluster.clients[0], "/v1/agent/hosts").await.unwrap()[0]["Address"],
         address,
-        "it keeps its port"
+        "the client keeps its gossip port"
     );
 }

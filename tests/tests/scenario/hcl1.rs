@@ -36,7 +36,7 @@ async fn a_file_of_the_old_language_runs() {
         agent.ctl(flags).await.ok();
     }
     let all =
-        agent.allocations_until("old", "it runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
+        agent.allocations_until("old", "the task runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
     assert_eq!(all.len(), 1, "the second run of the same file changes nothing");
     let id = all[0]["ID"].as_str().unwrap();
     until("the task has printed its environment", || async {

@@ -34,7 +34,7 @@ async fn a_created_volume_outlives_its_job_and_is_deleted_only_when_unused() {
 
     agent.ctl(&["job", "stop", "-purge", "user"]).await.ok();
     agent.ctl(&["volume", "delete", "-type", "host", "dat"]).await.code(1);
-    assert!(file.exists(), "neither a purge nor the beginning of a name deletes data");
+    assert!(file.exists(), "neither a purge nor a name prefix deletes data");
     until("the unused volume is deleted", || async {
         let deleted = agent.ctl(&delete).await;
         if deleted.code == 0 { Ok(()) } else { Err(deleted) }

@@ -26,7 +26,7 @@ fn leftovers(agent: &Agent, allocation: &str) -> String {
 
 async fn until_clean(agent: &Agent, allocation: &Value) {
     let id = allocation["ID"].as_str().unwrap();
-    until("nothing of it is left on the host", || async {
+    until("the allocation leaves nothing on the host", || async {
         let left = leftovers(agent, id);
         if left.is_empty() { Ok(()) } else { Err(left) }
     })
@@ -60,10 +60,10 @@ async fn tasks_that_fork_without_end_take_too_much_memory_or_do_not_obey_end_wit
         ("deaf-init", ignores_term, "init = true"),
     ] {
         run(&agent, name, &text(name, script, more)).await;
-        // A fork bomb may starve its own shell of processes, which can end it at any time.
+        // A fork bomb may starve its own shell of processes, so the task can exit at any time.
         let started =
             |all: &[Value]| all.iter().any(|one| one["TaskStates"]["t"].is_object() && events(one).contains("Started"));
-        agent.allocations_until(name, "it has started", started).await;
+        agent.allocations_until(name, "the task has started", started).await;
         // Without a PID limit it runs out of memory first.
         if more.starts_with("pids_limit") {
             let is_reported =
@@ -72,7 +72,7 @@ async fn tasks_that_fork_without_end_take_too_much_memory_or_do_not_obey_end_wit
         }
         agent.ctl(&["job", "stop", "-detach", name]).await.ok();
         let is_dead = |all: &[Value]| all.iter().all(|one| one["TaskStates"]["t"]["State"] == "dead");
-        let ended = agent.allocations_until(name, "it is terminal", is_dead).await.remove(0);
+        let ended = agent.allocations_until(name, "the task is dead", is_dead).await.remove(0);
         assert!(
             events(&ended).contains("Terminated") && (script == bomb || events(&ended).contains("Killed")),
             "{name}: {}",

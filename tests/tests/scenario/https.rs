@@ -28,7 +28,7 @@ async fn an_agent_with_https_is_asked_with_certificates() {
         ctl(address, &words, agent.path()).await
     };
     let all = ["-ca-cert", &ca, "-client-cert", &cert, "-client-key", &key];
-    until("the agent answers over HTTPS", || async {
+    until("the agent responds over HTTPS", || async {
         let output = ask(&address, &["node", "status", "-t", "{{range .}}{{.Status}}{{end}}"], &all).await;
         if output.code == 0 && output.out.contains("ready") { Ok(()) } else { Err((output, agent.log())) }
     })

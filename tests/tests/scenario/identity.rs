@@ -35,7 +35,7 @@ async fn identities_are_renewed_and_open_the_task_api_also_after_an_agent_restar
     until_file(&agent, &allocation, "secrets/nomad_db.jwt", |text| text != first).await;
     until_file(&agent, &allocation, "local/signals", |text| text.len() > signals.len()).await;
 
-    // The token of the environment is back after the restart, and the socket is served again.
+    // The token in the environment is restored after the restart, and the socket is served again.
     let id = allocation["ID"].as_str().unwrap();
     let call = "for t in '' nonsense $NOMAD_TOKEN; do curl -s -o /dev/null -w '%{http_code} ' --unix-socket secrets/api.sock \
                 -H \"X-Nomad-Token: $t\" http://localhost/v1/services; done";

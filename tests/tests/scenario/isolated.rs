@@ -11,24 +11,24 @@ pub async fn skip(agent: &Agent) -> bool {
     let driver = &nodes[0]["Drivers"]["exec"];
     let unavailable = driver["Detected"] != true;
     if unavailable {
-        eprintln!("SKIPPED: the driver exec is not here: {}", driver["HealthDescription"]);
+        eprintln!("SKIPPED: the exec driver is unavailable: {}", driver["HealthDescription"]);
     }
     unavailable
 }
 
-/// A job of the exec driver instead of raw_exec; `more` goes into the task's config.
+/// Converts a raw_exec job to the exec driver; `more` is added to the task's config.
 pub fn exec(job: &str, more: &str) -> String {
     job.replace("driver = \"raw_exec\"", "driver = \"exec\"").replace("config {\n", &format!("config {{\n{more}\n"))
 }
 
-/// The output of a job's only allocation, once it has completed.
+/// Runs a job, and returns the output of its only allocation once it has completed.
 async fn output(agent: &Agent, name: &str, text: &str) -> String {
     let file = format!("{name}.nomad.hcl");
     agent.file(&file, text);
     agent.ctl(&["job", "run", "-detach", &file]).await.ok();
     let ended =
         |all: &[Value]| all.iter().any(|one| matches!(one["ClientStatus"].as_str(), Some("complete" | "failed")));
-    let all = agent.allocations_until(name, "it has ended", ended).await;
+    let all = agent.allocations_until(name, "the allocation is terminal", ended).await;
     let id = all[0]["ID"].as_str().unwrap();
     let logs = agent.ctl(&["alloc", "logs", id]).await.ok();
     let errors = agent.ctl(&["alloc", "logs", "-stderr", id]).await.ok();
@@ -80,7 +80,7 @@ async fn each_task_may_have_its_own_user_and_cannot_gain_privileges() {
     }
     assert!(users[0] != users[1] && users.iter().all(|user| (61_184..=65_519).contains(user)), "{users:?}");
     let is_reserved = |user: &u32| std::path::Path::new(&format!("/run/systemd/dynamic-uid/{user}")).exists();
-    until("the ids are free again", || async { if users.iter().any(is_reserved) { Err(&users) } else { Ok(()) } })
+    until("the user IDs are released", || async { if users.iter().any(is_reserved) { Err(&users) } else { Ok(()) } })
         .await;
 
     // Invalid settings are reported at registration.
@@ -117,12 +117,12 @@ async fn exec_start_failures_are_reported() {
         agent.file(&file, &text);
         agent.ctl(&["job", "run", "-detach", &file]).await.ok();
         let all = agent
-            .allocations_until(name, "it has failed", |all| all.iter().any(|one| one["ClientStatus"] == "failed"))
+            .allocations_until(name, "the allocation has failed", |all| all.iter().any(|one| one["ClientStatus"] == "failed"))
             .await;
         let events = all[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
         assert!(events.iter().any(|event| event["DisplayMessage"].as_str().unwrap().contains(expected)), "{events:?}");
     }
-    // A key that does not exist is refused at the registration.
+    // An unknown key is rejected at registration.
     agent.file("key.nomad.hcl", &exec(&jobs::batch("key", 1, "exit 0"), "chroot = true"));
     let refused = agent.ctl(&["job", "run", "key.nomad.hcl"]).await.code(1);
     assert!(refused.err.contains("\"chroot\""), "{refused:?}");
@@ -137,7 +137,7 @@ async fn an_oom_kill_is_reported() {
     agent.file("eats.nomad.hcl", &exec(&jobs::batch("eats", 1, "exec perl -e '$x = \"a\" x 100_000_000'"), ""));
     agent.ctl(&["job", "run", "-detach", "eats.nomad.hcl"]).await.ok();
     let all = agent
-        .allocations_until("eats", "it has failed", |all| all.iter().any(|one| one["ClientStatus"] == "failed"))
+        .allocations_until("eats", "the allocation has failed", |all| all.iter().any(|one| one["ClientStatus"] == "failed"))
         .await;
     let events = all[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
     let ended = events.iter().find(|event| event["Type"] == "Terminated").unwrap();
@@ -183,12 +183,12 @@ async fn isolated_tasks_outlive_a_killed_agent_and_everything_works_on_them() {
     assert!(stats["ResourceUsage"]["MemoryStats"]["Usage"].as_u64().is_some_and(|bytes| bytes > 0), "{stats}");
     agent.ctl(&["alloc", "restart", &id]).await.ok();
     agent
-        .allocations_until("stays", "it was restarted", |all| {
+        .allocations_until("stays", "the task has restarted", |all| {
             all[0]["TaskStates"]["t"]["Restarts"] == 1 && all[0]["TaskStates"]["t"]["State"] == "running"
         })
         .await;
     agent.ctl(&["job", "stop", "-purge", "stays"]).await.ok();
-    until("no process of it is left", || async {
+    until("all of the task's processes have exited", || async {
         if process::with_environment(&id).is_empty() { Ok(()) } else { Err(process::with_environment(&id)) }
     })
     .await;
@@ -199,14 +199,14 @@ async fn a_class_runs_by_the_hosts_java_in_a_root_of_its_own() {
     let agent = Agent::dev().await;
     let drivers = agent.get("/v1/nodes").await[0]["Drivers"].clone();
     if drivers["java"]["Detected"] != true {
-        eprintln!("SKIPPED: no Java is on this host (package default-jre-headless)");
+        eprintln!("SKIPPED: Java is not installed (package default-jre-headless)");
         return;
     }
     assert!(
         drivers["java"]["Attributes"]["driver.java.version"].as_str().is_some_and(|it| !it.is_empty()),
         "{drivers}"
     );
-    // A program that every Java has: one that needs no archive of our own.
+    // keytool ships with every Java, so the test needs no JAR of its own.
     let job = jobs::batch("runs", 1, "")
         .replace("driver = \"raw_exec\"", "driver = \"java\"")
         .replace("memory = 16", "memory = 300");
@@ -218,7 +218,7 @@ async fn a_class_runs_by_the_hosts_java_in_a_root_of_its_own() {
     agent.ctl(&["job", "run", "-detach", "runs.nomad.hcl"]).await.ok();
     let ended =
         |all: &[Value]| all.iter().any(|one| matches!(one["ClientStatus"].as_str(), Some("complete" | "failed")));
-    let all = agent.allocations_until("runs", "it has ended", ended).await;
+    let all = agent.allocations_until("runs", "the allocation is terminal", ended).await;
     let id = all[0]["ID"].as_str().unwrap();
     let printed = agent.ctl(&["alloc", "logs", "-stderr", id]).await.ok();
     let out = agent.ctl(&["alloc", "logs", id]).await.ok();
@@ -230,7 +230,7 @@ async fn a_class_runs_by_the_hosts_java_in_a_root_of_its_own() {
         &format!("{}config {{\n  args = [\"x\"]\n}}\n{rest}", head.replace("\"runs\"", "\"none\"")),
     );
     agent.ctl(&["job", "run", "-detach", "none.nomad.hcl"]).await.ok();
-    let all = agent.allocations_until("none", "it has ended", ended).await;
+    let all = agent.allocations_until("none", "the allocation is terminal", ended).await;
     let events = all[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
     assert!(
         events.iter().any(|event| event["DisplayMessage"].as_str().unwrap().contains("\"jar_path\"")),
@@ -253,7 +253,7 @@ async fn nginx_serves_from_a_root_of_its_own() {
     agent.ctl(&["job", "run", "web.nomad.hcl"]).await.ok();
     let all = agent.allocations("web").await;
     let port = &all[0]["AllocatedResources"]["Shared"]["Ports"][0]["Value"];
-    until("it answers", || async {
+    until("nginx responds", || async {
         let url = format!("http://127.0.0.1:{port}/");
         let curl_output = std::process::Command::new("curl").args(["-sSf", &url]).output().unwrap();
         let body = String::from_utf8_lossy(&curl_output.stdout).into_owned();

@@ -1,6 +1,6 @@
 //! Job files for scenarios. They need few resources, so that many fit on a node.
 
-/// A service of one shell command in raw_exec, healthy at once. `inner` goes into the group.
+/// A service job that runs one shell script under raw_exec and is healthy at once. `inner` is added to the group.
 pub fn service(name: &str, count: usize, inner: &str, script: &str) -> String {
     job(name, "service", count, &format!("update {{\n  min_healthy_time = \"0s\"\n}}\n{inner}"), script)
 }

@@ -1,4 +1,5 @@
-//! The programs as `cargo install` leaves them, in one directory outside the checkout, with and without a usable launcher.
+//! The binaries as `cargo install` lays them out, in one directory outside the checkout, with and without a usable
+//! launcher.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,4 @@
-//! Sign-in by JWT and by OIDC, and ACLs that one region copies from another.
+//! Login by JWT and by OIDC, and ACL replication between regions.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -16,7 +16,7 @@ use super::jobs;
 const ACL: &str = "acl {\n  enabled = true\n}\n";
 /// The secret of the bootstrap token.
 const ROOT: &str = "00000000-0000-4000-8000-0000000000aa";
-/// The address for commands that ask no agent.
+/// The address for commands that need no agent.
 const NO_AGENT: &str = "http://127.0.0.1:1";
 const OIDC_PROVIDER: &str = "oidc-provider@9.16.1";
 
@@ -34,7 +34,7 @@ async fn post(agent: &Agent, token: &str, path: &str, body: Value) -> Result<Val
 
 /// Bootstraps, and writes the policy `reader` and the role `ops` that has it.
 async fn set_up(agent: &Agent) {
-    until("it is bootstrapped", || post(agent, "", "bootstrap", json!({"BootstrapSecret": ROOT}))).await;
+    until("ACLs are bootstrapped", || post(agent, "", "bootstrap", json!({"BootstrapSecret": ROOT}))).await;
     let policy = json!({"Name": "reader", "Rules": "namespace \"default\" { policy = \"read\" }"});
     post(agent, ROOT, "policy/reader", policy).await.unwrap();
     post(agent, ROOT, "role", json!({"Name": "ops", "Policies": [{"Name": "reader"}]})).await.unwrap();
@@ -120,7 +120,7 @@ async fn a_user_signs_in_at_a_real_oidc_provider() {
         )
     };
     assert_eq!(begin(&format!("{issuer}/elsewhere")).await.unwrap_err().0, 400);
-    let url = until("the provider answers", || begin(&redirect)).await;
+    let url = until("the provider responds", || begin(&redirect)).await;
     let browser = ["--silent", "--location", "--noproxy", "*", "--cookie", "", url["AuthURL"].as_str().unwrap()];
     let page = Command::new("curl").args(browser).output().await.unwrap();
     let query: Value = serde_json::from_slice(&page.stdout).unwrap_or_else(|_| panic!("{page:?}"));
@@ -139,7 +139,7 @@ async fn a_user_signs_in_at_a_real_oidc_provider() {
     assert!(status == 400 && message.contains("invalid_grant"), "a code works once: {message}");
 }
 
-/// A server with mutual TLS, whose certificate is made in `certificates`.
+/// Starts a server with mutual TLS; its certificate is created in `certificates`.
 async fn server_of(region: &str, certificates: &Path) -> Agent {
     ctl(NO_AGENT, &["tls", "cert", "create", "-server", "-region", region], certificates).await.ok();
     let tls = tls(certificates, "server").replace("/global-", &format!("/{region}-"));
@@ -164,7 +164,7 @@ async fn a_region_copies_global_tokens_and_sends_their_writes_to_the_authoritati
         if regions == json!(["east", "west"]) { Ok(()) } else { Err(regions.to_string()) }
     })
     .await;
-    until("the role is copied", || send(&east, ROOT, Request::get("/v1/acl/role/name/ops"))).await;
+    until("the role is replicated", || send(&east, ROOT, Request::get("/v1/acl/role/name/ops"))).await;
     let create = |global: bool| {
         post(&east, ROOT, "token", json!({"Type": "client", "Roles": [{"Name": "ops"}], "Global": global}))
     };
@@ -174,11 +174,11 @@ async fn a_region_copies_global_tokens_and_sends_their_writes_to_the_authoritati
     };
     assert_is_reader(&west, &global).await;
     assert_eq!(jobs(&west, &local).await.unwrap_err().0, 403);
-    until("the global token is copied", || jobs(&east, &global)).await;
+    until("the global token is replicated", || jobs(&east, &global)).await;
 
     let path = format!("/v1/acl/token/{}", global["AccessorID"].as_str().unwrap());
     send(&east, ROOT, Request::delete(path)).await.unwrap();
-    until("its deletion is copied", || async {
+    until("the token's deletion is replicated", || async {
         jobs(&east, &global).await.err().filter(|(status, _)| *status == 403).ok_or(())
     })
     .await;

@@ -22,7 +22,7 @@ fn image() -> Vec<u8> {
 async fn skip(agent: &Agent) -> bool {
     let missing = agent.get("/v1/nodes").await[0]["Drivers"]["qemu"]["Detected"] != true;
     if missing {
-        eprintln!("SKIPPED: no qemu-system-x86_64 is here (package qemu-system-x86)");
+        eprintln!("SKIPPED: qemu-system-x86_64 is not installed (package qemu-system-x86)");
     }
     missing
 }
@@ -61,9 +61,9 @@ async fn a_machine_runs_its_image_answers_on_its_ports_and_is_asked_to_power_dow
         agent.file(&file, &text);
         agent.ctl(&["job", "run", "-detach", "-json", &file]).await.ok();
         let running = |all: &[Value]| all.iter().any(|one| one["ClientStatus"] == "running");
-        let all = agent.allocations_until(name, "it runs", running).await;
+        let all = agent.allocations_until(name, "the task runs", running).await;
         let id = all[0]["ID"].as_str().unwrap().to_owned();
-        until("the guest has greeted", || async {
+        until("the guest prints its greeting", || async {
             let logs = agent.ctl(&["alloc", "logs", &id]).await;
             if logs.out.contains("the guest is up") { Ok(()) } else { Err(logs) }
         })
@@ -76,7 +76,7 @@ async fn a_machine_runs_its_image_answers_on_its_ports_and_is_asked_to_power_dow
         .await;
         agent.ctl(&["job", "stop", "-detach", name]).await.ok();
         let ended = |all: &[Value]| all.iter().all(|one| one["ClientStatus"] == "complete");
-        let all = agent.allocations_until(name, "it has ended", ended).await;
+        let all = agent.allocations_until(name, "the allocation is complete", ended).await;
         let events = all[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
         let last = events.iter().find(|event| event["Type"] == "Terminated").unwrap();
         let waited = last["DisplayMessage"].as_str().unwrap().contains("did not exit within its kill_timeout");
@@ -85,7 +85,7 @@ async fn a_machine_runs_its_image_answers_on_its_ports_and_is_asked_to_power_dow
     agent.file("bad.json", &job("bad", json!({"image_path": "/etc/passwd"}), 1_500_000_000).to_string());
     agent.ctl(&["job", "run", "-detach", "-json", "bad.json"]).await.ok();
     let failed = |all: &[Value]| all.iter().any(|one| one["ClientStatus"] == "failed");
-    let all = agent.allocations_until("bad", "it has failed", failed).await;
+    let all = agent.allocations_until("bad", "the allocation has failed", failed).await;
     assert!(
         all[0]["TaskStates"]
             .to_string()
@@ -142,7 +142,7 @@ async fn a_machine_has_volumes_and_its_agent_shuts_it_down() {
     agent.file("agent.json", &job.to_string());
     agent.ctl(&["job", "run", "-detach", "-json", "agent.json"]).await.ok();
     let running = |all: &[Value]| all.iter().any(|one| one["ClientStatus"] == "running");
-    let id = agent.allocations_until("agent", "it runs", running).await[0]["ID"].as_str().unwrap().to_owned();
+    let id = agent.allocations_until("agent", "the task runs", running).await[0]["ID"].as_str().unwrap().to_owned();
     until("the guest's agent listens", || async {
         let logs = agent.ctl(&["alloc", "logs", &id]).await;
         let found = logs.out.contains("there is a shared folder") && logs.out.contains("the agent listens");
@@ -151,7 +151,7 @@ async fn a_machine_has_volumes_and_its_agent_shuts_it_down() {
     .await;
     agent.ctl(&["job", "stop", "-detach", "agent"]).await.ok();
     let ended = |all: &[Value]| all.iter().all(|one| one["ClientStatus"] == "complete");
-    let all = agent.allocations_until("agent", "it has ended", ended).await;
+    let all = agent.allocations_until("agent", "the allocation is complete", ended).await;
     let events = all[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
     let last = events.iter().find(|event| event["Type"] == "Terminated").unwrap();
     assert_eq!(last["ExitCode"], 0, "{last}");

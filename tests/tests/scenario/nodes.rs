@@ -34,7 +34,7 @@ async fn a_drain_moves_what_may_move_and_takes_the_rest_at_its_deadline() {
     assert!(value(&status, "Drain").starts_with("true; "), "{status}");
     assert_eq!(value(&status, "Eligibility"), "ineligible");
     // One allocation may migrate at a time, and no node is available for its replacement.
-    let all = agent.allocations_until("web", "one has left", |all| running(all) == 1).await;
+    let all = agent.allocations_until("web", "one allocation has stopped", |all| running(all) == 1).await;
     assert_eq!(all.len(), 2, "{all:?}");
     nomadd_tests::until("the replacement finds no node", || async {
         let why = agent.ctl(&["job", "status", "web"]).await.ok();
@@ -55,7 +55,7 @@ async fn a_drain_moves_what_may_move_and_takes_the_rest_at_its_deadline() {
     ] {
         assert!(reported.contains(part), "{part:?} is missing:\n{reported}");
     }
-    agent.allocations_until("web", "both have left", |all| running(all) == 0).await;
+    agent.allocations_until("web", "both allocations have stopped", |all| running(all) == 0).await;
 
     let drained = local_node(&agent).await;
     assert_eq!((&drained["Drain"], &drained["SchedulingEligibility"]), (&false.into(), &"ineligible".into()));
@@ -72,7 +72,7 @@ async fn a_drain_moves_what_may_move_and_takes_the_rest_at_its_deadline() {
 
     let unset = agent.ctl(&["node", "drain", "-disable", "-yes", &node[..8]]).await.ok();
     assert_eq!(unset.trim_end(), format!("Node {node:?} drain strategy unset"));
-    agent.allocations_until("web", "both are back", |all| running(all) == 2).await;
+    agent.allocations_until("web", "both allocations run again", |all| running(all) == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,7 +84,7 @@ async fn a_drain_waits_for_batch_jobs_leaves_system_jobs_and_can_be_cancelled() 
         agent.ctl(&["job", "run", file]).await.ok();
     }
     for job in ["sums", "agent"] {
-        agent.allocations_until(job, "it runs", |all| running(all) == 1).await;
+        agent.allocations_until(job, "the task runs", |all| running(all) == 1).await;
     }
     let node = local_node(&agent).await["ID"].as_str().unwrap().to_owned();
     let set = agent.ctl(&["node", "drain", "-enable", "-no-deadline", "-ignore-system", "-detach", &node]).await.ok();
@@ -93,7 +93,7 @@ async fn a_drain_waits_for_batch_jobs_leaves_system_jobs_and_can_be_cancelled() 
     assert_eq!(value(&status, "Drain"), "true; no deadline; ignoring system jobs");
     let refused = agent.ctl(&["node", "eligibility", "-enable", "-self"]).await.code(1);
     assert!(refused.err.contains("while it is draining"), "{}", refused.err);
-    assert_eq!(running(&agent.allocations("sums").await), 1, "a batch job may end by itself");
+    assert_eq!(running(&agent.allocations("sums").await), 1, "a batch job is left to finish");
     agent.ctl(&["node", "drain", "-disable", "-keep-ineligible", "-yes", "-m", "not today", "-self"]).await.ok();
     let kept = local_node(&agent).await;
     assert_eq!(

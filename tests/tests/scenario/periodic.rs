@@ -1,4 +1,4 @@
-//! Periodic jobs with the real programs: the example, and launches across the loss of the leader.
+//! Periodic jobs with the real binaries: the example, and launches across the loss of the leader.
 
 use nomadd_tests::cluster::try_get;
 use nomadd_tests::{Agent, Cluster, until};
@@ -27,7 +27,7 @@ async fn the_cron_example_is_forced_once_and_its_child_is_collected() {
     agent.ctl(&["job", "periodic", "force", "disk-report"]).await.ok();
     let child = children(&agent, "disk-report", 1).await.remove(0);
     let done =
-        agent.allocations_until(&child, "it ends", |all| all.iter().any(|one| one["ClientStatus"] == "complete")).await;
+        agent.allocations_until(&child, "the child completes", |all| all.iter().any(|one| one["ClientStatus"] == "complete")).await;
     let logs = agent.ctl(&["alloc", "logs", done[0]["ID"].as_str().unwrap()]).await.ok();
     assert!(logs.starts_with(&format!("report of {child}\n")), "{logs}");
     let status = agent.ctl(&["job", "status", "disk-report"]).await.ok();

@@ -26,7 +26,7 @@ async fn write(agent: &Agent, name: &str) {
 
 /// Waits until an agent shows `count` namespaces in addition to the default one.
 async fn until_written(agent: &Agent, count: usize) {
-    until("all that was acknowledged is there", || async {
+    until("all acknowledged writes are visible", || async {
         let listed = try_get(agent, "/v1/namespaces").await?;
         if listed.as_array().map(Vec::len) == Some(count + 1) { Ok(()) } else { Err(listed.to_string()) }
     })
@@ -69,7 +69,7 @@ fn client_with(name: &str, servers: &[Agent], directory: &Path) -> Agent {
 async fn reload(cluster: &Cluster, time: usize) {
     for agent in cluster.servers.iter().chain(&cluster.clients) {
         agent.reload();
-        until("the agent has read its files again", || async {
+        until("the agent has reloaded its configuration", || async {
             let log = agent.log();
             assert!(!log.contains("cannot reload the certificates"), "{log}");
             if log.matches("configuration reloaded").count() == time { Ok(()) } else { Err(log) }
@@ -103,7 +103,7 @@ async fn the_last_of_three_servers_leads_again_and_takes_a_new_one_in() {
     until_peers(&survivor, 1).await;
     until_written(&survivor, 5).await;
 
-    // It would vote after 10 s.
+    // By default a new server becomes a voter only after 10 s.
     survivor.ctl(&["operator", "autopilot", "set-config", "-server-stabilization-time", "0s"]).await.ok();
     let mut new = server("s4", 3, "");
     new.restart().await;
@@ -117,7 +117,7 @@ async fn the_last_of_three_servers_leads_again_and_takes_a_new_one_in() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_cluster_is_moved_to_tls_one_agent_after_the_other() {
-    // The client keeps its tasks however long it is away.
+    // The client keeps its tasks however long it is disconnected.
     let more = ExtraConfig { server: "  heartbeat_grace = \"10m\"\n".to_owned(), ..ExtraConfig::default() };
     let Cluster { servers, clients } = Cluster::form_with(3, 1, &more).await;
     let mut agents: Vec<Agent> = servers.into_iter().chain(clients).collect();
@@ -198,7 +198,7 @@ async fn a_new_ca_takes_the_place_of_the_old_one_while_connections_go_on() {
     reload(&cluster, 2).await;
     cluster.servers[1].ctl(&in_task("touch \"$NOMAD_TASK_DIR/end\"")).await.ok();
     session.wait_for_output("over").await;
-    // Removing the old CA closes the connections that were made under it.
+    // Removing the old CA closes the connections that were authenticated with it.
     copy(new.path(), used.path());
     reload(&cluster, 3).await;
 

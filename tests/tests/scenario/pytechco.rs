@@ -1,6 +1,6 @@
-//! The pytechco tutorial: its four job files with a real Redis, in a network namespace of its own.
+//! The pytechco tutorial: its four job files with a real Redis, in a private network namespace.
 //!
-//! Only the images are replaced. The stand-ins use `redis-cli` with the address that their templates give them.
+//! Only the images are replaced. The fakes use `redis-cli` with the address that their templates give them.
 
 use std::path::Path;
 use std::process::Command;
@@ -28,12 +28,12 @@ program bin/ptc-employee '$redis rpush employees "$PTC_EMPLOYEE_ID ${2:-anybody}
 fn the_pytechco_tutorial_runs_as_written() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/corpus/jobs/pytechco");
     if !directory.is_dir() {
-        return nomadd_kept::skip("the corpus of job files is not there");
+        return nomadd_kept::skip("the corpus of job files is missing");
     }
     // Everything that this thread starts inherits its network namespace.
     let thread = std::thread::spawn(move || {
         if let Err(error) = nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET) {
-            return nomadd_kept::skip(&format!("no network namespace can be made: {error}"));
+            return nomadd_kept::skip(&format!("cannot create a network namespace: {error}"));
         }
         let network = format!(
             "ip link set lo up && ip link add lan0 type veth peer name lan1 && ip address add {HOST}/24 dev lan0 && \
@@ -42,10 +42,10 @@ fn the_pytechco_tutorial_runs_as_written() {
         assert!(Command::new("sh").args(["-c", &network]).status().unwrap().success());
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(flow(&directory));
     });
-    assert!(thread.join().is_ok(), "the flow failed");
+    assert!(thread.join().is_ok(), "the test thread panicked");
 }
 
-/// Waits until the web job's page, which shows what is in Redis, is as wanted.
+/// Waits until the web job's page, which shows the content of Redis, satisfies a predicate.
 async fn page_until(what: &str, is_wanted: impl Fn(&str) -> bool) -> String {
     until(what, || async {
         let url = format!("http://{HOST}:5000/cgi-bin/state");
@@ -104,7 +104,7 @@ async fn flow(directory: &Path) {
     }
 
     assert!(run(job("employee")).await.contains("Approximate next launch time: "));
-    let page = page_until("two employees have come", |page| page.matches(" anybody").count() >= 2).await;
+    let page = page_until("two employees are listed", |page| page.matches(" anybody").count() >= 2).await;
     agent.ctl(&["job", "stop", "pytechco-employee"]).await.ok();
     let slow = launches(&agent).await;
     assert!(slow[0] % 3 == 0 && slow.windows(2).all(|pair| pair[1] - pair[0] == 3), "{slow:?}");
@@ -115,7 +115,7 @@ async fn flow(directory: &Path) {
     );
 
     run(job("employee").replace("0/3 * * * * * *", "* * * * * * *").replace("// ", "")).await;
-    page_until("three engineers have come", |page| page.matches(" sales_engineer").count() >= 3).await;
+    page_until("three engineers are listed", |page| page.matches(" sales_engineer").count() >= 3).await;
     agent.ctl(&["job", "stop", "pytechco-employee"]).await.ok();
     let fast = launches(&agent).await.split_off(slow.len());
     assert!(fast.len() >= 3 && fast.windows(2).all(|pair| pair[1] - pair[0] == 1), "{fast:?}");

@@ -10,7 +10,7 @@ const COUNTS: &str = r#"echo $$ > "$NOMAD_TASK_DIR/pid"
 trap 'echo signalled' USR1
 n=0
 while :; do echo "line $n"; n=$((n+1)); sleep 0.02; done"#;
-/// Ends with a known code as soon as a file is there.
+/// Exits with code 7 as soon as the file `go` exists.
 const ENDS: &str = r#"echo $$ > "$NOMAD_TASK_DIR/pid"
 while [ ! -e "$NOMAD_TASK_DIR/go" ]; do sleep 0.02; done
 echo last words
@@ -24,17 +24,17 @@ async fn tasks_outlive_a_killed_agent_and_are_adopted() {
     agent.ctl(&["job", "run", "counts.nomad.hcl"]).await.ok();
     agent.ctl(&["job", "run", "-detach", "ends.nomad.hcl"]).await.ok();
     let running = |all: &[Value]| all.iter().any(|one| one["ClientStatus"] == "running");
-    let counts = id(&agent.allocations_until("counts", "it runs", running).await);
-    let ends = id(&agent.allocations_until("ends", "it runs", running).await);
+    let counts = id(&agent.allocations_until("counts", "the task runs", running).await);
+    let ends = id(&agent.allocations_until("ends", "the task runs", running).await);
     let all = agent.path().join("data/alloc");
     let directory = |id: &str| all.join(id).join("t/local");
     let (counting, ending) = (pid(&directory(&counts)).await, pid(&directory(&ends)).await);
     let go = directory(&ends).join("go");
 
     agent.kill();
-    assert!(process::runs(counting) && process::runs(ending), "both tasks go on without nomadd");
+    assert!(process::runs(counting) && process::runs(ending), "both tasks keep running without nomadd");
     std::fs::write(go, "").unwrap();
-    until("one task has ended while nomadd is away", || async {
+    until("one task has exited while nomadd is down", || async {
         if process::runs(ending) { Err("runs") } else { Ok(()) }
     })
     .await;
@@ -49,7 +49,7 @@ async fn tasks_outlive_a_killed_agent_and_are_adopted() {
     let last_output = agent.ctl(&["alloc", "logs", &ends]).await.ok();
     assert_eq!(last_output.trim(), "last words");
 
-    // The one that runs is the same process, and everything works on it.
+    // The surviving task is the same process, and exec, signals and logs work on it.
     assert_eq!(pid(&directory(&counts)).await, counting);
     assert!(process::runs(counting));
     let exec_output = agent

@@ -10,7 +10,7 @@ use tokio::process::{Child, Command};
 use super::containers::{run, until_status};
 use super::identity::support::{IDLE, curl, durable, job, read, template, until_file};
 
-/// Starts an empty Consul. `None` if the program is not installed.
+/// Starts an empty Consul. Returns `None` if it is not installed.
 fn consul(port: u16) -> Option<Child> {
     let settings = format!(
         "disable_update_check = true\nports {{ http = {port}, dns = -1, grpc = -1, serf_wan = -1, serf_lan = {}, server = {} }}",
@@ -32,7 +32,7 @@ async fn put(port: u16, path: &str, body: &str) {
 
 /// Waits until this many instances of `web` pass their checks, and returns them.
 async fn until_passing(port: u16, count: usize) -> Value {
-    until("the instances in Consul", || async {
+    until("the expected number of instances pass in Consul", || async {
         let (_, body) = curl(&[&format!("http://127.0.0.1:{port}/v1/health/service/web?passing")]).await;
         let found: Value = serde_json::from_str(&body).unwrap_or_default();
         if found.as_array().is_some_and(|all| all.len() == count) { Ok(found) } else { Err(body) }

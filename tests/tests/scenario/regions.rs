@@ -25,7 +25,7 @@ const JOB: &str = r#"job "there" {
 }
 "#;
 
-/// Writes the region in front of an agent's configuration and starts it.
+/// Prepends the region to an agent's configuration and starts it.
 fn start_in_region(mut agent: Agent, region: &str) -> Agent {
     let file = agent.path().join("agent.hcl");
     let text = std::fs::read_to_string(&file).unwrap();
@@ -35,7 +35,7 @@ fn start_in_region(mut agent: Agent, region: &str) -> Agent {
 }
 
 async fn until_leader(agent: &Agent) {
-    until("it leads", || async {
+    until("the region has a leader", || async {
         match try_get(agent, "/v1/status/leader").await? {
             Value::String(leader) if !leader.is_empty() => Ok(()),
             other => Err(other.to_string()),
@@ -62,7 +62,7 @@ async fn a_request_for_another_region_is_answered_there() {
     assert!(error.contains("No path to region"), "{error}");
 
     join_with_retry(&east, &west).await;
-    until("both know both regions", || async {
+    until("both servers list both regions", || async {
         for agent in [&east, &west] {
             let regions = try_get(agent, "/v1/regions").await?;
             if regions != serde_json::json!(["east", "west"]) {
@@ -76,7 +76,7 @@ async fn a_request_for_another_region_is_answered_there() {
     // The job's region decides where it goes, whichever agent receives it.
     let file = east.file("there.nomad.hcl", JOB);
     east.ctl(&["job", "run", "-detach", file.to_str().unwrap()]).await.ok();
-    let stubs = until("it runs in the west", || async {
+    let stubs = until("the job runs in the west", || async {
         let found = try_get(&east, "/v1/job/there/allocations?region=west").await?;
         if found[0]["ClientStatus"] == "running" { Ok(found) } else { Err(found.to_string()) }
     })
@@ -89,7 +89,7 @@ async fn a_request_for_another_region_is_answered_there() {
         if log.out.contains("far away") { Ok(()) } else { Err(format!("{log:?}")) }
     })
     .await;
-    // The client of the west answers for the east, too.
+    // A client in the west also forwards requests to the east.
     let east_jobs = try_get(&worker, "/v1/jobs?region=east").await.unwrap();
     assert_eq!(east_jobs, serde_json::json!([]));
 
@@ -99,16 +99,16 @@ async fn a_request_for_another_region_is_answered_there() {
         assert!(servers.len() == 1 && servers[0]["Node"] == name, "{servers:?}");
     }
     east.ctl(&["job", "stop", "-region", "west", "-detach", "there"]).await.ok();
-    until("it ended in the west", || async {
+    until("the allocation in the west is complete", || async {
         let found = try_get(&west, "/v1/job/there/allocations").await?;
         if found[0]["ClientStatus"] == "complete" { Ok(()) } else { Err(found.to_string()) }
     })
     .await;
 
-    // A server that joins one of them when it starts knows all of them.
+    // A server that joins one region at startup learns of all regions.
     let join = format!("  start_join = [\"{}\"]\n", west.serf_address());
     let north = start_in_region(server("n1", 1, &join), "north");
-    until("the new one knows all regions", || async {
+    until("the new server lists all regions", || async {
         let regions = try_get(&north, "/v1/regions").await?;
         if regions == serde_json::json!(["east", "north", "west"]) { Ok(()) } else { Err(regions.to_string()) }
     })

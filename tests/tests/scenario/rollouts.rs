@@ -1,4 +1,4 @@
-//! Rollouts with the real programs: canaries, promotion, manual health, reverts, and deployments of system jobs.
+//! Rollouts with the real binaries: canaries, promotion, manual health, reverts, and deployments of system jobs.
 
 use nomadd_tests::load::http::{Connection, Reply, request};
 use nomadd_tests::{Agent, until};

@@ -30,7 +30,7 @@ async fn a_restored_snapshot_brings_back_what_was_there() {
         let query = tokio::time::timeout(Duration::from_secs(60), query).await;
         assert!(query.unwrap().unwrap(), "a restore wakes blocking queries, even on objects that it did not change");
     }
-    until("the old state is back", || async {
+    until("the old state is restored", || async {
         let listed = agent.ctl(&["job", "status"]).await.ok();
         if listed.contains("kept") && !listed.contains("new") { Ok(()) } else { Err(listed) }
     })

@@ -1,4 +1,4 @@
-//! What a task is given before it starts, once: the payload and meta of a dispatch, and artifacts.
+//! Inputs that are written once before a task starts: the payload and meta of a dispatch, and artifacts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -77,7 +77,7 @@ async fn a_download_without_end_reports_its_progress_and_ends_with_the_job() {
     agent.ctl(&["job", "stop", "-detach", "app"]).await.ok();
     until_status(&agent, "app", "complete").await;
     let directory = agent.path().join("data/alloc").join(allocation["ID"].as_str().unwrap());
-    until("nothing of the download is left", || async {
+    until("the partial download is removed", || async {
         let entries =
             std::fs::read_dir(&directory).unwrap().chain(std::fs::read_dir(directory.join("t/local")).unwrap());
         let names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
@@ -118,7 +118,7 @@ async fn a_restart_of_all_tasks_takes_the_groups_services_away_until_they_have_e
         let instances = || async {
             Some(agent.get("/v1/service/web").await).filter(|all| all.as_array().unwrap().len() == count).ok_or(count)
         };
-        until("the instances of the service", instances).await
+        until("the service has the expected number of instances", instances).await
     };
     until_instances(1).await;
     until_file(&agent, &allocation, "local/starts", |text| text == "\n").await;

@@ -17,7 +17,7 @@ fn job(name: &str, script: &str, blocks: &str) -> String {
     )
 }
 
-/// A block that renders and acts without delay.
+/// A `template` block that renders and applies its change mode without delay.
 fn template(destination: &str, data: &str, more: &str) -> String {
     format!(
         "template {{\n destination = {destination:?}\n data = {data:?}\n splay = \"0s\"\n \

@@ -19,7 +19,7 @@ async fn a_destructive_update_replaces_no_more_at_once_than_max_parallel() {
     assert!(run.contains("Deployment completed successfully"), "{run}");
 
     let all = agent
-        .allocations_until("web", "four new ones run and the old ones are gone", |all| {
+        .allocations_until("web", "four new allocations run and the old ones are complete", |all| {
             let newest = |allocation: &&Value| allocation["JobVersion"] == 1;
             all.iter().filter(newest).filter(|one| one["ClientStatus"] == "running").count() == 4
                 && all.iter().filter(|one| one["JobVersion"] == 0).all(|one| one["ClientStatus"] == "complete")
@@ -35,7 +35,7 @@ async fn a_destructive_update_replaces_no_more_at_once_than_max_parallel() {
         assert_eq!(pair[0]["DeploymentStatus"]["Healthy"], true);
     }
     let names: std::collections::BTreeSet<_> = newest.iter().map(|one| one["Name"].as_str().unwrap()).collect();
-    assert_eq!(names.len(), 4, "each index is there once");
+    assert_eq!(names.len(), 4, "each index appears once");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,7 +50,7 @@ async fn a_job_is_restarted_one_allocation_after_the_other() {
     );
     agent.file("web.nomad.hcl", &jobs::with_long_kill_timeout(&jobs::service("web", 2, "", &script)));
     agent.ctl(&["job", "run", "web.nomad.hcl"]).await.ok();
-    until("both have set their traps", || async {
+    until("both tasks have set their traps", || async {
         let written = std::fs::read_to_string(&log).unwrap_or_default();
         if written == "up\nup\n" { Ok(()) } else { Err(written) }
     })
@@ -77,9 +77,9 @@ async fn a_new_version_begins_on_a_node_when_the_one_before_has_ended() {
         );
         jobs::with_long_kill_timeout(&jobs::service("db", 1, &network, &script))
     };
-    // A process runs a little before it has set its trap, and then written something.
+    // A running task needs a moment to set its trap and write its line.
     let written = async |expected: &str| {
-        until("each has written once", || async {
+        until("each version has written one line", || async {
             let log = std::fs::read_to_string(directory.path().join("log")).unwrap_or_default();
             if log == expected { Ok(()) } else { Err(log) }
         })

@@ -10,11 +10,12 @@ use nomadd_tests::{Agent, process, until};
 use super::containers::{docker, events, run, skip, until_status};
 use super::jobs;
 
-/// Every line is unique to this run of the task, and says how many came before it.
+/// Prints lines with an ID that is unique to this run of the task, and a sequence number.
 const COUNTER: &str = "run=$(cat /proc/sys/kernel/random/uuid); echo $run > $NOMAD_TASK_DIR/run; n=0\n\
     trap 'exit 0' TERM INT; while :; do echo $run $n; n=$((n+1)); sleep 0.05 || exit; done";
 
-/// Kills what a failed test leaves of its allocations. The harness finds tasks by a host path that a container does not have.
+/// Kills the allocations' processes that a failed test leaves behind. The harness cannot: it finds tasks by a host path
+/// that a container does not have.
 struct Leftovers(Vec<String>);
 
 impl Drop for Leftovers {
@@ -82,7 +83,7 @@ async fn an_upgrade_from_the_previous_release_replaces_no_task() {
         assert_eq!((all.len(), &all[0]["ClientStatus"]), (1, &"running".into()), "{name}");
         assert_eq!(all[0]["TaskStates"]["t"]["Restarts"], 0, "{name}: {}", events(&all[0]));
 
-        // The next run is this release's, in the directories and under the cgroup names of the old one.
+        // The new release starts the next run, in the directories and under the cgroup names of the old one.
         agent.ctl_with_retry(&["alloc", "restart", id]).await;
         until("the task runs again", || async {
             let last = log(&agent, id, 1).await.pop().unwrap();

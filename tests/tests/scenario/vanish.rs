@@ -1,4 +1,4 @@
-//! Vanished hosts are marked down quickly; restarting agents are not.
+//! Hosts that drop off the network are marked down quickly; restarting agents are not.
 
 use std::time::{Duration, Instant};
 
@@ -35,7 +35,7 @@ struct Hosts {
     clients: Vec<(Host, Agent)>,
 }
 
-/// One server with `more` in its `server` block, and clients, each on a host of its own.
+/// Starts one server with `more` in its `server` block, and clients, each on its own host.
 async fn hosts(clients: usize, more: &str) -> Hosts {
     let mut network = Network::new();
     let host = network.host();
@@ -60,7 +60,7 @@ async fn hosts(clients: usize, more: &str) -> Hosts {
         all.push((host, client));
     }
     for (_, client) in &all {
-        until("the client's API answers", || async { try_get(client, "/v1/agent/self").await }).await;
+        until("the client's API responds", || async { try_get(client, "/v1/agent/self").await }).await;
     }
     let hosts = Hosts { network, server, clients: all };
     until("all nodes are ready", || async {
@@ -78,7 +78,7 @@ async fn node(server: &Agent, name: &str) -> Result<Value, String> {
     found.ok_or_else(|| nodes.to_string())
 }
 
-/// Where the job's allocation runs.
+/// The name of the node that runs the job's allocation.
 async fn runs_on(server: &Agent) -> Result<String, String> {
     let listed = try_get(server, "/v1/job/one/allocations").await?;
     let runs = |stub: &&Value| stub["ClientStatus"] == "running" && stub["DesiredStatus"] == "run";
@@ -88,7 +88,7 @@ async fn runs_on(server: &Agent) -> Result<String, String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_vanishes_is_down_within_seconds_and_its_allocations_run_elsewhere() {
-    // More hosts measure more: `VANISHING=20 cargo test …`.
+    // For more samples: `VANISHING=20 cargo test …`.
     let vanishing: usize = std::env::var("VANISHING").ok().and_then(|text| text.parse().ok()).unwrap_or(2);
     // Heartbeats alone would take longer than the test's timeout.
     let hosts = hosts(vanishing + 1, "min_heartbeat_ttl = \"10m\"").await;
@@ -130,10 +130,10 @@ async fn an_agent_that_restarts_is_waited_for_and_nothing_is_replaced() {
     hosts.server.ctl(&["job", "run", "-detach", "one.nomad.hcl"]).await.ok();
     let name = until("the job runs", || runs_on(&hosts.server)).await;
     let index = client_index(&name);
-    // Killed, and started again after the time in which a silent node would be down.
+    // Kill the agent, and restart it only after an unreachable node would have been marked down.
     hosts.clients[index].1.kill();
     let killed = Instant::now();
-    until("a silent node would be down", || async {
+    until("an unreachable node would be down", || async {
         let found = node(&hosts.server, &name).await?;
         assert_eq!(found["Status"], "ready", "its host is alive");
         let passed = killed.elapsed();

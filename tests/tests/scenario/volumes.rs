@@ -28,7 +28,7 @@ async fn agent() -> (Agent, tempfile::TempDir) {
 const VOLUMES: &str = "volume \"d\" {\n  type = \"host\"\n  source = \"data\"\n}\nvolume \"f\" {\n  type = \"host\"\n  \
     source = \"fixed\"\n  read_only = true\n}\n";
 
-/// Puts the mounts into the task.
+/// Adds both volume mounts to the job's task.
 fn mounted(job: &str, data: &str, fixed: &str) -> String {
     let block = |volume: &str, path: &str| {
         format!("volume_mount {{\n  volume = \"{volume}\"\n  destination = \"{path}\"\n}}\n")
@@ -52,9 +52,9 @@ async fn data_in_a_volume_is_there_again_after_stop_and_run() {
     for expected in ["nothing yet\ngiven\nread-only\n", "kept\ngiven\nread-only\n"] {
         agent.ctl(&["job", "run", "writes.nomad.hcl"]).await.ok();
         let running = |all: &[Value]| all.iter().any(|one| one["ClientStatus"] == "running");
-        let all = agent.allocations_until("writes", "it runs", running).await;
+        let all = agent.allocations_until("writes", "the task runs", running).await;
         let id = all.iter().find(|one| one["ClientStatus"] == "running").unwrap()["ID"].as_str().unwrap();
-        until("it has read", || async {
+        until("the task prints what it read", || async {
             let logs = agent.ctl(&["alloc", "logs", id]).await;
             if logs.out == expected { Ok(()) } else { Err(logs) }
         })
@@ -75,7 +75,7 @@ async fn raw_exec_tasks_have_their_volumes_too_and_only_they_see_the_mounts() {
     agent.file("raw.nomad.hcl", &mounted(&jobs::service("raw", 1, VOLUMES, script), "d", "f"));
     agent.ctl(&["job", "run", "raw.nomad.hcl"]).await.ok();
     let id = agent.allocations("raw").await[0]["ID"].as_str().unwrap().to_owned();
-    until("it has read and written", || async {
+    until("the task prints what it read and wrote", || async {
         let logs = agent.ctl(&["alloc", "logs", &id]).await;
         if logs.out == "given\nread-only\nraw\n" { Ok(()) } else { Err(logs) }
     })
@@ -83,7 +83,7 @@ async fn raw_exec_tasks_have_their_volumes_too_and_only_they_see_the_mounts() {
     let listed = agent.ctl(&["alloc", "exec", "-i=false", "-t=false", &id, "/bin/ls", "d"]).await.ok();
     assert_eq!(listed.trim(), "raw", "alloc exec sees the mounts too");
     let seen = agent.ctl(&["alloc", "fs", "-stat", &id, "t/d/raw"]).await;
-    assert_ne!(seen.code, 0, "the host does not: {seen:?}");
+    assert_ne!(seen.code, 0, "the host must not see the mount: {seen:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -92,7 +92,7 @@ async fn unavailable_volumes_are_named() {
     let without = VOLUMES.replace("source = \"data\"", "source = \"elsewhere\"");
     agent.file("none.nomad.hcl", &mounted(&jobs::service("none", 1, &without, "exit 0"), "/d", "/f"));
     agent.ctl(&["job", "run", "-detach", "none.nomad.hcl"]).await.ok();
-    until("job why says what is missing", || async {
+    until("job why names the missing volume", || async {
         let why = agent.ctl(&["job", "why", "none"]).await;
         if why.out.contains("lack host volume \"elsewhere\"") { Ok(()) } else { Err(why) }
     })
@@ -132,7 +132,7 @@ async fn volumes_come_and_go_with_the_configuration_while_tasks_run() {
     let text = text.replace("client {", "client {\n  node_class = \"other\"");
     std::fs::write(&file, text).unwrap();
     agent.reload();
-    until("a volume with a missing directory is withheld", || async {
+    until("a volume with a missing directory is not offered", || async {
         let log = agent.log();
         let reported = log.contains("is not offered to jobs") && log.contains(&fresh.display().to_string());
         if reported { Ok(()) } else { Err(log) }
@@ -152,7 +152,7 @@ async fn volumes_come_and_go_with_the_configuration_while_tasks_run() {
     std::fs::create_dir(&fresh).unwrap();
     agent.reload();
     let running = |all: &[Value]| all.iter().any(|one| one["ClientStatus"] == "running");
-    agent.allocations_until("new", "what waited for the volume runs", running).await;
+    agent.allocations_until("new", "the blocked job runs", running).await;
     assert_eq!(names().await, ["fixed", "fresh"]);
     let old = agent.allocations("old").await;
     assert_eq!((old.len(), &old[0]["ClientStatus"]), (1, &Value::from("running")), "{old:?}");

@@ -39,7 +39,7 @@ impl Gossip {
         }
     }
 
-    /// The leader's knowledge of each server.
+    /// The status of each server, as the leader sees it.
     fn server_statuses(&self, raft: &Raft) -> BTreeMap<ServerId, ServerStatus> {
         let to_status = |peer: PeerHealth| {
             let PeerHealth { id, server, voter, leader, last_contact, matched: _, lag } = peer;
@@ -56,7 +56,7 @@ impl Gossip {
     }
 }
 
-/// Runs autopilot on one server until that stops.
+/// Runs autopilot on one server until the server stops.
 pub async fn autopilot(server: Server, net: Arc<Net>) {
     let (mut gossip, mut history) = (Gossip::default(), HealthHistory::default());
     loop {

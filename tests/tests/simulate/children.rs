@@ -115,7 +115,7 @@ pub async fn finish(workload: &Workload) -> Result<(), Vec<String>> {
 pub struct Launches(BTreeMap<Text, u64>);
 
 impl Launches {
-    /// The launches of a state that were seen before with another index.
+    /// Returns a violation for each launch that was seen before with a different create index.
     pub fn check(&mut self, state: &State) -> Vec<String> {
         let duplicates = state.children("default", PERIODIC).filter_map(|child| {
             let first = *self.0.entry(child.id.clone()).or_insert(child.create_index);

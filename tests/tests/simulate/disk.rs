@@ -1,7 +1,7 @@
 //! An in-memory disk. A crash preserves synced data and a random part of the rest: writes are lost or torn, and
 //! directory entries that were not synced revert. The disk can be full, and its syncs can fail.
 //!
-//! Each incarnation of a server gets its own view, which fails after the crash.
+//! Each incarnation of a server (one run, from start to crash) gets its own view, which fails after the crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -118,7 +118,7 @@ impl Storage {
     pub fn copy(&self) -> Copy {
         Copy(self.inner.lock().unwrap().clone())
     }
-    /// Puts a copy in place.
+    /// Replaces the disk's content with an image.
     pub fn restore(&self, copy: &Copy) {
         *self.inner.lock().unwrap() = copy.0.clone();
     }

@@ -1,7 +1,7 @@
 //! Mutual exclusion: contenders compete for a variable lock and for a single-writer CSI volume.
 //!
 //! The invariant is checked from the outside. A contender holds the resource from the moment that the grant is
-//! acknowledged until it lets go, and no two may hold it at once, whichever servers granted it.
+//! acknowledged until it releases it, and no two may hold it at once, whichever servers granted it.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -24,7 +24,7 @@ const NAME: &str = "contended";
 const CONTENDERS: usize = 2;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What is competed for.
+/// The contended resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Resource {
     Lock,
@@ -99,7 +99,7 @@ impl Contest {
         }
     }
 
-    /// Releases what its holder has let go, and what was granted after its contender had stopped waiting.
+    /// Releases grants that their holder has given up, or that were committed after their contender timed out.
     async fn release_abandoned(self: Arc<Self>) {
         loop {
             tokio::time::sleep(self.random.millis(50, 150)).await;
@@ -112,7 +112,7 @@ impl Contest {
         }
     }
 
-    /// A new ticket, and the command that asks for the resource with it.
+    /// A new ticket, and the command that acquires the resource with it.
     fn request(&self, state: &State) -> Option<(String, Command)> {
         let mut tickets = self.tickets.lock().unwrap();
         let (namespace, name) = (NAMESPACE.into(), NAME.into());
@@ -157,7 +157,7 @@ impl Contest {
         }
     }
 
-    /// Whether a leader acknowledged the command as done.
+    /// Proposes a command, and returns whether a leader acknowledged it as successful.
     async fn propose(&self, command: Command) -> bool {
         let Some((_, leader)) = self.workload.leader() else { return false };
         let Ok(Ok(committed)) = tokio::time::timeout(TIMEOUT, leader.raft.propose(command)).await else { return false };

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashSet};
 /// The kind and result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Read the value of this write; 0 if there was none yet.
+    /// Read this value; 0 if there was no write yet.
     Read { saw: u64 },
     /// Replaced the value `over`.
     Wrote { over: u64, mark: u64 },
@@ -67,7 +67,7 @@ pub enum Verdict {
     Unknown,
 }
 
-/// How many steps are taken before giving up.
+/// The maximum number of search steps.
 const STEPS: usize = 3_000_000;
 
 fn apply(what: &Effect, current: u64) -> Option<u64> {

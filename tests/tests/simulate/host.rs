@@ -18,7 +18,7 @@ use super::random::Random;
 /// The wall-clock time at which simulations start.
 pub const START_TIME: i64 = 1_800_000_000_000_000_000;
 
-/// A server that runs.
+/// A running server.
 #[derive(Clone)]
 pub struct Running {
     pub incarnation: Incarnation,
@@ -27,14 +27,14 @@ pub struct Running {
     leader_loops: nomadd_runtime::Tasks,
 }
 
-/// A host.
+/// A simulated machine that runs one server.
 pub struct Host {
     pub number: usize,
     pub address: String,
     pub storage: Arc<Storage>,
     pub running: Option<Running>,
     pub incarnations: u64,
-    /// How far its clock is off, in ms.
+    /// The offset of its wall clock.
     pub skew: Arc<AtomicI64>,
     /// Its disk has lost the log but still has the server's ID.
     pub lost: bool,
@@ -191,7 +191,7 @@ impl Host {
         self.address = format!("s{}:{}", self.number, 5000 + self.incarnations);
     }
 
-    /// Keeps a copy of the disk, for the mutant that puts it back.
+    /// Saves an image of the disk, for the mutant that restores it.
     pub fn copy(&mut self) {
         if self.net.mutant == Some(Mutant::OldCopy) && self.net.armed.load(Ordering::SeqCst) {
             self.copies.push((tokio::time::Instant::now(), self.storage.copy()));

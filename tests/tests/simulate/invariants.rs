@@ -22,9 +22,9 @@ const REMOVED: [&str; 2] = ["was removed from the cluster", "remove the old one 
 #[derive(Default)]
 pub struct Invariants {
     extra_faults: ExtraFaults,
-    /// The state at an index, as the first server showed it.
+    /// The state at each index, from the first server that reached it.
     states: BTreeMap<u64, (usize, Arc<State>)>,
-    /// The last index of each server's incarnation.
+    /// Each server's incarnation and last applied index.
     last: BTreeMap<usize, (u64, u64)>,
     leaders: BTreeMap<u64, ServerId>,
     /// The sequence number of the client's latest report on each allocation.
@@ -228,7 +228,7 @@ impl Invariants {
     }
 }
 
-/// Where two states differ, roughly.
+/// Names the tables in which two states differ.
 fn difference(a: &State, b: &State) -> String {
     let mut parts = Vec::new();
     if !a.jobs().eq(b.jobs()) {

@@ -42,7 +42,7 @@ mutants! {
 }
 
 impl Mutant {
-    /// Whether it is found by the workload of child jobs.
+    /// Whether finding it requires the child job workload.
     pub const fn needs_children(self) -> bool {
         matches!(self, Self::NoLaunchCheck | Self::NoTokenCheck)
     }

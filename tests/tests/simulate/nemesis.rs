@@ -20,7 +20,7 @@ enum Undo {
     Restart(usize),
     /// The operator empties the data directory of a server that lost its log.
     Replace(usize),
-    /// It comes back at another address.
+    /// The server restarts at another address.
     Move(usize),
     Disk(usize),
     Reconnect,
@@ -29,7 +29,7 @@ enum Undo {
 /// The optional kinds of faults in this run.
 #[derive(Clone, Copy, Default)]
 pub struct ExtraFaults {
-    /// Servers come, go, move, and lose their disks.
+    /// Servers join, leave, change address, and lose their disks.
     pub servers: bool,
     /// Clocks jump.
     pub clocks: bool,
@@ -48,7 +48,7 @@ pub struct Nemesis {
     copied: Instant,
 }
 
-/// In ms.
+/// One hour, in milliseconds.
 const HOUR: u64 = 3_600_000;
 /// A server that the leader heard from this recently counts as reachable.
 const RECENT_CONTACT: Duration = Duration::from_millis(200);
@@ -73,7 +73,7 @@ impl Nemesis {
         self.undo.push((Instant::now() + self.random.millis(min_ms, max_ms), undo));
     }
 
-    /// Crashes a server; it comes back.
+    /// Crashes a server, and schedules its restart.
     fn crash(&mut self, hosts: &mut [Host], index: usize, min_ms: u64, max_ms: u64) {
         if hosts[index].running.is_none() {
             return;
@@ -166,7 +166,8 @@ impl Nemesis {
         self.schedule_undo(800, 2500, Undo::Reconnect);
     }
 
-    /// Crashes the voter and isolates only its candidate. The voter must remember its vote when another candidate asks.
+    /// Crashes the voter and isolates only its candidate. The voter must remember its vote when another candidate
+    /// requests one.
     fn after_vote(&mut self, hosts: &mut [Host], voter: &str, candidate: &str) {
         let index_of = |address: &str| hosts.iter().position(|host| host.address == address);
         let (Some(voter), Some(candidate)) = (index_of(voter), index_of(candidate)) else { return };
@@ -253,7 +254,7 @@ impl Nemesis {
                 self.schedule_undo(50, 1500, Undo::Disk(target));
             }
             11 => {
-                // A slow disk shows itself as a slow server.
+                // A slow disk is modelled as a slow server.
                 self.log(format!("s{target} is slow"));
                 self.net.slow(&hosts[target].address);
                 self.schedule_undo(200, 2000, Undo::Reconnect);
@@ -278,7 +279,7 @@ impl Nemesis {
         }
     }
 
-    /// Sets a host's wall clock, by hours or by a little.
+    /// Offsets a host's wall clock, by up to a second or up to 50 hours.
     fn set_clock(&self, host: &Host) {
         let max_ms = [1000, 20_000, 3 * HOUR, 50 * HOUR][self.random.below(4) as usize];
         let skew = self.random.below(2 * max_ms) as i64 - max_ms as i64;
@@ -296,7 +297,7 @@ impl Nemesis {
         !leader.raft.configuration().changing && hosts.iter().filter(|host| host.incarnations > 0).all(is_healthy)
     }
 
-    /// Servers come, go, move, or lose their disks.
+    /// Makes a server join, leave, change address, or lose its disk.
     async fn change_servers(&mut self, hosts: &mut [Host], target: usize) {
         match self.random.below(6) {
             0 => {

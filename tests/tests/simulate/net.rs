@@ -24,10 +24,10 @@ use super::nemesis::ExtraFaults;
 use super::random::{Random, Trace};
 use super::tamper;
 
-/// The timeout of a call to a silent host.
+/// The timeout of a call to an unresponsive host.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Per thousand node update batches, how many are delivered again late, even on a healthy network.
+/// Per thousand node update batches, how many are redelivered late, even on a healthy network.
 const LATE_REDELIVERY_RATE: u64 = 50;
 
 /// One incarnation of a host, which ends when it crashes.
@@ -78,7 +78,7 @@ pub struct Net {
     pub duplicate_rate: AtomicU64,
     /// The longest delay, in ms.
     pub max_delay_ms: AtomicU64,
-    /// The host that is to crash once it has granted a vote, and whom it voted for.
+    /// The voter and the candidate of the first vote request that was answered since this was last cleared.
     pub voted: Mutex<Option<(String, String)>>,
     pub random: Random,
     pub trace: Trace,
@@ -202,7 +202,7 @@ impl Net {
                         evaluation.id.short()
                     ));
                 }
-                // Less than the broker waits for a silent worker.
+                // Shorter than the broker's nack timeout.
                 let until = now + Duration::from_secs(8);
                 let worker = decode(request).map_or(0, |request: EvaluationDequeueRequest| request.worker);
                 delivered.insert(evaluation.id, Delivered { job, token, worker, until });

@@ -21,7 +21,7 @@ use super::exclusion;
 use super::net::{Incarnation, Link, Net};
 use super::rollout;
 
-/// The memory of every node. The jobs that compete for it ask for multiples of 100, so the small ones never displace
+/// The memory of every node. The jobs that compete for it request multiples of 100, so the small ones never displace
 /// them.
 pub const MEMORY: i64 = 1090;
 const RPC_TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,13 +42,13 @@ pub struct FakeNode {
 
 #[derive(Default)]
 struct Inner {
-    /// Every allocation as servers sent it last.
+    /// Every allocation as the servers last sent it.
     known: BTreeMap<AllocationId, KnownAllocation>,
     deployments: BTreeMap<AllocationId, DeploymentId>,
     reported: Reports,
     reports: u64,
     queue: VecDeque<AllocationUpdate>,
-    /// Allocations fail now and then.
+    /// Whether allocations fail at random.
     failing: bool,
     sent: u64,
     /// The number of the newest batch.
@@ -103,7 +103,7 @@ impl FakeNode {
         tokio::spawn(node.clone().report());
         node
     }
-    /// Whether allocations fail now and then.
+    /// Sets whether allocations fail at random.
     pub fn fail(&self, failing: bool) {
         self.inner.lock().unwrap().failing = failing;
     }
@@ -246,7 +246,7 @@ impl FakeNode {
         self.wake.notify_one();
     }
 
-    /// One batch at a time; the next only when it is acknowledged.
+    /// Sends queued reports one batch at a time, waiting for each batch's acknowledgement.
     async fn report(self) {
         loop {
             let updates: Vec<_> = self.inner.lock().unwrap().queue.iter().take(8).cloned().collect();

@@ -1,7 +1,8 @@
-//! Rollouts: an operator registers versions of a service with a canary, and promotes, fails, pauses and reverts them at random.
+//! Rollouts: an operator registers versions of a service with a canary, and promotes, fails, pauses and reverts them at
+//! random.
 //!
-//! Updates may take no more healthy allocations away than `max_parallel`, and none before a promotion. What fails or is lost with its
-//! node is not the update's doing and does not count.
+//! An update may make at most `max_parallel` healthy allocations unavailable, and none before a promotion. Allocations
+//! that fail or are lost with their node do not count.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -80,7 +81,7 @@ async fn set_progress(workload: &Workload, id: DeploymentId, progress: Progress)
         .is_some()
 }
 
-/// Registers a last version, which must roll out by itself.
+/// Registers a final version, which must roll out without intervention.
 pub async fn finish(workload: &Workload) -> Result<(), Vec<String>> {
     for _ in 0..100 {
         if workload.mutant.is_some() || workload.register(job(u64::MAX, true)).await {

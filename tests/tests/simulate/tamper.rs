@@ -12,7 +12,7 @@ fn u32_at(bytes: &[u8], offset: usize) -> Option<usize> {
     Some(u32::from_le_bytes(bytes.get(offset..offset + 4)?.try_into().ok()?) as usize)
 }
 
-/// Log records in a batch that is being written to the file whose start is given.
+/// Applies the mutant to the log records of a batch that is being written to the segment with the content `file`.
 pub fn records(file: &[u8], batch: &mut [u8], mutant: Option<Mutant>, vote: &mut Option<Vec<u8>>) {
     const BATCH: usize = 24;
     const HEAD: usize = 12;
@@ -104,7 +104,7 @@ pub fn has_entries(append: &[u8]) -> bool {
     u32_at(append, 0).is_some_and(|head| append.len() > 4 + head)
 }
 
-/// An append with some of its commands changed.
+/// Returns an append request with some of its commands changed.
 pub fn append(request: &[u8], mutant: Mutant, clock: i64, hit: impl Fn() -> bool) -> Vec<u8> {
     tamper_entries(request, mutant, clock, hit).unwrap_or_else(|| request.to_vec())
 }

@@ -25,9 +25,9 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Workload {
     pub running: Mutex<BTreeMap<usize, Running>>,
     pub history: Mutex<History>,
-    /// Namespaces whose writing was acknowledged.
+    /// Namespaces whose write was acknowledged.
     pub acknowledged: Mutex<Vec<String>>,
-    /// Which write made which index of which job.
+    /// The marker of the write that produced each modify index of each job.
     pub marks: Mutex<BTreeMap<(String, u64), u64>>,
     /// The child that was acknowledged for each idempotency token.
     pub dispatched: Mutex<BTreeMap<String, String>>,
@@ -43,7 +43,7 @@ pub struct Workload {
 /// The jobs: dynamic ports, a fixed port on few nodes, more memory.
 pub const JOBS: [&str; 3] = ["web", "fixed", "large"];
 
-/// A job whose content is `mark`.
+/// A job with `mark`, a number that identifies the write, in its meta.
 pub fn job(id: &str, mark: u64, nodes: usize) -> spec::Job {
     let (count, memory, network) = match id {
         "web" => (3, 300, serde_json::json!([{ "DynamicPorts": [{ "Label": "a" }, { "Label": "b" }] }])),
@@ -63,7 +63,7 @@ pub fn job(id: &str, mark: u64, nodes: usize) -> spec::Job {
     serde_json::from_value(job).unwrap()
 }
 
-/// Index and mark of a job; zeros if it does not exist.
+/// The modify index and marker of a job; zeros if it does not exist.
 pub fn seen(state: &State, id: &str) -> (u64, u64) {
     state.job("default", id).map_or((0, 0), |job| {
         let mark = job.meta.iter().find(|(key, _)| key.as_str() == "mark");
@@ -102,7 +102,7 @@ impl Workload {
         let response = tokio::time::timeout(REQUEST_TIMEOUT, call(leader.server.clone())).await;
         response.ok()?.ok().filter(|_| leader.incarnation.is_alive())
     }
-    /// Registers a job that is given as JSON; whether that was acknowledged.
+    /// Registers a job that is given as JSON, and returns whether that was acknowledged.
     pub async fn register(&self, job: serde_json::Value) -> bool {
         let request =
             JobRegisterRequest { job: Some(serde_json::from_value(job).unwrap()), ..JobRegisterRequest::default() };
@@ -128,7 +128,7 @@ impl Workload {
         }
     }
 
-    /// Reads a job's index and mark from a server; `None` on failure.
+    /// Reads a job's index and marker from a server; `None` on failure.
     pub async fn read(&self, client: &str, server_index: usize, from: &Running, job: &str) -> Option<(u64, u64)> {
         let called = self.history.lock().unwrap().next_timestamp();
         let stale = match self.mutant {
@@ -280,11 +280,11 @@ pub async fn scaler(workload: Arc<Workload>, random: Random) {
     }
 }
 
-/// The job of the squatter.
+/// A job that only uses up node capacity.
 const SQUAT: &str = "squat";
 
-/// Repeatedly places a job that no other worker plans for. Its plans are never stale for the job, but often for the
-/// nodes, whose capacity other workers have used meanwhile.
+/// Repeatedly places the filler job, which no other worker plans for. Its plans are never stale for the job, but often
+/// for the nodes, whose capacity other workers have used meanwhile.
 pub async fn squatter(workload: Arc<Workload>) {
     let mut number = 0_u64;
     while !workload.stopped() {
@@ -309,7 +309,7 @@ pub async fn squatter(workload: Arc<Workload>) {
     }
 }
 
-/// Stops the squatter's job, and returns whether that was acknowledged.
+/// Stops the filler job, and returns whether that was acknowledged.
 pub async fn evict(workload: &Workload) -> bool {
     for _ in 0..100 {
         tokio::time::sleep(Duration::from_millis(200)).await;

@@ -75,7 +75,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("api", &["model"]),
 ];
 
-/// Shared helpers that any crate may use, as far as it need not be pure.
+/// Shared helpers that any crate may use, unless it must be pure.
 const HELPERS: &[&str] = &["text", "fs", "http1"];
 
 /// Crates without tokio, clock, randomness, files or sockets. They may not depend on the crates of the next list.
@@ -107,7 +107,7 @@ const IMPURE: &[&str] = &[
     "nomadd-http1",
 ];
 
-/// The dependencies (not those of tests) of every crate of the workspace.
+/// The normal (non-dev) dependencies of every workspace crate.
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     let output = std::process::Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--format-version", "1", "--offline"])

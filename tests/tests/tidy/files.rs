@@ -48,7 +48,7 @@ fn no_file_exceeds_the_line_limit() {
 #[test]
 fn no_module_is_named_mod_rs() {
     let old: Vec<_> = sources().into_iter().filter(|path| path.ends_with("mod.rs")).collect();
-    assert!(old.is_empty(), "foo.rs beside foo/, not foo/mod.rs: {old:#?}");
+    assert!(old.is_empty(), "use foo.rs next to foo/ instead of foo/mod.rs: {old:#?}");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Walks the whole route table: without a token, with a token of another namespace, and with just the right capability.
+//! Calls every route in the route table: without a token, with a token of another namespace, and with exactly the
+//! required capability.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +10,15 @@ use serde_json::{Value, json};
 
 use super::{owner_of, run_in};
 
-/// The policy that passes a rule, and no more; `None` where only a management token does. A new kind of rule must be added here.
+/// The minimal policy that satisfies a rule; `None` where only a management token does. A new kind of rule must be
+/// added here.
 fn least_policy(route: &Route, rule: Access) -> Option<String> {
     let level = |block: &str, level: &dyn std::fmt::Display| format!("{block} {{ policy = \"{level}\" }}\n");
     let named = |block: &str, names: Value| format!("{block} {{ capabilities = {names} }}\n");
     let namespace = |capabilities: AnyOf| named("namespace \"hidden\"", json!([capabilities[0]]));
     let policy = match rule {
         Access::Management => return None,
-        // A token may read only its own policies and roles, and the walk names others.
+        // A token may read only its own policies and roles, and this test requests others.
         Access::PerItem if route.pattern.starts_with("/v1/acl/") => return None,
         Access::PerItem => owner_of("hidden") + &level("node_pool \"*\"", &"write"),
         Access::Public => level("quota", &"read"),
@@ -40,7 +42,7 @@ fn least_policy(route: &Route, rule: Access) -> Option<String> {
         Access::OperatorMay(needed) => named("operator", json!([needed])),
         Access::Plugin(needed) => level("plugin", &needed),
     };
-    // Nomad asks for these beside the route's own rule.
+    // Nomad requires these in addition to the route's own rule.
     let more = match route.pattern {
         pattern if pattern.starts_with("/v1/volume") => level("plugin", &"read"),
         "/v1/node/pool/{}/nodes" => level("node", &"read"),
@@ -99,7 +101,7 @@ async fn every_route_rejects_unauthorized_callers_and_admits_the_right_capabilit
 
     // All refusals first: the calls that are admitted change the cluster.
     for (method, route, rule) in calls().filter(|(_, _, rule)| *rule != Access::Public) {
-        for (caller, token) in [("no token", &Token::default()), ("a stranger", &outsider)] {
+        for (caller, token) in [("no token", &Token::default()), ("another namespace's token", &outsider)] {
             let (status, text) = walk.call(token, method, route, rule).await;
             let is_expected = match rule {
                 _ if status == 403 => text.starts_with("Permission denied: this needs"),

@@ -1,11 +1,11 @@
-//! Replays recorded sessions of Nomad's command line, and compares what comes out.
+//! Replays recorded sessions of Nomad's CLI, and compares the output.
 
 use std::path::{Path, PathBuf};
 
 use nomadd_tests::ctl::{Finished, with_input};
 use nomadd_tests::{Agent, until};
 
-/// How long one command may take; a monitor would wait for ever.
+/// The timeout of one command; a monitor would otherwise wait forever.
 const DEADLINE: std::time::Duration = std::time::Duration::from_secs(180);
 
 /// One recorded directory, replayed against an agent.
@@ -92,7 +92,7 @@ impl Recording {
         }
     }
 
-    /// An error must have the recorded cause; ours may go on with advice.
+    /// An error must contain the recorded cause; nomadctl may append advice.
     fn compare(&self, got: &Finished, keys: &[&str]) -> Result<(), String> {
         let last =
             self.err.lines().rfind(|line| !line.trim().is_empty() && !line.starts_with("==> View")).unwrap_or_default();
@@ -115,11 +115,11 @@ impl Recording {
 }
 
 impl<'a> Session<'a> {
-    /// Copies the directory's job files to the agent's. `None` if the recordings are not there.
+    /// Copies the recording's job files to the agent's directory. Returns `None` if the recordings are missing.
     pub fn open(name: &str, agent: &'a Agent) -> Option<Self> {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/peer/cli").join(name);
         let Ok(files) = directory.join("files").read_dir() else {
-            nomadd_kept::skip("the recorded sessions are not there");
+            nomadd_kept::skip("the recorded sessions are missing");
             return None;
         };
         for file in files.map(Result::unwrap) {
@@ -140,7 +140,7 @@ impl<'a> Session<'a> {
         let words = [if self.token.is_empty() { &[][..] } else { &token }, words].concat();
         let address = self.agent.address();
         let finished = tokio::time::timeout(DEADLINE, with_input(&address, &words, self.agent.path(), input)).await;
-        finished.unwrap_or_else(|_| panic!("{words:?} has not ended within {DEADLINE:?}"))
+        finished.unwrap_or_else(|_| panic!("{words:?} did not exit within {DEADLINE:?}"))
     }
 
     async fn attempt(&self, recording: &Recording, keys: &[&str]) -> Result<String, String> {
@@ -148,22 +148,22 @@ impl<'a> Session<'a> {
         recording.compare(&got, keys).map(|()| got.out)
     }
 
-    /// Runs recorded commands once each; their whole outcome must be the recorded one.
+    /// Runs each recorded command once; its whole output and exit code must match the recording.
     pub async fn play(&self, numbers: &[u32]) {
         for number in numbers {
             self.play_on(*number, "", &[]).await;
         }
     }
 
-    /// Runs one with `id` in place of the recorded ID. Unless `keys` is empty, only the lines that start with one are
-    /// compared; `["-"]` compares the exit code alone.
+    /// Runs one command with `id` in place of the recorded ID. Unless `keys` is empty, only lines that start with one
+    /// of them are compared; `["-"]` compares only the exit code.
     pub async fn play_on(&self, number: u32, id: &str, keys: &[&str]) -> String {
         self.attempt(&self.recording(number, id), keys)
             .await
             .unwrap_or_else(|difference| panic!("{number}: {difference}"))
     }
 
-    /// The same for a command that only reads: it is repeated until the cluster has got as far.
+    /// Like `play_on` for a read-only command, which is repeated until the cluster reaches the recorded state.
     pub async fn play_until_match(&self, number: u32, id: &str, keys: &[&str]) -> String {
         let recording = self.recording(number, id);
         until(&format!("the state of recording {number}"), || self.attempt(&recording, keys)).await

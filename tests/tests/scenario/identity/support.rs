@@ -1,4 +1,4 @@
-//! Jobs and conditions that the tests of a task's hooks share.
+//! Job builders and wait helpers shared by the tests of task hooks.
 
 use nomadd_tests::agent::DURABLE;
 use nomadd_tests::{Agent, until};
@@ -20,7 +20,7 @@ pub fn job(name: &str, script: &str, blocks: &str) -> String {
     )
 }
 
-/// A block that renders and acts without delay.
+/// A `template` block that renders and applies its change mode without delay.
 pub fn template(destination: &str, data: &str, more: &str) -> String {
     format!(
         "template {{\n destination = {destination:?}\n data = {data:?}\n splay = \"0s\"\n \
@@ -40,7 +40,7 @@ pub fn read(agent: &Agent, allocation: &Value, path: &str) -> String {
     std::fs::read_to_string(directory.join("t").join(path)).unwrap_or_default()
 }
 
-/// Waits until that file meets a condition, and returns its content.
+/// Waits until a file in the directory of task `t` meets a condition, and returns its content.
 pub async fn until_file(agent: &Agent, allocation: &Value, path: &str, accept: impl Fn(&str) -> bool) -> String {
     until(path, || async {
         Some(read(agent, allocation, path)).filter(|text| accept(text)).ok_or(read(agent, allocation, path))

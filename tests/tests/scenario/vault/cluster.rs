@@ -52,7 +52,7 @@ impl Site {
         ctl(&self.address(agent), &words, self.directory.path()).await
     }
 
-    /// Repeats a command until it succeeds with an output that is accepted.
+    /// Repeats a command until it succeeds and `accept` approves its output.
     async fn until(&self, agent: usize, command: &str, arguments: &[&str], accept: impl Fn(&str) -> bool) -> String {
         until(command, || async {
             let finished = self.ctl(agent, command, arguments).await;
@@ -69,13 +69,13 @@ impl Site {
         self.until(agent, command, arguments, |_| true).await
     }
 
-    /// The leader as one agent knows it, once that is a running agent.
+    /// Waits until one agent reports a running agent as the leader, and returns the leader's index.
     async fn leader(&self, agent: usize) -> usize {
         let find = |out: &str| self.agents.iter().position(|one| one.is_running() && out.contains(&one.rpc_address()));
         find(&self.until(agent, "operator api", &["/v1/status/leader"], |out| find(out).is_some()).await).unwrap()
     }
 
-    /// Restarts one agent at a time with more keys in its `server` block and more blocks.
+    /// Restarts one agent at a time, with `server` added to its `server` block and `blocks` appended.
     async fn roll(&mut self, server: &str, blocks: &str) {
         for number in 0..3 {
             let text = self.base[number].replacen("server {\n", &format!("server {{\n{server}"), 1) + blocks;
@@ -92,7 +92,7 @@ impl Site {
         self.ctl_with_retry(agent, "job run", &["-detach", name]).await;
     }
 
-    /// The running allocations of a job by their node, once `accept` takes them.
+    /// Waits until a job's running allocations satisfy `accept`, and returns them with their node's index.
     async fn running(
         &self,
         agent: usize,
@@ -183,7 +183,7 @@ async fn a_running_cluster_is_secured_and_renders_vault_and_kv_across_a_leader_c
     until_file(&site.agents[node], &allocation, "secrets/a", |text| text == "hunter2 blue").await;
     assert_eq!(read(&site.agents[node], &allocation, "local/starts"), "\n");
 
-    // The new leader signs the identities of a replacement, which also fetches its files from the other node with one.
+    // The new leader signs the identities of the replacement, which uses one to fetch its files from the old node.
     site.ctl_with_retry(first, "node drain", &["-enable", "-yes", "-detach", allocation["NodeID"].as_str().unwrap()])
         .await;
     let (other, moved) = site.running(first, "web", |all| all.len() == 1 && all[0].0 != node).await.remove(0);

@@ -11,13 +11,13 @@ use tokio::process::{Child, Command};
 /// A running Vault; it is killed when this is dropped.
 pub struct Vault {
     pub address: String,
-    /// Has its output, in `log`.
+    /// Contains Vault's output, in the file `log`.
     pub directory: TempDir,
     _process: Child,
 }
 
 impl Vault {
-    /// `None` if the program is not installed.
+    /// Returns `None` if Vault is not installed.
     pub async fn start(flags: &[&str]) -> Option<Self> {
         // Vault listens on the next port too, for its cluster.
         let port = std::iter::repeat_with(free_port).find(|port| free_port() == port + 1)?;
@@ -67,7 +67,7 @@ impl Vault {
         self.trust_keys(json!({"jwks_url": format!("{}/.well-known/jwks.json", agent.address())}), ttl).await;
     }
 
-    /// The same with the configuration of the auth method.
+    /// Like `trust`, with an explicit configuration of the JWT auth method.
     pub async fn trust_keys(&self, configuration: Value, ttl: &str) {
         self.put("sys/auth/jwt-nomad", json!({"type": "jwt"})).await;
         self.put("auth/jwt-nomad/config", configuration).await;
