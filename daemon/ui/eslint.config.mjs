@@ -1,11 +1,11 @@
-// The lint rules: type-aware ones for the UI, plain ones for the scripts around it.
+// The lint rules: type-aware ones for the UI, untyped ones for the build and test scripts.
 
 import js from "@eslint/js";
 import hooks from "eslint-plugin-react-hooks";
 import globals from "globals";
 import typescript from "typescript-eslint";
 
-const markup = "Text from the cluster must never be parsed as HTML.";
+const htmlMessage = "Text from the cluster must never be parsed as HTML.";
 
 export default [
   { ignores: ["dist"] },
@@ -23,8 +23,11 @@ export default [
       "react-hooks/exhaustive-deps": "error",
       "no-restricted-syntax": [
         "error",
-        { selector: "JSXAttribute[name.name='dangerouslySetInnerHTML']", message: markup },
-        { selector: "MemberExpression[property.name=/^(innerHTML|outerHTML|insertAdjacentHTML)$/]", message: markup },
+        { selector: "JSXAttribute[name.name='dangerouslySetInnerHTML']", message: htmlMessage },
+        {
+          selector: "MemberExpression[property.name=/^(innerHTML|outerHTML|insertAdjacentHTML)$/]",
+          message: htmlMessage,
+        },
       ],
     },
   },

@@ -1,9 +1,9 @@
-// An agent with ACLs: every way to sign in, the pages for policies, roles and tokens, and what a reader is not offered.
+// An agent with ACLs: every sign-in method, the policy, role and token pages, and the actions hidden from a read-only token.
 // With a directory as the argument, the script also saves screenshots.
 
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { address, api, job, runningAllocation, submit } from "./support/agent.mjs";
+import { address, api, job, waitForRunningAllocation, submit } from "./support/agent.mjs";
 import {
   DESKTOP,
   PHONE,
@@ -11,19 +11,19 @@ import {
   checkAccessibility,
   confirm,
   link,
-  sees,
+  waitForText,
   step,
-  tab,
+  openTab,
   typeInEditor,
   withPage,
 } from "./support/browser.mjs";
 import { CLIENT_ID, startProvider } from "./support/provider.mjs";
 
 const directory = process.argv[2];
-const management = (await api("PUT", "/v1/acl/bootstrap")).SecretID;
-process.env.NOMAD_TOKEN = management;
+const managementSecret = (await api("PUT", "/v1/acl/bootstrap")).SecretID;
+process.env.NOMAD_TOKEN = managementSecret;
 await submit(job("web"));
-const allocation = await runningAllocation("web");
+const allocation = await waitForRunningAllocation("web");
 
 const provider = await startProvider();
 for (const [Name, Type, Config] of [
@@ -50,32 +50,32 @@ for (const [Name, Type, Config] of [
 }
 
 await withPage(async (page) => {
-  const inspect = async (name) => {
+  const checkAndScreenshot = async (name) => {
     await checkAccessibility(page);
     if (!directory) return;
-    for (const [look, colorScheme, viewport] of [
+    for (const [variant, colorScheme, viewport] of [
       ["dark", "dark", DESKTOP],
       ["phone", "light", PHONE],
       ["light", "light", DESKTOP],
     ]) {
       await page.emulateMedia({ colorScheme });
       await page.setViewportSize(viewport);
-      await page.screenshot({ path: join(directory, `${name}.${look}.png`) });
+      await page.screenshot({ path: join(directory, `${name}.${variant}.png`) });
     }
   };
   const signIn = async (secret) => {
     await page.getByLabel("Secret ID").fill(secret);
     await button(page, "Sign in").click();
   };
-  let reader;
+  let readerSecret;
 
   await step("a visitor signs in with a token", async () => {
     await page.goto("/ui/jobs");
     await link(page, "Sign in").click();
     await signIn("00000000-0000-4000-8000-000000000000");
-    await sees(page.getByRole("alert"), /not found|denied/i);
-    await inspect("sign-in");
-    await signIn(management);
+    await waitForText(page.getByRole("alert"), /not found|denied/i);
+    await checkAndScreenshot("sign-in");
+    await signIn(managementSecret);
     await link(page, "web").waitFor();
   });
 
@@ -83,8 +83,8 @@ await withPage(async (page) => {
     await page.goto(`/ui/allocations/${allocation.ID}/exec`);
     await page.getByLabel("Command").fill("/bin/sh -c 'echo $((111 * 3))'");
     await button(page, "Connect").click();
-    await sees(page.locator(".xterm-rows"), "333");
-    await tab(page, "Files");
+    await waitForText(page.locator(".xterm-rows"), "333");
+    await openTab(page, "Files");
     await link(page, "alloc/").waitFor();
   });
 
@@ -95,60 +95,63 @@ await withPage(async (page) => {
     await typeInEditor(page, "Rules", 'namespace "default" {\n  policy = = "read"\n}\n');
     await button(page, "Save").click();
     await page.locator(".cm-lint-marker-error").waitFor();
-    await inspect("policy");
+    await checkAndScreenshot("policy");
     await typeInEditor(page, "Rules", 'namespace "default" {\n  policy = "read"\n}\n');
     await button(page, "Save").click();
     await link(page, "reader").waitFor();
-    await inspect("policies");
-    await tab(page, "Roles");
+    await checkAndScreenshot("policies");
+    await openTab(page, "Roles");
     await confirm(page, "New role", async (dialog) => {
       await dialog.getByLabel("Name").fill("support");
       await dialog.getByLabel("reader").check();
     });
     await confirm(page, "Edit", (dialog) => dialog.getByLabel("Description").fill("First line"));
-    await sees(page, "First line");
-    await inspect("roles");
-    await tab(page, "Tokens");
+    await waitForText(page, "First line");
+    await checkAndScreenshot("roles");
+    await openTab(page, "Tokens");
     await confirm(page, "New token", async (dialog) => {
       await dialog.getByLabel("Name").fill("Grace");
       await dialog.getByLabel("support").check();
       await dialog.getByLabel("Expires after").fill("1h");
-      await inspect("new-token");
+      await checkAndScreenshot("new-token");
     });
-    reader = await page.locator(".secret").innerText();
-    await sees(page, "role support");
+    readerSecret = await page.locator(".secret").innerText();
+    await waitForText(page, "role support");
     await confirm(page, "Edit", (dialog) => dialog.getByLabel("Name").fill("Grace H."));
-    await sees(page, "Grace H.");
-    await inspect("tokens");
+    await waitForText(page, "Grace H.");
+    await checkAndScreenshot("tokens");
   });
 
-  await step("a one-time token signs a reader in, who is offered only what is allowed", async () => {
-    const { OneTimeToken } = await api("PUT", "/v1/acl/token/onetime", {}, reader);
+  await step("a one-time token signs in a read-only user, who sees only permitted actions", async () => {
+    const { OneTimeToken } = await api("PUT", "/v1/acl/token/onetime", {}, readerSecret);
     await page.goto(`/ui/jobs/web?ott=${OneTimeToken.OneTimeSecretID}`);
     await link(page, "Grace H.").waitFor();
-    await sees(page, "1 running");
-    await sees(page, "live", { exact: true });
+    await waitForText(page, "1 running");
+    await waitForText(page, "live", { exact: true });
     assert(!page.url().includes("ott"));
     for (const name of ["Stop", "Scale", "Edit", "Logs", "Nodes", "Access control"])
       assert.equal(await button(page, name).or(link(page, name)).count(), 0, name);
     await link(page, "Overview").click();
-    await sees(page, "Recently submitted");
+    await waitForText(page, "Recently submitted");
     await page.goto("/ui/clients");
-    await sees(page, "Your token may not read nodes");
+    await waitForText(page, "Your token may not read nodes");
   });
 
-  await step("a deleted token is noticed", async () => {
+  await step("a deleted token is detected", async () => {
     await page.goto("/ui/jobs");
     await link(page, "web").waitFor();
-    await api("DELETE", `/v1/acl/token/${(await api("GET", "/v1/acl/token/self", undefined, reader)).AccessorID}`);
-    await sees(page, "Your token is no longer accepted");
+    await api(
+      "DELETE",
+      `/v1/acl/token/${(await api("GET", "/v1/acl/token/self", undefined, readerSecret)).AccessorID}`,
+    );
+    await waitForText(page, "Your token is no longer accepted");
     await link(page, "web").waitFor({ state: "detached" });
   });
 
   await step("OIDC and a JWT sign in", async () => {
     await link(page, "Sign in again").click();
     await button(page, "Sign in with company").click();
-    await sees(page.locator(".facts"), "OIDC-company");
+    await waitForText(page.locator(".description-list"), "OIDC-company");
     assert(!page.url().includes("code"));
     await button(page, "Sign out").click();
     await page.getByLabel("JWT", { exact: true }).fill(provider.jwt());

@@ -1,11 +1,11 @@
 // A server that waits for its peers, with a label in its ui block.
 
-import { link, sees, withPage } from "./support/browser.mjs";
+import { link, waitForText, withPage } from "./support/browser.mjs";
 
 await withPage(async (page) => {
   await page.goto("/ui/");
-  await sees(page, "The cluster has no leader");
-  await sees(page, "Staging", { exact: true });
+  await waitForText(page, "The cluster has no leader");
+  await waitForText(page, "Staging", { exact: true });
   await link(page, "servers").click();
-  await sees(page.getByRole("row"), "alive");
+  await waitForText(page.getByRole("row"), "alive");
 });

@@ -1,20 +1,20 @@
-// The shortest whole path: run the editor's example, see it run, and read its log.
+// Smoke test: submit the editor's example, wait until it runs, and read its log.
 
 import assert from "node:assert/strict";
-import { button, checkAccessibility, link, sees, tab, withPage } from "./support/browser.mjs";
+import { button, checkAccessibility, link, waitForText, openTab, withPage } from "./support/browser.mjs";
 
 await withPage(async (page) => {
   const response = await page.goto("/");
   assert.match(response.headers()["content-security-policy"], /default-src 'none'/);
   assert.match(response.headers()["content-security-policy"], /connect-src 'self'(;|$)/);
-  await sees(page, "No jobs yet");
+  await waitForText(page, "No jobs yet");
   await link(page, "Run a job").click();
   await button(page, "Plan").click();
-  await sees(page, "1 create");
+  await waitForText(page, "1 create");
   await button(page, "Run").click();
   await page.waitForURL("**/ui/jobs/hello@default");
-  await sees(page, "1 running");
+  await waitForText(page, "1 running");
   await checkAccessibility(page);
-  await tab(page, "Logs");
-  await sees(page.getByRole("log"), "hello");
+  await openTab(page, "Logs");
+  await waitForText(page.getByRole("log"), "hello");
 });

@@ -6,8 +6,17 @@ import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { api, get, job, runningAllocation, submit, task, until } from "./support/agent.mjs";
-import { DESKTOP, PHONE, button, checkAccessibility, go, sees, step, withPage } from "./support/browser.mjs";
+import { api, get, job, waitForRunningAllocation, submit, task, waitUntil } from "./support/agent.mjs";
+import {
+  DESKTOP,
+  PHONE,
+  button,
+  checkAccessibility,
+  navigate,
+  waitForText,
+  step,
+  withPage,
+} from "./support/browser.mjs";
 import { seed } from "./support/demo.mjs";
 
 const directory = process.argv[2];
@@ -21,13 +30,13 @@ const { Volume: volume } = await api("PUT", "/v1/volume/host/create", {
 });
 const blocked = (await get("/v1/job/search/evaluations")).find((evaluation) => evaluation.FailedTGAllocs);
 
-const checked = await runningAllocation("orders");
+const allocationWithChecks = await waitForRunningAllocation("orders");
 
-const provider = mkdtempSync(join(tmpdir(), "nomadd-ui-csi-"));
-process.on("exit", () => rmSync(provider, { recursive: true, force: true }));
-const plugin = `exec ${process.env.CSI_PLUGIN ?? "nomadd-csi-plugin"} --root ${provider} --node-id one`;
+const pluginRoot = mkdtempSync(join(tmpdir(), "nomadd-ui-csi-"));
+process.on("exit", () => rmSync(pluginRoot, { recursive: true, force: true }));
+const plugin = `exec ${process.env.CSI_PLUGIN ?? "nomadd-csi-plugin"} --root ${pluginRoot} --node-id one`;
 await submit(job("plugin", { tasks: task("plugin", plugin, 'csi_plugin {\n id = "disks"\n type = "monolith"\n }') }));
-await until("the plugin is healthy", async () => (await get("/v1/plugins?type=csi"))[0]?.NodesHealthy === 1);
+await waitUntil("the plugin is healthy", async () => (await get("/v1/plugins?type=csi"))[0]?.NodesHealthy === 1);
 const capability = { AccessMode: "single-node-writer", AttachmentMode: "file-system" };
 await api("PUT", "/v1/volume/csi/data/create", {
   Volumes: [{ ID: "data", Name: "data", PluginID: "disks", RequestedCapabilities: [capability] }],
@@ -39,7 +48,7 @@ await submit(
   }),
 );
 
-/** The path of each view, a text that it shows when it has loaded, and the button that leads to that. */
+/** The path of each view, a text that it shows when it has loaded, and optionally a button to click first. */
 const VIEWS = {
   overview: ["", "not placed"],
   jobs: ["jobs", "needs promotion"],
@@ -57,7 +66,7 @@ const VIEWS = {
   run: ["jobs/run", "valid"],
   plan: ["jobs/run", "1 create", "Plan"],
   allocation: [`allocations/${allocation.ID}`, "Task started"],
-  checks: [`allocations/${checked.ID}`, "success"],
+  checks: [`allocations/${allocationWithChecks.ID}`, "success"],
   logs: [`allocations/${allocation.ID}/logs`, "GET /items"],
   files: [`allocations/${allocation.ID}/fs/alloc/logs`, "server.stdout.0"],
   terminal: [`allocations/${allocation.ID}/exec`, /[#$] /, "Connect"],
@@ -84,23 +93,23 @@ await withPage(async (page) => {
   for (const [name, [path, text, action]] of Object.entries(VIEWS)) {
     await step(name, async () => {
       await page.setViewportSize(DESKTOP);
-      await go(page, `/ui/${path}`);
+      await navigate(page, `/ui/${path}`);
       if (action) await button(page, action).click();
-      await sees(page.getByRole("main"), text);
+      await waitForText(page.getByRole("main"), text);
       await page.locator(".loading").first().waitFor({ state: "detached" });
-      for (const [look, colorScheme, viewport] of [
+      for (const [variant, colorScheme, viewport] of [
         ["light", "light", DESKTOP],
         ["dark", "dark", DESKTOP],
         ["phone", "light", PHONE],
       ]) {
         await page.emulateMedia({ colorScheme });
         await page.setViewportSize(viewport);
-        if (directory) await page.screenshot({ path: join(directory, `${name}.${look}.png`) });
+        if (directory) await page.screenshot({ path: join(directory, `${name}.${variant}.png`) });
         assert(
           await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth),
           `${name} is wider than the window`,
         );
-        if (look !== "phone") await checkAccessibility(page);
+        if (variant !== "phone") await checkAccessibility(page);
       }
     });
   }
@@ -108,6 +117,6 @@ await withPage(async (page) => {
 
 // The plugin must outlive the claim, so that the volume is unmounted.
 await api("DELETE", "/v1/job/writer");
-await until("the volume is released", async () => !(await get("/v1/volume/csi/data")).Claims?.length);
+await waitUntil("the volume is released", async () => !(await get("/v1/volume/csi/data")).Claims?.length);
 await api("DELETE", "/v1/job/plugin");
-await until("the plugin has stopped", async () => (await get("/v1/job/plugin")).Status === "dead");
+await waitUntil("the plugin has stopped", async () => (await get("/v1/job/plugin")).Status === "dead");

@@ -1,8 +1,8 @@
-// Which view a URL shows.
+// Maps URLs to views.
 
 import type { ComponentChildren } from "preact";
 import { Empty, Header } from "./components/basics";
-import { decode, page, parseNamespaced } from "./lib/router";
+import { decode, pageUrl, parseNamespaced } from "./lib/router";
 import { AccessControl } from "./views/access";
 import { SignIn } from "./views/access/sign-in";
 import { AllocationPage } from "./views/allocation";
@@ -19,12 +19,12 @@ import { PluginPage, Storage, VolumePage } from "./views/storage";
 import { Topology } from "./views/topology";
 import { NewVariable, VariablePage, Variables } from "./views/variables";
 
-/** The entry of the navigation that the URL belongs to, and its view. Keys make a view start afresh for another object. */
+/** The URL's navigation section and its view. Keys remount a view when it shows another object. */
 export function route(pathname: string, params: URLSearchParams): [section: string, view: ComponentChildren] {
   const [first = "", ...rest] = pathname.split("/").filter(Boolean).slice(1);
   const [second = "", third = ""] = rest.map(decode);
   const namespace = params.get("namespace")?.replace(/^\*$/, "") || "default";
-  const named = (from: number, tabs?: string[]) => {
+  const parseId = (from: number, tabs?: string[]) => {
     const found = parseNamespaced(rest.slice(from), namespace, tabs);
     return { ...found, key: `${found.ID}@${found.Namespace}` };
   };
@@ -34,7 +34,7 @@ export function route(pathname: string, params: URLSearchParams): [section: stri
     case "jobs": {
       if (!second) return [first, <Jobs />];
       if (second === "run" && !third) return [first, <RunJob key={params.get("job")} />];
-      const { key, tab, ...job } = named(0, JOB_TABS);
+      const { key, tab, ...job } = parseId(0, JOB_TABS);
       return [first, <JobPage key={key} job={job} tab={tab} />];
     }
     case "allocations":
@@ -53,21 +53,21 @@ export function route(pathname: string, params: URLSearchParams): [section: stri
     case "servers":
       return [first, <Servers />];
     case "services": {
-      const { key, ID, Namespace } = named(0);
+      const { key, ID, Namespace } = parseId(0);
       return [first, second ? <ServicePage key={key} name={ID} namespace={Namespace} /> : <Services />];
     }
     case "csi":
     case "storage": {
       if (second === "plugins" && third) return ["storage", <PluginPage key={third} id={third} />];
       if (second !== "volumes" || !third) return ["storage", <Storage />];
-      const { key, ID, Namespace } = named(rest.length > 2 ? 2 : 1);
+      const { key, ID, Namespace } = parseId(rest.length > 2 ? 2 : 1);
       return [
         "storage",
         <VolumePage key={key} kind={third === "host" ? "host" : "csi"} id={ID} namespace={Namespace} />,
       ];
     }
     case "variables": {
-      const { key, ID, Namespace } = named(1);
+      const { key, ID, Namespace } = parseId(1);
       if (second === "new") return [first, <NewVariable />];
       if (second === "var" && ID) return [first, <VariablePage key={key} path={ID} namespace={Namespace} />];
       return [first, <Variables prefix={second === "path" ? ID : ""} />];
@@ -83,7 +83,7 @@ export function route(pathname: string, params: URLSearchParams): [section: stri
         <>
           <Header title="Page not found" />
           <Empty title="The UI has no page at this address">
-            <a href={page("")}>Go to the overview</a>
+            <a href={pageUrl("")}>Go to the overview</a>
           </Empty>
         </>,
       ];

@@ -7,15 +7,15 @@ import { useList, useQuery } from "./api/query";
 import { agentUi, useAccess } from "./api/session";
 import type { Token } from "./api/types";
 import { Toasts } from "./components/action";
-import { Empty, ExternalLink, Notice, type Parent, Select, Status } from "./components/basics";
+import { Empty, ExternalLink, Notice, type WithChildren, Select, Status } from "./components/basics";
 import { QuickSearch } from "./components/search";
-import { address, links, page } from "./lib/router";
-import { persistent, useStore } from "./lib/store";
+import { currentUrl, links, pageUrl } from "./lib/router";
+import { persistentStore, useStore } from "./lib/store";
 import { route } from "./routes";
 
-const theme = persistent("nomadd.theme");
+const theme = persistentStore("nomadd.theme");
 
-/** The path of each section, its name, and its icon on a grid of 16. */
+/** The path of each section, its name, and its 16×16 icon. */
 const SECTIONS = [
   ["", "Overview", "M2 2h5v7H2zM9 2h5v4H9zM9 8h5v6H9zM2 11h5v3H2z"],
   ["jobs", "Jobs", "M8 1.5 14 5v6l-6 3.5L2 11V5zM2 5l6 3.5L14 5M8 8.5v6"],
@@ -44,7 +44,7 @@ function Navigation({ section }: { section: string }) {
   return (
     <nav aria-label="Main">
       {SECTIONS.filter(([path]) => !isHidden(path)).map(([path, name, icon]) => (
-        <a key={path} href={page(path)} aria-current={path === section ? "page" : undefined}>
+        <a key={path} href={pageUrl(path)} aria-current={path === section ? "page" : undefined}>
           <Icon path={icon} />
           {name}
         </a>
@@ -59,10 +59,10 @@ function Footer() {
   const self = useQuery<Token>(aclEnabled && token.value ? "/v1/acl/token/self" : null, { uncached: true }).data;
   const regions = useList<string>("/v1/regions").data ?? [];
   const state = useStore(connection);
-  const chosen = useStore(theme);
+  const selectedTheme = useStore(theme);
   useLayoutEffect(() => {
-    document.documentElement.dataset.theme = chosen;
-  }, [chosen]);
+    document.documentElement.dataset.theme = selectedTheme;
+  }, [selectedTheme]);
   return (
     <div class="sidebar-foot">
       {Consul?.BaseUIURL && <ExternalLink href={Consul.BaseUIURL}>Consul</ExternalLink>}
@@ -82,12 +82,12 @@ function Footer() {
       )}
       <div class="row">
         <Status
-          is={state === "lost" ? "offline" : state}
-          tone={state === "live" ? "good" : state === "lost" ? "bad" : "quiet"}
+          value={state === "lost" ? "offline" : state}
+          tone={state === "live" ? "good" : state === "lost" ? "bad" : "neutral"}
         />
         <Select
           label="Theme"
-          value={chosen}
+          value={selectedTheme}
           options={[
             ["", "System"],
             ["light", "Light"],
@@ -101,35 +101,35 @@ function Footer() {
 }
 
 function Banner() {
-  const [state, hasNoLeader, { refusal }] = [useStore(connection), useStore(leaderless), useAccess()];
+  const [state, hasNoLeader, { tokenError }] = [useStore(connection), useStore(leaderless), useAccess()];
   if (state === "lost")
     return (
       <Notice tone="bad">
-        <strong>The agent at {location.host} does not answer.</strong> This page shows the last known state and
-        reconnects by itself.
+        <strong>The agent at {location.host} does not respond.</strong> This page shows the last known state and
+        reconnects automatically.
       </Notice>
     );
   if (hasNoLeader)
     return (
       <Notice tone="bad">
-        <strong>The cluster has no leader.</strong> Running tasks go on, but nothing can be changed or scheduled until a
-        majority of the <a href={page("servers")}>servers</a> is reachable.
+        <strong>The cluster has no leader.</strong> Tasks keep running, but nothing can be changed or scheduled until a
+        quorum of the <a href={pageUrl("servers")}>servers</a> is reachable.
       </Notice>
     );
-  if (refusal && token.value)
+  if (tokenError && token.value)
     return (
       <Notice tone="warn">
-        <strong>Your token is no longer accepted:</strong> {messageOf(refusal)}.{" "}
+        <strong>Your token is no longer accepted:</strong> {messageOf(tokenError)}.{" "}
         <a href={links.signIn()}>Sign in again</a>
       </Notice>
     );
   return null;
 }
 
-/** Keeps the navigation usable when a view cannot cope with its data. */
-function Boundary({ children }: Parent) {
+/** Keeps the navigation usable when a view throws while rendering. */
+function ErrorBoundary({ children }: WithChildren) {
   const [error, reset] = useErrorBoundary((caught) => console.error(caught)) as [unknown, () => void];
-  useEffect(() => address.subscribe(reset), [reset]);
+  useEffect(() => currentUrl.subscribe(reset), [reset]);
   return error ? (
     <Empty title="This view has failed">
       <p>{messageOf(error)}</p>
@@ -141,7 +141,7 @@ function Boundary({ children }: Parent) {
 }
 
 export function Shell() {
-  const here = useStore(address);
+  const currentPath = useStore(currentUrl);
   const secret = useStore(token);
   const label = useStore(agentUi).Label;
   const [isSearching, setSearching] = useState(false);
@@ -160,17 +160,17 @@ export function Shell() {
     addEventListener("keydown", onKey);
     return () => removeEventListener("keydown", onKey);
   }, []);
-  useEffect(() => setMenuOpen(false), [here]);
+  useEffect(() => setMenuOpen(false), [currentPath]);
 
   // The key discards everything that was read with another token.
   return (
     <div class="shell" key={secret}>
-      <a class="skip" href="#main">
+      <a class="skip-link" href="#main">
         Skip to content
       </a>
       <aside class={isMenuOpen ? "sidebar open" : "sidebar"}>
         <div class="sidebar-head">
-          <a class="brand" href={page("")}>
+          <a class="brand" href={pageUrl("")}>
             <svg viewBox="0 0 32 32" aria-hidden="true">
               <rect width="32" height="32" rx="8" />
               <path d="M7 23 16 8l9 15h-6l-3-5-3 5z" />
@@ -182,7 +182,7 @@ export function Shell() {
               {label.Text}
             </span>
           )}
-          <button class="find" aria-label="Search" onClick={() => setSearching(true)}>
+          <button class="search-button" aria-label="Search" onClick={() => setSearching(true)}>
             <Icon path="M7 2a5 5 0 1 0 0 10A5 5 0 0 0 7 2M11 11l3 3" />
             <span>Search</span>
             <kbd>/</kbd>
@@ -196,11 +196,11 @@ export function Shell() {
       </aside>
       <main id="main">
         <Banner />
-        <Boundary>{view}</Boundary>
+        <ErrorBoundary>{view}</ErrorBoundary>
       </main>
       {isSearching && (
         <QuickSearch
-          pages={SECTIONS.map(([path, name]) => ({ kind: "Page", name, href: page(path) }))}
+          pages={SECTIONS.map(([path, name]) => ({ kind: "Page", name, href: pageUrl(path) }))}
           onClose={() => setSearching(false)}
         />
       )}

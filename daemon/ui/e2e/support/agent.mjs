@@ -19,12 +19,12 @@ export async function api(method, path, body, token = process.env.NOMAD_TOKEN) {
 export const get = (path) => api("GET", path);
 
 /** Waits until `probe` returns something truthy, and returns that. */
-export async function until(what, probe, limit = 60_000) {
-  for (const deadline = Date.now() + limit; Date.now() < deadline; await sleep(100)) {
+export async function waitUntil(description, probe, timeout = 60_000) {
+  for (const deadline = Date.now() + timeout; Date.now() < deadline; await sleep(100)) {
     const found = await probe();
     if (found) return found;
   }
-  throw new Error(`timed out waiting until ${what}`);
+  throw new Error(`timed out waiting until ${description}`);
 }
 
 export async function submit(source) {
@@ -44,9 +44,9 @@ export const task = (name, script, extra = "") => `task "${name}" {
 
 export const job = (
   name,
-  { top = "", group = "", tasks = task("main", "exec sleep 1000") } = {},
+  { jobBody = "", group = "", tasks = task("main", "exec sleep 1000") } = {},
 ) => `job ${JSON.stringify(name)} {
-  ${top}
+  ${jobBody}
   group "${/^[a-z-]+$/.test(name) ? name : "main"}" {
     ${group}
     ${tasks}
@@ -56,13 +56,15 @@ export const job = (
 
 export const QUICK_UPDATE = 'update {\n    min_healthy_time = "100ms"\n  }';
 
-export const runningAllocation = (id) =>
-  until(`${id} runs`, async () =>
-    (await get(`/v1/job/${encodeURIComponent(id)}/allocations`))?.find((one) => one.ClientStatus === "running"),
+export const waitForRunningAllocation = (id) =>
+  waitUntil(`${id} runs`, async () =>
+    (await get(`/v1/job/${encodeURIComponent(id)}/allocations`))?.find(
+      (allocation) => allocation.ClientStatus === "running",
+    ),
   );
 
-export const deployed = (id) =>
-  until(`${id} is deployed`, async () => (await get(`/v1/job/${id}/deployment`))?.Status === "successful");
+export const waitForDeployment = (id) =>
+  waitUntil(`${id} is deployed`, async () => (await get(`/v1/job/${id}/deployment`))?.Status === "successful");
 
 /** Starts a server on a free port of the loopback address, and returns its origin. */
 export async function listen(server) {

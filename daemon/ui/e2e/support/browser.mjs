@@ -1,4 +1,4 @@
-// Starts the system's Chromium, and fails a script on a page error, a policy violation or a request to another host.
+// Starts the system's Chromium, and fails a script on a page error, a CSP violation or a request to another host.
 
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
@@ -33,7 +33,7 @@ export async function withPage(script, options = {}) {
     void dialog.dismiss();
   });
   page.on("console", (message) => {
-    // Refused requests are part of the tests, and the UI shows them.
+    // Rejected requests are part of the tests, and the UI shows them.
     if (message.type() === "error" && !/Failed to load resource|WebSocket connection/.test(message.text()))
       problems.push(message.text());
   });
@@ -68,13 +68,13 @@ export async function step(name, body) {
   await body();
 }
 
-export const sees = (scope, text, options) =>
+export const waitForText = (scope, text, options) =>
   scope.getByText(text, options).filter({ visible: true }).first().waitFor();
 export const button = (scope, name) => scope.getByRole("button", { name, exact: true }).first();
 export const link = (scope, name) => scope.getByRole("link", { name, exact: true }).first();
-export const tab = (page, name) => link(page.getByRole("navigation", { name: "Sections" }), name).click();
+export const openTab = (page, name) => link(page.getByRole("navigation", { name: "Sections" }), name).click();
 
-/** Clicks a button that asks first, lets `fill` complete the dialog, and confirms. */
+/** Clicks a button that opens a confirmation dialog, lets `fill` complete the dialog, and confirms. */
 export async function confirm(page, name, fill) {
   await button(page, name).click();
   const dialog = page.getByRole("dialog");
@@ -103,8 +103,8 @@ export async function checkAccessibility(page) {
   );
 }
 
-/** Goes to a path without loading the page again. */
-export const go = (page, path) =>
+/** Navigates to a path without reloading the page. */
+export const navigate = (page, path) =>
   page.evaluate((to) => {
     history.pushState(null, "", to);
     dispatchEvent(new PopStateEvent("popstate"));

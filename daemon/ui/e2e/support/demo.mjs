@@ -1,6 +1,16 @@
-// A small cluster in which something is to be seen in every view.
+// Demo jobs and variables that give every view some content.
 
-import { QUICK_UPDATE, api, deployed, get, job, runningAllocation, submit, task, until } from "./agent.mjs";
+import {
+  QUICK_UPDATE,
+  api,
+  waitForDeployment,
+  get,
+  job,
+  waitForRunningAllocation,
+  submit,
+  task,
+  waitUntil,
+} from "./agent.mjs";
 
 const resources = (cpu, memory) => `resources {\n        cpu    = ${cpu}\n        memory = ${memory}\n      }`;
 const serve = (name) =>
@@ -26,7 +36,7 @@ const HTTP_SERVER = `exec ${process.execPath} -e 'http.createServer((_, response
 
 const storefront = (release) =>
   job("storefront", {
-    top: `update {
+    jobBody: `update {
     canary           = 1
     min_healthy_time = "100ms"
   }
@@ -57,41 +67,41 @@ const dependsOn = (name) => `depends_on "${name}" {}`;
 export async function seed() {
   await submit(
     job("postgres", {
-      top: QUICK_UPDATE,
+      jobBody: QUICK_UPDATE,
       group: service("postgres"),
       tasks: task("db", serve("postgres"), resources(400, 2048)),
     }),
   );
   await submit(
     job("orders", {
-      top: `${QUICK_UPDATE}\n  ${dependsOn("postgres")}`,
+      jobBody: `${QUICK_UPDATE}\n  ${dependsOn("postgres")}`,
       group: `count = 2\n    ${service("orders", CHECK)}`,
       tasks: task("api", HTTP_SERVER, resources(100, 512)),
     }),
   );
-  await submit(job("checkout", { top: `${QUICK_UPDATE}\n  ${dependsOn("orders")}\n  ${dependsOn("postgres")}` }));
+  await submit(job("checkout", { jobBody: `${QUICK_UPDATE}\n  ${dependsOn("orders")}\n  ${dependsOn("postgres")}` }));
   await submit(storefront("1.4.2"));
   await submit(
     job("backup", {
-      top: 'type = "batch"\n  periodic {\n    crons = ["0 3 * * *"]\n  }',
+      jobBody: 'type = "batch"\n  periodic {\n    crons = ["0 3 * * *"]\n  }',
       tasks: task("dump", "echo done"),
     }),
   );
   await submit(
     job("thumbnails", {
-      top: 'type = "batch"\n  parameterized {\n    meta_required = ["image"]\n  }',
+      jobBody: 'type = "batch"\n  parameterized {\n    meta_required = ["image"]\n  }',
       tasks: task("resize", "echo done"),
     }),
   );
   await submit(job("search", { tasks: task("index", "exec sleep 1000", resources(100, 65_536)) }));
   await api("PUT", "/v1/job/backup/periodic/force");
   await api("PUT", "/v1/var/nomad/jobs/orders", { Items: { db_user: "orders", db_password: "example" } });
-  await deployed("storefront");
+  await waitForDeployment("storefront");
   await submit(storefront("1.5.0"));
-  await until("the canary is healthy", async () => {
+  await waitUntil("the canary is healthy", async () => {
     const { JobVersion, TaskGroups } = await get("/v1/job/storefront/deployment");
     return JobVersion === 1 && TaskGroups.storefront.HealthyAllocs === 1;
   });
-  await deployed("checkout");
-  return runningAllocation("storefront");
+  await waitForDeployment("checkout");
+  return waitForRunningAllocation("storefront");
 }

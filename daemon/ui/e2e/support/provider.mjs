@@ -1,4 +1,4 @@
-// The least of an OIDC provider that a sign-in needs: it approves everybody as "ada".
+// A minimal mock OIDC provider that approves every sign-in as the user "ada".
 
 import { generateKeyPairSync, sign } from "node:crypto";
 import { createServer } from "node:http";
@@ -21,8 +21,8 @@ export async function startProvider() {
       response.setHeader("Connection", "close");
       if (pathname === "/authorize") {
         nonce = params.get("nonce");
-        const answer = new URLSearchParams({ code: "approved", state: params.get("state") });
-        return response.writeHead(302, { Location: `${params.get("redirect_uri")}?${answer}` }).end();
+        const callbackQuery = new URLSearchParams({ code: "approved", state: params.get("state") });
+        return response.writeHead(302, { Location: `${params.get("redirect_uri")}?${callbackQuery}` }).end();
       }
       const body = {
         "/.well-known/openid-configuration": {

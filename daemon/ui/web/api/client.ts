@@ -1,20 +1,20 @@
 // Requests to the agent that served the page.
 
-import { Store, persistent } from "../lib/store";
+import { Store, persistentStore } from "../lib/store";
 
 /** The secret of the ACL token; empty for anonymous requests. */
-export const token = persistent("nomadd.token");
+export const token = persistentStore("nomadd.token");
 
 /** The region in the page's URL; empty for the agent's own. Changing it reloads the page. */
 export const region = new URLSearchParams(location.search).get("region") ?? "";
 
-/** Whether the cluster has no leader. Reads are then answered from a server's own copy of the state. */
+/** Whether the cluster has no leader. Reads then allow stale results from a server's local state. */
 export const leaderless = new Store(false);
 
 export type Params = Record<string, string | number | boolean | null | undefined>;
 
 export class ApiError extends Error {
-  /** The HTTP status, or 0 if the agent did not answer. */
+  /** The HTTP status, or 0 if the agent did not respond. */
   readonly status: number;
 
   constructor(status: number, message: string) {
@@ -36,7 +36,7 @@ export function url(path: string, params: Params = {}): string {
   return text ? `${path}${path.includes("?") ? "&" : "?"}${text}` : path;
 }
 
-export const segment = encodeURIComponent;
+export const encodeSegment = encodeURIComponent;
 
 export interface JobRef {
   ID: string;
@@ -44,7 +44,7 @@ export interface JobRef {
 }
 
 export const jobApi = (job: JobRef, rest = "", params: Params = {}) =>
-  url(`/v1/job/${segment(job.ID)}${rest}`, { namespace: job.Namespace, ...params });
+  url(`/v1/job/${encodeSegment(job.ID)}${rest}`, { namespace: job.Namespace, ...params });
 
 interface Options {
   method?: string;
@@ -63,16 +63,19 @@ export async function request(
     response = await fetch(url(path, { region, stale: method === "GET" && leaderless.value ? true : null }), {
       method,
       signal,
-      // The HTTP cache would keep secrets on disk, and makes equal requests wait for each other.
+      // The HTTP cache would keep secrets on disk, and makes identical requests wait for each other.
       cache: "no-store",
       headers: secret ? { "X-Nomad-Token": secret } : {},
       body: body === undefined ? undefined : JSON.stringify(body),
     });
   } catch {
-    throw new ApiError(0, "The agent does not answer.");
+    throw new ApiError(0, "The agent does not respond.");
   }
   if (response.ok) return response;
-  throw new ApiError(response.status, (await response.text()).trim() || `The agent answered ${response.status}.`);
+  throw new ApiError(
+    response.status,
+    (await response.text()).trim() || `The agent returned status ${response.status}.`,
+  );
 }
 
 export async function call<T>(path: string, options?: Options): Promise<T> {
@@ -98,8 +101,8 @@ export async function getPage<T>(path: string, signal?: AbortSignal): Promise<Pa
   };
 }
 
-/** The text of a streamed response, piece by piece. */
-export async function* pieces(response: Response): AsyncGenerator<string> {
+/** The text of a streamed response, chunk by chunk. */
+export async function* textChunks(response: Response): AsyncGenerator<string> {
   if (!response.body) return;
   const reader = response.body.getReader();
   const decoder = new TextDecoder();
@@ -111,11 +114,11 @@ export async function* pieces(response: Response): AsyncGenerator<string> {
 }
 
 /** A string literal in the API's filter language. */
-export const literal = (text: string) => JSON.stringify(text);
+export const filterLiteral = (text: string) => JSON.stringify(text);
 
-/** A filter for a field that contains a text, in any case. */
-export const contains = (field: string, text: string) =>
-  `${field} matches ${literal(`(?i)${text.replace(/[\\.+*?()|[\]{}^$]/g, "\\$&")}`)}`;
+/** A filter for a field that contains a substring, ignoring case. */
+export const containsFilter = (field: string, text: string) =>
+  `${field} matches ${filterLiteral(`(?i)${text.replace(/[\\.+*?()|[\]{}^$]/g, "\\$&")}`)}`;
 
 /** Saves the response to a request as a file. A plain link could not send the token. */
 export async function download(path: string, name: string): Promise<void> {

@@ -1,9 +1,9 @@
 // The connection to the cluster: one event stream for the whole page, and a check for a leader.
 
 import { Store, sleep } from "../lib/store";
-import { get, leaderless, pieces, request, statusOf, token, url } from "./client";
+import { get, leaderless, textChunks, request, statusOf, token, url } from "./client";
 
-/** What an event is about. Views read the new state from the API, so payloads are not kept. */
+/** The object that an event refers to. Views read the new state from the API, so payloads are not kept. */
 export interface Change {
   topic: string;
   key: string;
@@ -19,9 +19,9 @@ interface StreamLine {
 }
 
 /** The agent sends a heartbeat every ten seconds. */
-const SILENCE_LIMIT = 25_000;
+const IDLE_TIMEOUT = 25_000;
 const POLL_INTERVAL = 5000;
-const LEADER_INTERVAL = 3000;
+const LEADER_POLL_INTERVAL = 3000;
 
 type Listener = (changes: Change[] | "all") => void;
 const listeners = new Set<Listener>();
@@ -31,12 +31,12 @@ export function onChange(listener: Listener): () => void {
   return () => listeners.delete(listener);
 }
 
-function announce(changes: Change[] | "all"): void {
+function notifyListeners(changes: Change[] | "all"): void {
   for (const listener of listeners) listener(changes);
 }
 
-/** Makes every view read its data again. */
-export const refreshAll = () => announce("all");
+/** Makes every view refetch its data. */
+export const refreshAll = () => notifyListeners("all");
 
 function changesOf(line: string): Change[] {
   return ((JSON.parse(line) as StreamLine).Events ?? []).map(({ Topic: topic, Key: key, Payload: payload }) => ({
@@ -51,7 +51,7 @@ async function readStream(signal: AbortSignal): Promise<void> {
   const attempt = new AbortController();
   const abort = () => attempt.abort();
   signal.addEventListener("abort", abort);
-  let watchdog = setTimeout(abort, SILENCE_LIMIT);
+  let watchdog = setTimeout(abort, IDLE_TIMEOUT);
   try {
     // An index beyond the log skips the backlog. Whatever happened before this point is covered by the refresh.
     const path = url("/v1/event/stream", { namespace: "*", index: Number.MAX_SAFE_INTEGER });
@@ -59,13 +59,13 @@ async function readStream(signal: AbortSignal): Promise<void> {
     connection.set("live");
     refreshAll();
     let rest = "";
-    for await (const piece of pieces(response)) {
+    for await (const chunk of textChunks(response)) {
       clearTimeout(watchdog);
-      watchdog = setTimeout(abort, SILENCE_LIMIT);
-      const lines = piece.split("\n");
+      watchdog = setTimeout(abort, IDLE_TIMEOUT);
+      const lines = chunk.split("\n");
       lines[0] = rest + (lines[0] ?? "");
       rest = lines.pop() ?? "";
-      announce(lines.filter(Boolean).flatMap(changesOf));
+      notifyListeners(lines.filter(Boolean).flatMap(changesOf));
     }
   } finally {
     clearTimeout(watchdog);
@@ -90,14 +90,14 @@ async function followEvents(signal: AbortSignal): Promise<void> {
   }
 }
 
-async function followLeader(signal: AbortSignal): Promise<void> {
+async function pollLeader(signal: AbortSignal): Promise<void> {
   while (!signal.aborted) {
     try {
       leaderless.set(!(await get<string>("/v1/status/leader?stale=true", signal)));
     } catch (error) {
       if (statusOf(error)) leaderless.set(/leader|no (known )?servers/i.test(String(error)));
     }
-    await sleep(LEADER_INTERVAL, signal);
+    await sleep(LEADER_POLL_INTERVAL, signal);
   }
 }
 
@@ -109,7 +109,7 @@ export function connect(): void {
     if (document.hidden) return;
     session = new AbortController();
     void followEvents(session.signal);
-    void followLeader(session.signal);
+    void pollLeader(session.signal);
   };
   document.addEventListener("visibilitychange", restart);
   token.subscribe(restart);

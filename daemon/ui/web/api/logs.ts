@@ -1,8 +1,8 @@
 // Reads task logs into a bounded buffer, and resumes where it was after a lost connection.
 
 import { sleep } from "../lib/store";
-import { messageOf, pieces, request, statusOf, url } from "./client";
-import { bytesOfBase64, printable } from "../lib/format";
+import { messageOf, textChunks, request, statusOf, url } from "./client";
+import { decodeBase64, printable } from "../lib/format";
 
 export interface LogSource {
   allocation: string;
@@ -29,13 +29,13 @@ const MAX_LINE_LENGTH = 2000;
 /** Browsers allow six connections to a host. With more sources than this, they are polled in turn. */
 const MAX_STREAMS = 2;
 const POLL_INTERVAL = 1000;
-const FIRST_BYTES = 1 << 20;
+const INITIAL_BYTES = 1 << 20;
 const POLL_BYTES = 8 << 10;
 
 /** The newest lines of one or more logs, in the order of their arrival. */
 export class LogBuffer {
   lines: LogLine[] = [];
-  /** Grows with every change. */
+  /** Incremented on every change. */
   version = 0;
   /** The reason why a source cannot be read, by its label. */
   readonly errors = new Map<string, string>();
@@ -61,9 +61,9 @@ export class LogBuffer {
 /** The frames of a log response, which are flat JSON objects with nothing between them. */
 async function* frames(response: Response): AsyncGenerator<Frame> {
   let rest = "";
-  for await (const piece of pieces(response)) {
+  for await (const chunk of textChunks(response)) {
     let from = rest.length;
-    rest += piece;
+    rest += chunk;
     for (let end; (end = rest.indexOf("}", from)) >= 0;) {
       let frame: Frame;
       try {
@@ -89,14 +89,14 @@ export class LogReader {
   #file = -1;
   #offset = 0;
   #partial = "";
-  #inCutLine = false;
+  #skipPartialLine = false;
 
   constructor(source: LogSource, buffer: LogBuffer) {
     this.#source = source;
     this.#buffer = buffer;
   }
 
-  /** Reads what is new. `limit` is the most bytes to go back from the end of the log. */
+  /** Reads new output, starting at most `limit` bytes before the end of the log. */
   async read(follow: boolean, limit: number, signal: AbortSignal): Promise<void> {
     const { label } = this.#source;
     try {
@@ -123,11 +123,11 @@ export class LogReader {
       let isIdle = true;
       for await (const frame of frames(response)) {
         if (!frame.Data) {
-          // A heartbeat. A prompt or a progress line has no line end, and is shown once the task is quiet.
+          // A heartbeat. A prompt or a progress line has no line end, and is shown once output pauses.
           this.#flush();
           continue;
         }
-        const data = bytesOfBase64(frame.Data);
+        const data = decodeBase64(frame.Data);
         const file = Number(/\d+$/.exec(frame.File ?? "")?.[0] ?? 0);
         const end = frame.Offset ?? 0;
         const start = end - data.length;
@@ -139,7 +139,7 @@ export class LogReader {
             notice: true,
             text: "Earlier output is left out. Download the log to see all of it.",
           });
-          this.#inCutLine = start > 0 && data.includes(10);
+          this.#skipPartialLine = start > 0 && data.includes(10);
         }
         isFirst = false;
         if (file < this.#file || (file === this.#file && end <= this.#offset)) continue;
@@ -157,8 +157,8 @@ export class LogReader {
   #append(data: Uint8Array): void {
     const lines = (this.#partial + this.#decoder.decode(data, { stream: true })).split("\n");
     this.#partial = lines.pop() ?? "";
-    if (this.#inCutLine) lines.shift();
-    this.#inCutLine = false;
+    if (this.#skipPartialLine) lines.shift();
+    this.#skipPartialLine = false;
     for (const line of lines) this.#emit(line.endsWith("\r") ? line.slice(0, -1) : line);
     if (this.#partial.length > MAX_LINE_LENGTH) this.#flush();
   }
@@ -170,8 +170,8 @@ export class LogReader {
 
   #emit(line: string): void {
     const text = printable(line);
-    for (let at = 0; at === 0 || at < text.length; at += MAX_LINE_LENGTH) {
-      this.#buffer.push({ label: this.#source.label, text: text.slice(at, at + MAX_LINE_LENGTH) });
+    for (let offset = 0; offset === 0 || offset < text.length; offset += MAX_LINE_LENGTH) {
+      this.#buffer.push({ label: this.#source.label, text: text.slice(offset, offset + MAX_LINE_LENGTH) });
     }
   }
 }
@@ -179,11 +179,11 @@ export class LogReader {
 /** Follows logs until the signal aborts. */
 export function followLogs(readers: LogReader[], signal: AbortSignal): void {
   const follow = readers.length <= MAX_STREAMS;
-  const limit = Math.max(64 << 10, Math.floor(FIRST_BYTES / readers.length));
-  for (let lane = 0; lane < Math.min(MAX_STREAMS, readers.length); lane++) {
+  const limit = Math.max(64 << 10, Math.floor(INITIAL_BYTES / readers.length));
+  for (let worker = 0; worker < Math.min(MAX_STREAMS, readers.length); worker++) {
     void (async () => {
       while (!signal.aborted) {
-        for (const reader of readers.filter((_, at) => at % MAX_STREAMS === lane)) {
+        for (const reader of readers.filter((_, index) => index % MAX_STREAMS === worker)) {
           if (!signal.aborted) await reader.read(follow, limit, signal);
         }
         await sleep(POLL_INTERVAL, signal);

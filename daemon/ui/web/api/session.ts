@@ -1,8 +1,8 @@
-// Who is signed in and what they may do. The agent enforces the rules; the UI only hides what would be refused.
+// Sign-in and the current token's permissions. The agent enforces ACLs; the UI only hides actions that it would reject.
 
 import { ApiError, call, get, statusOf, token, url } from "./client";
 import { Store } from "../lib/store";
-import { useLive } from "./query";
+import { useLiveQuery } from "./query";
 import type { AgentUi, Capabilities, Token } from "./types";
 
 const UNRESTRICTED: Capabilities = {
@@ -22,22 +22,22 @@ export const agentUi = new Store<AgentUi>({});
 export const signInError = new Store<unknown>(undefined);
 
 export interface Access {
-  /** Whether the answer has arrived. Until then nothing is allowed. */
-  known: boolean;
+  /** Whether the capabilities request has finished. Until then nothing is allowed. */
+  isLoaded: boolean;
   aclEnabled: boolean;
   management: boolean;
-  /** Why the agent refuses the stored token, if it does. */
-  refusal?: unknown;
+  /** The agent's error, if it rejects the stored token. */
+  tokenError?: unknown;
   can: (...anyOf: string[]) => boolean;
   has: (scope: "Node" | "Agent" | "Operator" | "Variables", level: "read" | "write") => boolean;
 }
 
-/** Several components ask at the same moment, and share one request. */
+/** In-flight requests, shared by components that load capabilities at the same time. */
 const pending = new Map<string, Promise<Capabilities>>();
 
 function loadCapabilities(path: string): Promise<Capabilities> {
   const key = `${token.value} ${path}`;
-  const answer =
+  const promise =
     pending.get(key) ??
     get<Capabilities>(path)
       .catch((error: unknown) => {
@@ -46,23 +46,23 @@ function loadCapabilities(path: string): Promise<Capabilities> {
         throw error;
       })
       .finally(() => pending.delete(key));
-  pending.set(key, answer);
-  return answer;
+  pending.set(key, promise);
+  return promise;
 }
 
 /** What the token may do in a namespace; with `*`, in at least one. */
 export function useAccess(namespace = "*"): Access {
   const path = url("/v1/acl/token/self/capabilities", { namespace });
-  const { data, error } = useLive(path, () => loadCapabilities(path), {});
-  const refused = statusOf(error) === 403;
-  const all = data !== undefined && (!data.Enabled || data.Management);
+  const { data, error } = useLiveQuery(path, () => loadCapabilities(path), {});
+  const isForbidden = statusOf(error) === 403;
+  const isUnrestricted = data !== undefined && (!data.Enabled || data.Management);
   return {
-    known: data !== undefined || error !== undefined,
-    aclEnabled: data?.Enabled ?? refused,
-    management: all,
-    refusal: refused ? error : undefined,
-    can: (...anyOf) => all || anyOf.some((capability) => data?.Namespace?.includes(capability)),
-    has: (scope, level) => all || (data !== undefined && [level, "write", undefined].includes(data[scope])),
+    isLoaded: data !== undefined || error !== undefined,
+    aclEnabled: data?.Enabled ?? isForbidden,
+    management: isUnrestricted,
+    tokenError: isForbidden ? error : undefined,
+    can: (...anyOf) => isUnrestricted || anyOf.some((capability) => data?.Namespace?.includes(capability)),
+    has: (scope, level) => isUnrestricted || (data !== undefined && [level, "write", undefined].includes(data[scope])),
   };
 }
 
@@ -74,11 +74,11 @@ export async function signInWithToken(secret: string): Promise<void> {
   token.set(secret);
 }
 
-/** Sign-in requests are anonymous, so that an expired token does not stand in their way. */
-const anonymous = <T>(path: string, body: unknown) => call<T>(path, { method: "PUT", body, secret: "" });
+/** Sign-in requests are anonymous, so that an expired token does not make them fail. */
+const putAnonymous = <T>(path: string, body: unknown) => call<T>(path, { method: "PUT", body, secret: "" });
 
 export async function signInWithJwt(method: string, jwt: string): Promise<void> {
-  token.set((await anonymous<Token>("/v1/acl/login", { AuthMethodName: method, LoginToken: jwt })).SecretID ?? "");
+  token.set((await putAnonymous<Token>("/v1/acl/login", { AuthMethodName: method, LoginToken: jwt })).SecretID ?? "");
 }
 
 interface OidcAttempt {
@@ -95,7 +95,7 @@ export async function startOidc(method: string): Promise<void> {
     ClientNonce: nonce.join(""),
     RedirectURI: `${location.origin}/ui/settings/tokens`,
   };
-  const { AuthURL } = await anonymous<{ AuthURL: string }>("/v1/acl/oidc/auth-url", attempt);
+  const { AuthURL } = await putAnonymous<{ AuthURL: string }>("/v1/acl/oidc/auth-url", attempt);
   if (!/^https?:\/\//i.test(AuthURL)) throw new Error("The provider's address is not an http(s) URL.");
   sessionStorage.setItem(OIDC_KEY, JSON.stringify(attempt));
   location.assign(AuthURL);
@@ -106,23 +106,26 @@ async function completeOidc(params: URLSearchParams): Promise<Token> {
   sessionStorage.removeItem(OIDC_KEY);
   if (!attempt) throw new Error("This sign-in was not started in this tab. Start it again.");
   if (params.has("error"))
-    throw new Error(`The provider refused: ${params.get("error_description") ?? params.get("error") ?? ""}`);
-  const answer = { Code: params.get("code"), State: params.get("state"), Iss: params.get("iss") ?? "" };
-  return anonymous<Token>("/v1/acl/oidc/complete-auth", { ...(JSON.parse(attempt) as OidcAttempt), ...answer });
+    throw new Error(
+      `The provider rejected the sign-in: ${params.get("error_description") ?? params.get("error") ?? ""}`,
+    );
+  const callback = { Code: params.get("code"), State: params.get("state"), Iss: params.get("iss") ?? "" };
+  return putAnonymous<Token>("/v1/acl/oidc/complete-auth", { ...(JSON.parse(attempt) as OidcAttempt), ...callback });
 }
 
-/** Finishes a sign-in whose secret is in the URL: a one-time token, or the answer of an OIDC provider. */
+/** Finishes a sign-in whose secret is in the URL: a one-time token, or an OIDC provider's callback. */
 export async function signInFromUrl(): Promise<void> {
   const params = new URLSearchParams(location.search);
-  const oneTime = params.get("ott");
+  const oneTimeSecret = params.get("ott");
   const isCallback = location.pathname === "/ui/settings/tokens" && (params.has("code") || params.has("error"));
-  if (!oneTime && !isCallback) return;
-  const kept = new URLSearchParams(isCallback ? "" : params);
-  kept.delete("ott");
-  history.replaceState(null, "", url(location.pathname, Object.fromEntries(kept)));
+  if (!oneTimeSecret && !isCallback) return;
+  const remainingParams = new URLSearchParams(isCallback ? "" : params);
+  remainingParams.delete("ott");
+  history.replaceState(null, "", url(location.pathname, Object.fromEntries(remainingParams)));
   try {
-    const exchange = () => anonymous<{ Token: Token }>("/v1/acl/token/onetime/exchange", { OneTimeSecretID: oneTime });
-    token.set((oneTime ? (await exchange()).Token : await completeOidc(params)).SecretID ?? "");
+    const exchange = () =>
+      putAnonymous<{ Token: Token }>("/v1/acl/token/onetime/exchange", { OneTimeSecretID: oneTimeSecret });
+    token.set((oneTimeSecret ? (await exchange()).Token : await completeOidc(params)).SecretID ?? "");
   } catch (error) {
     signInError.set(error);
     history.replaceState(null, "", "/ui/settings/tokens");

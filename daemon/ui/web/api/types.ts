@@ -398,7 +398,7 @@ export interface AuthMethod {
   Default: boolean;
 }
 
-/** What the present token may do in one namespace. The levels are `write`, `read` or empty. */
+/** What the current token may do in one namespace. The levels are `write`, `read` or empty. */
 export interface Capabilities {
   Enabled: boolean;
   Management: boolean;

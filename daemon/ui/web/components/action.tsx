@@ -1,13 +1,13 @@
-// Buttons that change the cluster: they ask first, show the agent's refusal, and confirm what was done.
+// Buttons that change the cluster: they ask for confirmation, show the agent's error, and report success.
 
 import type { ComponentChildren } from "preact";
 import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { messageOf } from "../api/client";
 import { refreshAll } from "../api/events";
 import { agentUi } from "../api/session";
-import { printable, shellWord } from "../lib/format";
+import { printable, shellQuote } from "../lib/format";
 import { Store, useStore } from "../lib/store";
-import { ErrorNotice, type Parent } from "./basics";
+import { ErrorNotice, type WithChildren } from "./basics";
 
 interface Toast {
   text: string;
@@ -19,18 +19,18 @@ const dismiss = (toast: Toast) => toasts.set(toasts.value.filter((other) => othe
 
 /** Shows a message in a corner. Errors stay until they are dismissed. */
 export function toast(text: string, isError = false): void {
-  const added = { text, isError };
-  toasts.set([...toasts.value.slice(-3), added]);
-  if (!isError) setTimeout(() => dismiss(added), 4000);
+  const newToast = { text, isError };
+  toasts.set([...toasts.value.slice(-3), newToast]);
+  if (!isError) setTimeout(() => dismiss(newToast), 4000);
 }
 
 export function Toasts() {
   return (
     <div class="toasts" role="status">
-      {useStore(toasts).map((shown, at) => (
-        <div key={at} class={`toast ${shown.isError ? "bad" : "good"}`}>
-          <span>{printable(shown.text)}</span>
-          <button class="plain" aria-label="Dismiss" onClick={() => dismiss(shown)}>
+      {useStore(toasts).map((item, index) => (
+        <div key={index} class={`toast ${item.isError ? "bad" : "good"}`}>
+          <span>{printable(item.text)}</span>
+          <button class="plain" aria-label="Dismiss" onClick={() => dismiss(item)}>
             ×
           </button>
         </div>
@@ -44,7 +44,7 @@ export function Dialog({
   onClose,
   children,
   ...rest
-}: Parent & { onClose: () => void; class?: string; "aria-label"?: string; "aria-labelledby"?: string }) {
+}: WithChildren & { onClose: () => void; class?: string; "aria-label"?: string; "aria-labelledby"?: string }) {
   const dialog = useRef<HTMLDialogElement>(null);
   useLayoutEffect(() => {
     const element = dialog.current;
@@ -70,15 +70,15 @@ export function field(form: FormData, name: string): string {
   return typeof value === "string" ? value : "";
 }
 
-interface FormProps extends Parent {
-  submit: string;
+interface FormProps extends WithChildren {
+  submitLabel: string;
   run: (form: FormData) => Promise<unknown>;
   danger?: boolean;
   onCancel?: () => void;
 }
 
-/** A form that stays open with its input when the agent refuses it. */
-export function Form({ submit, run, danger, onCancel, children }: FormProps) {
+/** A form that stays open with its input when the agent rejects it. */
+export function Form({ submitLabel, run, danger, onCancel, children }: FormProps) {
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState<unknown>();
   const send = async (form: FormData) => {
@@ -104,22 +104,22 @@ export function Form({ submit, run, danger, onCancel, children }: FormProps) {
           </button>
         )}
         <button type="submit" class={danger ? "primary danger" : "primary"} disabled={busy}>
-          {submit}
+          {submitLabel}
         </button>
       </div>
     </form>
   );
 }
 
-/** The words of a command after `nomadctl`, as a hint that the agent's `ui` block can turn off. */
-export function CliHint({ words }: { words: (string | false)[] }) {
+/** The equivalent `nomadctl` command, as a hint that the agent's `ui` block can turn off. */
+export function CliHint({ args }: { args: (string | false)[] }) {
   if (useStore(agentUi).ShowCLIHints === false) return null;
   return (
     <code class="hint">
       nomadctl{" "}
-      {words
-        .filter((word) => word !== false)
-        .map(shellWord)
+      {args
+        .filter((arg) => arg !== false)
+        .map(shellQuote)
         .join(" ")}
     </code>
   );
@@ -127,46 +127,46 @@ export function CliHint({ words }: { words: (string | false)[] }) {
 
 export const namespaceFlag = (namespace: string) => namespace !== "default" && `-namespace=${namespace}`;
 
-interface ActionProps extends Parent {
+interface ActionProps extends WithChildren {
   label: string;
-  /** The title of the dialog that asks first; the children are its content. Without it, a click acts at once. */
-  ask?: string;
+  /** The title of the confirmation dialog; the children are its content. Without it, a click runs the action at once. */
+  dialogTitle?: string;
   /** The text of the dialog's button, if it differs from the label. */
-  submit?: string;
+  submitLabel?: string;
   run: (form: FormData) => Promise<unknown>;
   /** The message after a success. */
-  done?: string;
+  successMessage?: string;
   kind?: "primary" | "danger";
   disabled?: boolean;
   cli?: (string | false)[];
 }
 
-/** The key keeps an open dialog from passing to the action that takes this one's place, as Purge takes that of Stop. */
-export const Action = (props: ActionProps) => <ActionButton key={props.ask && props.label} {...props} />;
+/** The key stops an open dialog from carrying over to an action that replaces this one, as Purge replaces Stop. */
+export const Action = (props: ActionProps) => <ActionButton key={props.dialogTitle && props.label} {...props} />;
 
 function ActionButton({
   label,
-  ask,
-  submit = label,
+  dialogTitle,
+  submitLabel = label,
   run,
-  done,
+  successMessage,
   kind,
   disabled,
   cli,
   children,
 }: ActionProps): ComponentChildren {
-  const [state, setState] = useState<"idle" | "asking" | "busy">("idle");
+  const [state, setState] = useState<"idle" | "confirming" | "busy">("idle");
   const titleId = useId();
   const close = () => setState("idle");
-  const act = async (form: FormData) => {
+  const perform = async (form: FormData) => {
     await run(form);
     close();
-    if (done) toast(done);
+    if (successMessage) toast(successMessage);
   };
   const click = () => {
-    setState(ask ? "asking" : "busy");
-    if (!ask)
-      void act(new FormData()).then(refreshAll, (error: unknown) => {
+    setState(dialogTitle ? "confirming" : "busy");
+    if (!dialogTitle)
+      void perform(new FormData()).then(refreshAll, (error: unknown) => {
         toast(messageOf(error), true);
         close();
       });
@@ -176,12 +176,12 @@ function ActionButton({
       <button type="button" class={kind} disabled={disabled === true || state === "busy"} onClick={click}>
         {label}
       </button>
-      {state === "asking" && (
+      {state === "confirming" && (
         <Dialog onClose={close} aria-labelledby={titleId}>
-          <Form submit={submit} run={act} danger={kind === "danger"} onCancel={close}>
-            <h2 id={titleId}>{printable(ask ?? "")}</h2>
+          <Form submitLabel={submitLabel} run={perform} danger={kind === "danger"} onCancel={close}>
+            <h2 id={titleId}>{printable(dialogTitle ?? "")}</h2>
             {children}
-            {cli && <CliHint words={cli} />}
+            {cli && <CliHint args={cli} />}
           </Form>
         </Dialog>
       )}
@@ -190,6 +190,8 @@ function ActionButton({
 }
 
 /** Copies a text. Browsers offer the clipboard only over HTTPS and on localhost. */
-export function Copy({ text }: { text: string }) {
-  return isSecureContext ? <Action label="Copy" done="Copied" run={() => navigator.clipboard.writeText(text)} /> : null;
+export function CopyButton({ text }: { text: string }) {
+  return isSecureContext ? (
+    <Action label="Copy" successMessage="Copied" run={() => navigator.clipboard.writeText(text)} />
+  ) : null;
 }

@@ -11,8 +11,8 @@ export function AllocationBadges({ allocation }: { allocation: AllocationStub })
   const health = isLive(allocation) && allocation.DesiredStatus === "run" ? allocation.DeploymentStatus : null;
   return (
     <span class="badges">
-      <Status is={allocationStatus(allocation)} />
-      {typeof health?.Healthy === "boolean" && <Status is={health.Healthy ? "healthy" : "unhealthy"} />}
+      <Status value={allocationStatus(allocation)} />
+      {typeof health?.Healthy === "boolean" && <Status value={health.Healthy ? "healthy" : "unhealthy"} />}
       {health?.Canary && <Tag>canary</Tag>}
     </span>
   );
@@ -33,7 +33,7 @@ export function lastProblem(allocation: AllocationStub): string {
 }
 
 /** Live allocations come first, by name; the others follow, newest first. */
-function order(a: AllocationStub, b: AllocationStub): number {
+function compareAllocations(a: AllocationStub, b: AllocationStub): number {
   return (
     Number(isLive(b)) - Number(isLive(a)) || (isLive(a) ? compare(a.Name, b.Name) : 0) || b.CreateIndex - a.CreateIndex
   );
@@ -50,13 +50,17 @@ export function AllocationTable({
 }) {
   return (
     <Table
-      rows={[...allocations].sort(order)}
+      rows={[...allocations].sort(compareAllocations)}
       rowKey={(row) => row.ID}
       empty={empty}
       columns={[
         ["Allocation", (row) => <IdLink id={row.ID} href={links.allocation(row.ID)} />],
         hide !== "job" && ["Job", (row) => <a href={links.jobOf(row)}>{row.JobID}</a>, "text"],
-        ["Group", (row) => row.TaskGroup + (/\[\d+\]$/.exec(row.Name)?.[0] ?? ""), hide === "job" ? "" : "wide"],
+        [
+          "Group",
+          (row) => row.TaskGroup + (/\[\d+\]$/.exec(row.Name)?.[0] ?? ""),
+          hide === "job" ? "" : "desktop-only",
+        ],
         [
           "Status",
           (row) => (
@@ -67,9 +71,9 @@ export function AllocationTable({
           ),
           "text",
         ],
-        hide !== "node" && ["Node", (row) => <a href={links.node(row.NodeID)}>{row.NodeName}</a>, "wide"],
-        ["Version", (row) => row.JobVersion, "wide"],
-        ["Created", (row) => <Time at={row.CreateTime} />, "wide"],
+        hide !== "node" && ["Node", (row) => <a href={links.node(row.NodeID)}>{row.NodeName}</a>, "desktop-only"],
+        ["Version", (row) => row.JobVersion, "desktop-only"],
+        ["Created", (row) => <Time value={row.CreateTime} />, "desktop-only"],
       ]}
     />
   );

@@ -4,21 +4,21 @@ import type { ComponentChildren } from "preact";
 import { useEffect, useId, useLayoutEffect, useRef } from "preact/hooks";
 import { messageOf, statusOf, token } from "../api/client";
 import type { Query } from "../api/query";
-import { httpUrl, instant, printable, relative, shortId } from "../lib/format";
+import { httpUrl, epochMillis, printable, relative, shortId } from "../lib/format";
 import { links } from "../lib/router";
 import { type Tone, toneOf } from "../lib/status";
 import { clock, useStore } from "../lib/store";
 
-export interface Parent {
+export interface WithChildren {
   children?: ComponentChildren;
 }
 
-export function Status({ is, tone = toneOf(is) }: { is: string; tone?: Tone }) {
-  return <span class={`status ${tone}`}>{is}</span>;
+export function Status({ value, tone = toneOf(value) }: { value: string; tone?: Tone }) {
+  return <span class={`status ${tone}`}>{value}</span>;
 }
 
-export const Tag = ({ children }: Parent) => <span class="tag">{children}</span>;
-export const None = () => <span class="muted">–</span>;
+export const Tag = ({ children }: WithChildren) => <span class="tag">{children}</span>;
+export const Placeholder = () => <span class="muted">–</span>;
 
 export const IdLink = ({ id, href }: { id: string; href: string }) => (
   <a class="mono" href={href}>
@@ -27,26 +27,26 @@ export const IdLink = ({ id, href }: { id: string; href: string }) => (
 );
 
 /** A link to another site. Anything but an http(s) URL stays text. */
-export function ExternalLink({ href, children }: Parent & { href: string | undefined }) {
-  const safe = httpUrl(href);
-  if (!safe)
+export function ExternalLink({ href, children }: WithChildren & { href: string | undefined }) {
+  const safeUrl = httpUrl(href);
+  if (!safeUrl)
     return (
       <span class="muted" title="Only http and https links are followed">
         {children}
       </span>
     );
   return (
-    <a href={safe} target="_blank" rel="noopener noreferrer">
+    <a href={safeUrl} target="_blank" rel="noopener noreferrer">
       {children}
       <span aria-hidden="true"> ↗</span>
     </a>
   );
 }
 
-export function Time({ at }: { at: number | string | null | undefined }) {
+export function Time({ value }: { value: number | string | null | undefined }) {
   useStore(clock);
-  const time = instant(at);
-  if (!time) return <None />;
+  const time = epochMillis(value);
+  if (!time) return <Placeholder />;
   const date = new Date(time);
   return (
     <time dateTime={date.toISOString()} title={date.toString()}>
@@ -55,23 +55,23 @@ export function Time({ at }: { at: number | string | null | undefined }) {
   );
 }
 
-interface HeaderProps extends Parent {
+interface HeaderProps extends WithChildren {
   title: string;
-  trail?: [label: string, href: string][];
+  breadcrumbs?: [label: string, href: string][];
   badges?: ComponentChildren;
 }
 
 /** The top of a view. Its children are the view's actions. */
-export function Header({ title, trail = [], badges, children }: HeaderProps) {
+export function Header({ title, breadcrumbs = [], badges, children }: HeaderProps) {
   useEffect(() => {
     document.title = `${title} · nomadd`;
   }, [title]);
   return (
     <header class="header">
       <div>
-        {trail.length > 0 && (
-          <nav class="trail" aria-label="Breadcrumb">
-            {trail.map(([label, href]) => (
+        {breadcrumbs.length > 0 && (
+          <nav class="breadcrumbs" aria-label="Breadcrumb">
+            {breadcrumbs.map(([label, href]) => (
               <a key={href} href={href}>
                 {label}
               </a>
@@ -92,7 +92,7 @@ export function Card({
   title,
   actions,
   children,
-}: Parent & { title?: ComponentChildren; actions?: ComponentChildren }) {
+}: WithChildren & { title?: ComponentChildren; actions?: ComponentChildren }) {
   return (
     <section class="card">
       {title && (
@@ -107,14 +107,14 @@ export function Card({
 }
 
 export function Tabs({ tabs, current }: { tabs: [id: string, label: string, href: string][]; current: string }) {
-  const strip = useRef<HTMLElement>(null);
-  // On a phone the strip is wider than the screen.
+  const tabBar = useRef<HTMLElement>(null);
+  // On a phone the tab bar is wider than the screen.
   useLayoutEffect(() => {
-    const chosen = strip.current?.querySelector<HTMLElement>("[aria-current]");
-    if (chosen) strip.current?.scrollTo(chosen.offsetLeft - (innerWidth - chosen.offsetWidth) / 2, 0);
+    const activeTab = tabBar.current?.querySelector<HTMLElement>("[aria-current]");
+    if (activeTab) tabBar.current?.scrollTo(activeTab.offsetLeft - (innerWidth - activeTab.offsetWidth) / 2, 0);
   }, [current]);
   return (
-    <nav class="tabs" ref={strip} aria-label="Sections">
+    <nav class="tabs" ref={tabBar} aria-label="Sections">
       {tabs.map(([id, label, href]) => (
         <a key={id} href={href} aria-current={id === current ? "page" : undefined}>
           {label}
@@ -125,10 +125,10 @@ export function Tabs({ tabs, current }: { tabs: [id: string, label: string, href
 }
 
 /** Labelled values. Those that are empty are left out. */
-export function Facts({ of }: { of: Record<string, ComponentChildren> }) {
+export function DescriptionList({ items }: { items: Record<string, ComponentChildren> }) {
   return (
-    <dl class="facts">
-      {Object.entries(of)
+    <dl class="description-list">
+      {Object.entries(items)
         .filter(([, value]) => value === 0 || Boolean(value))
         .map(([name, value]) => (
           <div key={name}>
@@ -140,7 +140,7 @@ export function Facts({ of }: { of: Record<string, ComponentChildren> }) {
   );
 }
 
-export function Empty({ title, children }: Parent & { title: string }) {
+export function Empty({ title, children }: WithChildren & { title: string }) {
   return (
     <div class="empty">
       <strong>{title}</strong>
@@ -149,7 +149,7 @@ export function Empty({ title, children }: Parent & { title: string }) {
   );
 }
 
-export function Notice({ tone, children }: Parent & { tone: Tone }) {
+export function Notice({ tone, children }: WithChildren & { tone: Tone }) {
   return (
     <div class={`notice ${tone}`} role={tone === "bad" ? "alert" : "status"}>
       {children}
@@ -172,13 +172,13 @@ export const Loading = () => (
   </div>
 );
 
-/** Why something cannot be shown. */
-function Failure({ query, what }: { query: Query<unknown>; what: string }) {
+/** The error state of a query. */
+function QueryError({ query, subject }: { query: Query<unknown>; subject: string }) {
   const message = printable(messageOf(query.error));
   switch (statusOf(query.error)) {
     case 403:
       return (
-        <Empty title={token.value ? `Your token may not read ${what}` : `Sign in to see ${what}`}>
+        <Empty title={token.value ? `Your token may not read ${subject}` : `Sign in to see ${subject}`}>
           <p>{message}</p>
           <a class="button" href={links.signIn()}>
             {token.value ? "Use another token" : "Sign in"}
@@ -186,34 +186,37 @@ function Failure({ query, what }: { query: Query<unknown>; what: string }) {
         </Empty>
       );
     case 404:
-      return query.gone ? (
-        <Empty title={`${what.replace(/^./, (first) => first.toUpperCase())} no longer exists`}>
+      return query.deleted ? (
+        <Empty title={`${subject.replace(/^./, (first) => first.toUpperCase())} no longer exists`}>
           It was purged or garbage collected while this page was open.
         </Empty>
       ) : (
-        <Empty title={`Cannot find ${what}`}>It does not exist, or it has been purged. The agent says: {message}</Empty>
+        <Empty title={`Cannot find ${subject}`}>
+          It does not exist, or it has been purged. The agent reports: {message}
+        </Empty>
       );
     default:
       return (
-        <Empty title={`Cannot load ${what}`}>
+        <Empty title={`Cannot load ${subject}`}>
           <p>{message}</p>This page keeps trying.
         </Empty>
       );
   }
 }
 
-/** Shows the loading and error states of a query, or its data. `what` is a phrase such as "this job". */
-export function Loaded<T>({
+/** Shows the loading and error states of a query, or its data. `subject` is a phrase such as "this job". */
+export function QueryView<T>({
   query,
-  what,
+  subject,
   children,
 }: {
   query: Query<T>;
-  what: string;
+  subject: string;
   children: (data: T) => ComponentChildren;
 }) {
-  if (query.data === undefined) return query.error === undefined ? <Loading /> : <Failure query={query} what={what} />;
-  // A lost agent has a banner of its own.
+  if (query.data === undefined)
+    return query.error === undefined ? <Loading /> : <QueryError query={query} subject={subject} />;
+  // An unreachable agent has its own banner.
   const isStale = Boolean(statusOf(query.error));
   return (
     <>
@@ -223,17 +226,18 @@ export function Loaded<T>({
   );
 }
 
-/** A bar of coloured parts, as shares of `of` or of their sum. */
-export function Bar({ parts, of = 0, label }: { parts: [Tone | "accent", number][]; of?: number; label: string }) {
-  const whole = Math.max(
-    of,
+/** A bar of coloured parts, as shares of `max` or of their sum. */
+export function Bar({ parts, max = 0, label }: { parts: [Tone | "accent", number][]; max?: number; label: string }) {
+  const fullScale = Math.max(
+    max,
     parts.reduce((total, [, value]) => total + value, 0),
     1,
   );
   return (
     <div class="bar" role="img" aria-label={label} title={label}>
       {parts.map(
-        ([tone, value], at) => value > 0 && <i key={at} class={tone} style={{ width: `${(100 * value) / whole}%` }} />,
+        ([tone, value], index) =>
+          value > 0 && <i key={index} class={tone} style={{ width: `${(100 * value) / fullScale}%` }} />,
       )}
     </div>
   );
@@ -242,28 +246,28 @@ export function Bar({ parts, of = 0, label }: { parts: [Tone | "accent", number]
 export function Meter({
   name,
   used,
-  of,
+  capacity,
   format,
 }: {
   name: string;
   used: number;
-  of: number;
+  capacity: number;
   format: (value: number) => string;
 }) {
-  const percent = of > 0 ? Math.round((100 * used) / of) : 0;
+  const percent = capacity > 0 ? Math.round((100 * used) / capacity) : 0;
   return (
     <div class="stat">
       <span class="muted">{name}</span>
       <strong>{percent}%</strong>
-      <Bar parts={[[percent > 90 ? "warn" : "accent", used]]} of={of} label={`${name}: ${percent}%`} />
+      <Bar parts={[[percent > 90 ? "warn" : "accent", used]]} max={capacity} label={`${name}: ${percent}%`} />
       <span class="muted">
-        {format(used)} of {format(of)}
+        {format(used)} of {format(capacity)}
       </span>
     </div>
   );
 }
 
-export function Field({ label, hint, children }: Parent & { label: string; hint?: string }) {
+export function Field({ label, hint, children }: WithChildren & { label: string; hint?: string }) {
   return (
     <div class="field">
       <label>
@@ -280,9 +284,9 @@ export function Checkbox({
   value,
   checked,
   children,
-}: Parent & { name: string; value?: string; checked?: boolean }) {
+}: WithChildren & { name: string; value?: string; checked?: boolean }) {
   return (
-    <label class="check">
+    <label class="checkbox">
       <input type="checkbox" name={name} value={value ?? "on"} defaultChecked={checked} />
       {children}
     </label>
@@ -319,11 +323,11 @@ interface SelectProps {
 
 export function Select({ label, value, options, onChange }: SelectProps) {
   const pairs = options.map((option) => (typeof option === "string" ? ([option, option] as const) : option));
-  if (!pairs.some(([known]) => known === value)) pairs.push([value, value]);
+  if (!pairs.some(([optionValue]) => optionValue === value)) pairs.push([value, value]);
   return (
     <select aria-label={label} value={value} onChange={(event) => onChange(event.currentTarget.value)}>
-      {pairs.map(([known, text]) => (
-        <option key={known} value={known}>
+      {pairs.map(([optionValue, text]) => (
+        <option key={optionValue} value={optionValue}>
           {text}
         </option>
       ))}
@@ -340,12 +344,12 @@ export function Code({ label, children }: { label: string; children: string }) {
 }
 
 /** A group of checkboxes. */
-export function Choices({ label, children }: Parent & { label: string }) {
+export function CheckboxGroup({ label, children }: WithChildren & { label: string }) {
   const id = useId();
   return (
     <div class="field" role="group" aria-labelledby={id}>
       <span id={id}>{label}</span>
-      <div class="choices">{children}</div>
+      <div class="checkbox-group">{children}</div>
     </div>
   );
 }

@@ -1,12 +1,12 @@
-// The difference between two versions of a job, and why a plan cannot place something.
+// The difference between two versions of a job, and a plan's placement failures.
 
 import type { Dict, Diff, List, PlacementMetrics } from "../api/types";
 import { entries, plural, printable } from "../lib/format";
-import { Empty, Notice, type Parent, Tag } from "./basics";
+import { Empty, Notice, type WithChildren, Tag } from "./basics";
 
 const SIGNS: Record<string, string> = { Added: "+", Deleted: "−", Edited: "~" };
 
-function Line({ type, depth, notes, children }: Parent & { type: string; depth: number; notes?: List<string> }) {
+function Line({ type, depth, notes, children }: WithChildren & { type: string; depth: number; notes?: List<string> }) {
   return (
     <div class={`diff-line ${type.toLowerCase()}`}>
       <span class="sign">{SIGNS[type]}</span>
@@ -24,19 +24,19 @@ const quoted = (text: string) => `"${printable(text)}"`;
 
 function Block({ diff, kind, depth }: { diff: Diff; kind?: string; depth: number }) {
   const updates = entries(diff.Updates)
-    .filter(([, number]) => number > 0)
-    .map(([update, number]) => `${number} ${update}`);
+    .filter(([, amount]) => amount > 0)
+    .map(([update, amount]) => `${amount} ${update}`);
   if (diff.Type === "None" && updates.length === 0 && !diff.TaskGroups) return null;
   const name = diff.Name ?? diff.ID ?? "";
-  const blocks = (list: List<Diff>, of?: string) =>
-    list?.map((block, at) => <Block key={at} diff={block} kind={of} depth={depth + 1} />);
+  const blocks = (list: List<Diff>, blockKind?: string) =>
+    list?.map((block, index) => <Block key={index} diff={block} kind={blockKind} depth={depth + 1} />);
   return (
     <>
       <Line type={diff.Type} depth={depth} notes={[...updates, ...(diff.Annotations ?? [])]}>
         <b>{kind ? `${kind} ${quoted(name)}` : printable(name)}</b>
       </Line>
-      {diff.Fields?.filter((field) => field.Type !== "None").map((field, at) => (
-        <Line key={at} type={field.Type} depth={depth + 1} notes={field.Annotations}>
+      {diff.Fields?.filter((field) => field.Type !== "None").map((field, index) => (
+        <Line key={index} type={field.Type} depth={depth + 1} notes={field.Annotations}>
           {printable(field.Name)}:{" "}
           {field.Type === "Edited" ? (
             <>
@@ -54,7 +54,7 @@ function Block({ diff, kind, depth }: { diff: Diff; kind?: string; depth: number
   );
 }
 
-/** Of a job or group that is new as a whole, only the outline is interesting: the rest repeats the source. */
+/** Drops the fields of a newly added job, group or task, since they only repeat the source. */
 function outline(diff: Diff): Diff {
   const isNew = diff.Type === "Added";
   return {
@@ -75,13 +75,13 @@ export function DiffView({ diff, brief }: { diff: Diff | null | undefined; brief
 }
 
 function reasons(metrics: PlacementMetrics): string[] {
-  const each = (map: Dict<number>, sentence: (name: string, nodes: string) => string) =>
-    entries(map).map(([name, number]) => sentence(name, plural(number, "node")));
+  const describe = (map: Dict<number>, format: (name: string, nodes: string) => string) =>
+    entries(map).map(([name, amount]) => format(name, plural(amount, "node")));
   return [
     ...(metrics.NodesEvaluated === 0 ? ["No node is eligible in the job's datacenters and node pool."] : []),
-    ...each(metrics.ClassFiltered, (name, nodes) => `Class ${name} excludes ${nodes}.`),
-    ...each(metrics.ConstraintFiltered, (name, nodes) => `Constraint “${name}” excludes ${nodes}.`),
-    ...each(metrics.DimensionExhausted, (name, nodes) => `Exhausted on ${nodes}: ${name}.`),
+    ...describe(metrics.ClassFiltered, (name, nodes) => `Class ${name} excludes ${nodes}.`),
+    ...describe(metrics.ConstraintFiltered, (name, nodes) => `Constraint “${name}” excludes ${nodes}.`),
+    ...describe(metrics.DimensionExhausted, (name, nodes) => `Exhausted on ${nodes}: ${name}.`),
   ];
 }
 

@@ -6,27 +6,27 @@ import { LogBuffer, type LogLine, LogReader, type LogSource, followLogs } from "
 import { count, plural } from "../lib/format";
 import { useParam } from "../lib/router";
 import { Action } from "./action";
-import { Notice, type Parent, Search } from "./basics";
+import { Notice, type WithChildren, Search } from "./basics";
 
 /** The height of a row in pixels, as in the style sheet. */
-const ROW = 20;
+const ROW_HEIGHT = 20;
 const OVERSCAN = 20;
 const REDRAW_INTERVAL = 100;
 
-/** Reads the sources into one buffer. A source that stays keeps its position when others come and go. */
+/** Reads the sources into one buffer. Each source keeps its position when others are added or removed. */
 function useLogs(sources: LogSource[]): LogBuffer {
   const [{ buffer, readers }] = useState(() => ({ buffer: new LogBuffer(), readers: new Map<string, LogReader>() }));
   const [, setVersion] = useState(0);
-  const wanted = JSON.stringify(sources);
+  const sourcesKey = JSON.stringify(sources);
   useEffect(() => {
-    const active = (JSON.parse(wanted) as LogSource[]).map((source) => {
+    const active = (JSON.parse(sourcesKey) as LogSource[]).map((source) => {
       const key = JSON.stringify(source);
       const reader = readers.get(key) ?? new LogReader(source, buffer);
       readers.set(key, reader);
       return reader;
     });
     let abort = new AbortController();
-    // A hidden tab gives its connections back, and catches up when it is shown.
+    // A hidden tab releases its connections, and catches up when it is shown.
     const restart = () => {
       abort.abort();
       abort = new AbortController();
@@ -41,7 +41,7 @@ function useLogs(sources: LogSource[]): LogBuffer {
       clearInterval(timer);
       document.removeEventListener("visibilitychange", restart);
     };
-  }, [wanted, buffer, readers]);
+  }, [sourcesKey, buffer, readers]);
   return buffer;
 }
 
@@ -50,7 +50,7 @@ function Row({ line, pattern, labelled }: { line: LogLine; pattern: RegExp | nul
   return (
     <div class={line.notice ? "log-row muted" : "log-row"}>
       {labelled && <span class="log-label">{line.label}</span>}
-      {parts.map((part, at) => (at % 2 ? <mark key={at}>{part}</mark> : part))}
+      {parts.map((part, index) => (index % 2 ? <mark key={index}>{part}</mark> : part))}
     </div>
   );
 }
@@ -60,41 +60,44 @@ export function LogView({
   sources,
   labelled = false,
   children,
-}: Parent & { sources: LogSource[]; labelled?: boolean }) {
+}: WithChildren & { sources: LogSource[]; labelled?: boolean }) {
   const buffer = useLogs(sources);
   const [search, setSearch] = useParam("search");
-  // While the reader looks at older lines, they are a copy that new lines do not move.
-  const [frozen, setFrozen] = useState<LogLine[] | null>(null);
+  // While paused or scrolled up, the view shows a copy of the lines so that new output does not shift them.
+  const [snapshot, setSnapshot] = useState<LogLine[] | null>(null);
   const [top, setTop] = useState(0);
   const viewport = useRef<HTMLDivElement>(null);
-  const pinnedAt = useRef(0);
+  const pinnedScrollTop = useRef(0);
 
   const pattern = useMemo(
     () => (search ? new RegExp(`(${search.replace(/[\\.+*?()|[\]{}^$]/g, "\\$&")})`, "i") : null),
     [search],
   );
-  const all = frozen ?? buffer.lines;
-  const lines = pattern ? all.filter((line) => pattern.test(line.text)) : all;
-  const rows = Math.ceil(innerHeight / ROW) + 2 * OVERSCAN;
-  const first = Math.max(0, Math.min(lines.length - rows, frozen ? Math.floor(top / ROW) - OVERSCAN : Infinity));
+  const allLines = snapshot ?? buffer.lines;
+  const lines = pattern ? allLines.filter((line) => pattern.test(line.text)) : allLines;
+  const rows = Math.ceil(innerHeight / ROW_HEIGHT) + 2 * OVERSCAN;
+  const first = Math.max(
+    0,
+    Math.min(lines.length - rows, snapshot ? Math.floor(top / ROW_HEIGHT) - OVERSCAN : Infinity),
+  );
 
   useLayoutEffect(() => {
-    if (frozen || !viewport.current) return;
+    if (snapshot || !viewport.current) return;
     viewport.current.scrollTop = viewport.current.scrollHeight;
-    pinnedAt.current = viewport.current.scrollTop;
+    pinnedScrollTop.current = viewport.current.scrollTop;
   });
   const onScroll = ({ scrollTop, scrollHeight, clientHeight }: HTMLElement) => {
     const isAtEnd = scrollHeight - scrollTop - clientHeight < 2;
-    if (!frozen && !isAtEnd && scrollTop < pinnedAt.current) setFrozen([...buffer.lines]);
-    else if (frozen && isAtEnd && scrollTop > top) setFrozen(null);
-    if (frozen || !isAtEnd) setTop(scrollTop);
+    if (!snapshot && !isAtEnd && scrollTop < pinnedScrollTop.current) setSnapshot([...buffer.lines]);
+    else if (snapshot && isAtEnd && scrollTop > top) setSnapshot(null);
+    if (snapshot || !isAtEnd) setTop(scrollTop);
   };
   const toggle = () => {
     setTop(viewport.current?.scrollTop ?? 0);
-    setFrozen(frozen ? null : [...buffer.lines]);
+    setSnapshot(snapshot ? null : [...buffer.lines]);
   };
 
-  const only = labelled ? undefined : sources[0];
+  const singleSource = labelled ? undefined : sources[0];
   return (
     <>
       <div class="toolbar">
@@ -102,16 +105,20 @@ export function LogView({
         <Search label="Search log" value={search} onChange={setSearch} />
         <span class="muted log-count">
           {pattern && `${count(lines.length)} of `}
-          {plural(all.length, "line")}
+          {plural(allLines.length, "line")}
         </span>
-        <button onClick={toggle}>{frozen ? "Follow" : "Pause"}</button>
-        {only && (
+        <button onClick={toggle}>{snapshot ? "Follow" : "Pause"}</button>
+        {singleSource && (
           <Action
             label="Download"
             run={() =>
               download(
-                url(`/v1/client/fs/logs/${only.allocation}`, { task: only.task, type: only.type, plain: true }),
-                `${only.task}.${only.type}.log`,
+                url(`/v1/client/fs/logs/${singleSource.allocation}`, {
+                  task: singleSource.task,
+                  type: singleSource.type,
+                  plain: true,
+                }),
+                `${singleSource.task}.${singleSource.type}.log`,
               )
             }
           />
@@ -132,10 +139,12 @@ export function LogView({
         aria-label="Log"
         onScroll={(event) => onScroll(event.currentTarget)}
       >
-        {lines.length === 0 && <div class="log-row muted">{all.length ? "No line matches." : "No output yet."}</div>}
-        <div style={{ height: `${lines.length * ROW}px`, paddingTop: `${first * ROW}px` }}>
-          {lines.slice(first, first + rows).map((line, at) => (
-            <Row key={first + at} line={line} pattern={pattern} labelled={labelled} />
+        {lines.length === 0 && (
+          <div class="log-row muted">{allLines.length ? "No line matches." : "No output yet."}</div>
+        )}
+        <div style={{ height: `${lines.length * ROW_HEIGHT}px`, paddingTop: `${first * ROW_HEIGHT}px` }}>
+          {lines.slice(first, first + rows).map((line, index) => (
+            <Row key={first + index} line={line} pattern={pattern} labelled={labelled} />
           ))}
         </div>
       </div>

@@ -1,11 +1,11 @@
-// Quick search by keyboard: pages, names, and the beginnings of IDs.
+// Quick search by keyboard: pages, names, and ID prefixes.
 
 import { useEffect, useState } from "preact/hooks";
 import { put } from "../api/client";
-import { useLive } from "../api/query";
+import { useLiveQuery } from "../api/query";
 import type { Dict, List } from "../api/types";
 import { entries, includes, printable } from "../lib/format";
-import { links, navigate, page } from "../lib/router";
+import { links, navigate, pageUrl } from "../lib/router";
 import { Dialog } from "./action";
 import { ErrorNotice } from "./basics";
 
@@ -18,7 +18,7 @@ interface Result {
 
 const MAX_PER_KIND = 6;
 
-function byName(context: string, name: string, scope: string[]): Result | undefined {
+function nameMatchResult(context: string, name: string, scope: string[]): Result | undefined {
   const [namespace = "default", id = name] = scope;
   const job = { ID: id, Namespace: namespace };
   const note = namespace === "default" ? "" : namespace;
@@ -44,7 +44,7 @@ function byName(context: string, name: string, scope: string[]): Result | undefi
   }
 }
 
-function byId(context: string, id: string): Result | undefined {
+function idMatchResult(context: string, id: string): Result | undefined {
   switch (context) {
     case "allocs":
       return { kind: "Allocation", name: id, href: links.allocation(id) };
@@ -53,7 +53,7 @@ function byId(context: string, id: string): Result | undefined {
     case "evals":
       return { kind: "Evaluation", name: id, href: links.evaluation(id) };
     case "deployment":
-      return { kind: "Deployment", name: id, href: page(`deployments/${id}`) };
+      return { kind: "Deployment", name: id, href: pageUrl(`deployments/${id}`) };
     default:
       return undefined;
   }
@@ -72,10 +72,10 @@ async function search(text: string, signal: AbortSignal): Promise<Result[]> {
   ]);
   const results = [
     ...entries(ids?.Matches).flatMap(([context, found]) =>
-      (found ?? []).slice(0, MAX_PER_KIND).map((id) => byId(context, id)),
+      (found ?? []).slice(0, MAX_PER_KIND).map((id) => idMatchResult(context, id)),
     ),
     ...entries(names.Matches).flatMap(([context, found]) =>
-      (found ?? []).slice(0, MAX_PER_KIND).map((match) => byName(context, match.ID, match.Scope ?? [])),
+      (found ?? []).slice(0, MAX_PER_KIND).map((match) => nameMatchResult(context, match.ID, match.Scope ?? [])),
     ),
   ].filter((result) => result !== undefined);
   return results.sort((a, b) => Number(b.kind === "Job") - Number(a.kind === "Job"));
@@ -83,15 +83,15 @@ async function search(text: string, signal: AbortSignal): Promise<Result[]> {
 
 export function QuickSearch({ pages, onClose }: { pages: Result[]; onClose: () => void }) {
   const [text, setText] = useState("");
-  const [wanted, setSelected] = useState(0);
+  const [requestedIndex, setSelected] = useState(0);
   const trimmed = text.trim();
-  const found = useLive(trimmed.length < 2 ? null : `search ${trimmed}`, (signal) => search(trimmed, signal), {
+  const found = useLiveQuery(trimmed.length < 2 ? null : `search ${trimmed}`, (signal) => search(trimmed, signal), {
     keepPrevious: true,
     uncached: true,
   });
-  const commands = [...pages, { kind: "Page", name: "Run a job", href: page("jobs/run") }];
+  const commands = [...pages, { kind: "Page", name: "Run a job", href: pageUrl("jobs/run") }];
   const results = [...commands.filter((command) => includes(trimmed, command.name)), ...(found.data ?? [])];
-  const selected = Math.min(wanted, results.length - 1);
+  const selected = Math.min(requestedIndex, results.length - 1);
   useEffect(() => document.getElementById(`result-${selected}`)?.scrollIntoView({ block: "nearest" }), [selected]);
 
   const open = (result: Result | undefined) => {
@@ -124,8 +124,14 @@ export function QuickSearch({ pages, onClose }: { pages: Result[]; onClose: () =
         }}
       />
       <ul id="results" role="listbox" aria-label="Results">
-        {results.map((result, at) => (
-          <li key={at} id={`result-${at}`} role="option" aria-selected={at === selected} onClick={() => open(result)}>
+        {results.map((result, index) => (
+          <li
+            key={index}
+            id={`result-${index}`}
+            role="option"
+            aria-selected={index === selected}
+            onClick={() => open(result)}
+          >
             <span class="grow">
               {printable(result.name)} <span class="muted">{result.note}</span>
             </span>

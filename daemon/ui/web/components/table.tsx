@@ -10,19 +10,19 @@ import { Card, Empty, Search, Select } from "./basics";
 
 export const PAGE_SIZE = 50;
 
-/** A heading, the content of a cell, and classes: `wide` hides the column on a phone, `text` lets it wrap. */
+/** A heading, the content of a cell, and classes: `desktop-only` hides the column on a phone, `text` lets it wrap. */
 export type Column<T> = [heading: string, cell: (row: T) => ComponentChildren, classes?: string];
 
 interface TableProps<T> {
   rows: T[];
   columns: (Column<T> | false)[];
-  rowKey: (row: T, at: number) => string | number;
+  rowKey: (row: T, index: number) => string | number;
   empty: ComponentChildren;
 }
 
 export function Table<T>({ rows, columns, rowKey, empty }: TableProps<T>) {
-  const { shown, pager } = usePaged(rows, PAGE_SIZE);
-  const present = columns.filter((column) => column !== false);
+  const { pageItems, pager } = usePaged(rows, PAGE_SIZE);
+  const visibleColumns = columns.filter((column) => column !== false);
   if (rows.length === 0) return typeof empty === "string" ? <Empty title={empty} /> : <>{empty}</>;
   return (
     <>
@@ -30,7 +30,7 @@ export function Table<T>({ rows, columns, rowKey, empty }: TableProps<T>) {
         <table>
           <thead>
             <tr>
-              {present.map(([heading, , classes]) => (
+              {visibleColumns.map(([heading, , classes]) => (
                 <th key={heading} class={classes}>
                   {heading || <span class="hidden">Actions</span>}
                 </th>
@@ -38,9 +38,9 @@ export function Table<T>({ rows, columns, rowKey, empty }: TableProps<T>) {
             </tr>
           </thead>
           <tbody>
-            {shown.map((row, at) => (
-              <tr key={rowKey(row, at)}>
-                {present.map(([heading, cell, classes]) => (
+            {pageItems.map((row, index) => (
+              <tr key={rowKey(row, index)}>
+                {visibleColumns.map(([heading, cell, classes]) => (
                   <td key={heading} class={classes}>
                     {cell(row)}
                   </td>
@@ -55,10 +55,10 @@ export function Table<T>({ rows, columns, rowKey, empty }: TableProps<T>) {
   );
 }
 
-/** One page of items that are all in memory, and the control that turns it. */
-export function usePaged<T>(items: T[], size: number): { shown: T[]; pager: ComponentChildren } {
-  const [wanted, setPage] = useState(0);
-  const page = Math.max(0, Math.min(wanted, Math.ceil(items.length / size) - 1));
+/** One page of items that are all in memory, and its pagination controls. */
+export function usePaged<T>(items: T[], size: number): { pageItems: T[]; pager: ComponentChildren } {
+  const [requestedPage, setPage] = useState(0);
+  const page = Math.max(0, Math.min(requestedPage, Math.ceil(items.length / size) - 1));
   const [from, to] = [page * size, Math.min(items.length, (page + 1) * size)];
   const pager = items.length > size && (
     <div class="pager">
@@ -73,10 +73,10 @@ export function usePaged<T>(items: T[], size: number): { shown: T[]; pager: Comp
       </button>
     </div>
   );
-  return { shown: items.slice(from, to), pager };
+  return { pageItems: items.slice(from, to), pager };
 }
 
-/** Turns the pages of a list that the API cuts. The token is the URL's `page` parameter. */
+/** Pagination controls for a list that the API paginates. The token is the URL's `page` parameter. */
 export function TokenPager({ next }: { next: string }) {
   const [page] = useParam("page");
   if (!page && !next) return null;
@@ -97,19 +97,19 @@ export function TokenPager({ next }: { next: string }) {
 }
 
 /** Names and values, with a search when there are many. */
-export function Properties({ title, of }: { title: string; of: Dict<string> }) {
+export function Properties({ title, items }: { title: string; items: Dict<string> }) {
   const [search, setSearch] = useState("");
-  const all = entries(of).sort(([a], [b]) => compare(a, b));
-  if (all.length === 0) return null;
+  const pairs = entries(items).sort(([a], [b]) => compare(a, b));
+  if (pairs.length === 0) return null;
   return (
     <Card
       title={title}
       actions={
-        all.length > 10 && <Search label={`Search ${title.toLowerCase()}`} value={search} onChange={setSearch} />
+        pairs.length > 10 && <Search label={`Search ${title.toLowerCase()}`} value={search} onChange={setSearch} />
       }
     >
       <Table
-        rows={all.filter((pair) => includes(search, ...pair))}
+        rows={pairs.filter((pair) => includes(search, ...pair))}
         rowKey={([name]) => name}
         empty="Nothing matches"
         columns={[
@@ -125,11 +125,11 @@ export function Properties({ title, of }: { title: string; of: Dict<string> }) {
 export function NamespaceSelect({
   value,
   onChange,
-  all = true,
+  includeAll = true,
 }: {
   value: string;
   onChange: (value: string) => void;
-  all?: boolean;
+  includeAll?: boolean;
 }) {
   const names = useList<{ Name: string }>("/v1/namespaces").data?.map((namespace) => namespace.Name) ?? [];
   if (names.every((name) => name === "default") && ["*", "default"].includes(value)) return null;
@@ -138,7 +138,7 @@ export function NamespaceSelect({
       label="Namespace"
       value={value}
       onChange={onChange}
-      options={all ? [["*", "All namespaces"], ...names] : names}
+      options={includeAll ? [["*", "All namespaces"], ...names] : names}
     />
   );
 }

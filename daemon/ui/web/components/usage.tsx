@@ -14,19 +14,19 @@ export interface Sample {
 }
 
 interface Props {
-  /** The latest answer of the agent. A sample is recorded whenever this is a new object. */
-  reading: object | undefined;
+  /** The latest stats response. A sample is recorded whenever this is a new object. */
+  response: object | undefined;
   sample: Sample | undefined;
   limit: Sample;
 }
 
-export function UsageCharts({ reading, sample, limit }: Props) {
+export function UsageCharts({ response, sample, limit }: Props) {
   const [history, setHistory] = useState<(Sample & { time: number })[]>([]);
   const [cpu, memory] = [sample?.cpu, sample?.memory];
   useEffect(() => {
     if (cpu === undefined || memory === undefined) return;
-    setHistory((before) => [...before.slice(1 - MAX_SAMPLES), { cpu, memory, time: Date.now() / 1000 }]);
-  }, [reading, cpu, memory]);
+    setHistory((previous) => [...previous.slice(1 - MAX_SAMPLES), { cpu, memory, time: Date.now() / 1000 }]);
+  }, [response, cpu, memory]);
   const chart = (name: string, key: keyof Sample, format: (value: number) => string) => (
     <figure class="chart">
       <figcaption>

@@ -45,7 +45,7 @@ export default function Chart({ times, values, limit, format }: Props) {
         cursor: { show: false },
         padding: [10, 24, 0, 0],
         scales: {
-          x: { time: false, range: ({ data: [shown] }) => timeRange(shown) },
+          x: { time: false, range: ({ data: [timestamps] }) => timeRange(timestamps) },
           y: { range: (_, __, highest) => [0, Math.max(limit, highest || 0, 1)] },
         },
         axes: [

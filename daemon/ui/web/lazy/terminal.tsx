@@ -5,14 +5,14 @@ import { Terminal as Xterm } from "@xterm/xterm";
 import "@xterm/xterm/css/xterm.css";
 import { useEffect, useRef } from "preact/hooks";
 import { region, token, url } from "../api/client";
-import { base64, bytesOfBase64 } from "../lib/format";
+import { encodeBase64, decodeBase64 } from "../lib/format";
 
 interface Props {
   allocation: string;
   task: string;
   command: string[];
-  /** Called once, with a sentence that says how the session ended. */
-  onEnd: (how: string) => void;
+  /** Called once, with a message that describes how the session ended. */
+  onClose: (message: string) => void;
 }
 
 interface Frame {
@@ -23,10 +23,10 @@ interface Frame {
 }
 
 const KEEPALIVE_INTERVAL = 10_000;
-/** A paste is sent in pieces of this many bytes, well below the agent's limit for a frame. */
+/** A paste is sent in chunks of this many bytes, well below the agent's limit for a frame. */
 const MAX_INPUT = 64 << 10;
 
-function connect(terminal: Xterm, { allocation, task, command, onEnd }: Props): () => void {
+function connect(terminal: Xterm, { allocation, task, command, onClose }: Props): () => void {
   const path = url(`/v1/client/allocation/${allocation}/exec`, {
     task,
     tty: true,
@@ -37,10 +37,10 @@ function connect(terminal: Xterm, { allocation, task, command, onEnd }: Props): 
   const socket = new WebSocket(location.origin.replace(/^http/, "ws") + path);
   const send = (frame: object) => socket.readyState === WebSocket.OPEN && socket.send(JSON.stringify(frame));
   const sendSize = () => send({ tty_size: { width: terminal.cols, height: terminal.rows } });
-  let ending = "The session could not be opened. The agent is unreachable, or it refused the connection.";
+  let closeMessage = "The session could not be opened. The agent is unreachable, or it refused the connection.";
 
   socket.onopen = () => {
-    ending = "The connection was lost.";
+    closeMessage = "The connection was lost.";
     // Browsers cannot set headers on a WebSocket, so the token is its first message.
     send({ version: 1, auth_token: token.value });
     sendSize();
@@ -49,18 +49,18 @@ function connect(terminal: Xterm, { allocation, task, command, onEnd }: Props): 
   };
   socket.onmessage = (event: MessageEvent<string>) => {
     const frame = JSON.parse(event.data) as Frame;
-    for (const data of [frame.stdout?.data, frame.stderr?.data]) if (data) terminal.write(bytesOfBase64(data));
-    if (frame.exited) ending = `The command exited with code ${frame.result?.exit_code ?? 0}.`;
+    for (const data of [frame.stdout?.data, frame.stderr?.data]) if (data) terminal.write(decodeBase64(data));
+    if (frame.exited) closeMessage = `The command exited with code ${frame.result?.exit_code ?? 0}.`;
   };
   socket.onclose = (event) => {
     terminal.options.disableStdin = true;
-    onEnd(event.reason || ending);
+    onClose(event.reason || closeMessage);
   };
   terminal.onResize(sendSize);
   terminal.onData((text) => {
     const data = new TextEncoder().encode(text);
-    for (let at = 0; at < data.length; at += MAX_INPUT)
-      send({ stdin: { data: base64(data.subarray(at, at + MAX_INPUT)) } });
+    for (let offset = 0; offset < data.length; offset += MAX_INPUT)
+      send({ stdin: { data: encodeBase64(data.subarray(offset, offset + MAX_INPUT)) } });
   });
   const keepalive = setInterval(() => send({}), KEEPALIVE_INTERVAL);
   return () => {

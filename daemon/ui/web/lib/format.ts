@@ -1,4 +1,4 @@
-// Numbers, times and texts as they are shown.
+// Formatting of numbers, times and text.
 
 import type { Dict } from "../api/types";
 
@@ -7,7 +7,8 @@ export const count = (value: number) => value.toLocaleString("en");
 export const plural = (value: number, noun: string) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const entries = <T>(map: Dict<T>) => Object.entries(map ?? {});
 export const values = <T>(map: Dict<T>) => Object.values(map ?? {});
-export const sum = <T>(items: T[], of: (item: T) => number) => items.reduce((total, item) => total + of(item), 0);
+export const sum = <T>(items: T[], valueOf: (item: T) => number) =>
+  items.reduce((total, item) => total + valueOf(item), 0);
 const collator = new Intl.Collator("en", { numeric: true });
 export const compare = (a: string, b: string) => collator.compare(a, b);
 export const includes = (search: string, ...texts: (string | undefined)[]) =>
@@ -34,7 +35,7 @@ export const mebibytes = (value: number) => scaled(value, 1024, ["MiB", "GiB", "
 export const megahertz = (value: number) => scaled(value, 1000, ["MHz", "GHz", "THz"]);
 
 /** Milliseconds since 1970 of an API time, which is nanoseconds or RFC 3339; 0 if it is not set. */
-export function instant(time: number | string | null | undefined): number {
+export function epochMillis(time: number | string | null | undefined): number {
   return Math.max(0, (typeof time === "string" ? Date.parse(time) : (time ?? 0) / 1e6) || 0);
 }
 
@@ -70,23 +71,23 @@ export function httpUrl(text: string | undefined): string | undefined {
 
 export const hostPort = (host: string, port: number) => `${host.includes(":") ? `[${host}]` : host}:${port}`;
 
-/** A word as it must be typed in a shell. */
-export const shellWord = (word: string) =>
+/** Quotes an argument for a shell, if it needs quoting. */
+export const shellQuote = (word: string) =>
   /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
 
-export function bytesOfBase64(text: string): Uint8Array {
+export function decodeBase64(text: string): Uint8Array {
   const binary = atob(text);
   const data = new Uint8Array(binary.length);
-  for (let at = 0; at < binary.length; at++) data[at] = binary.charCodeAt(at);
+  for (let index = 0; index < binary.length; index++) data[index] = binary.charCodeAt(index);
   return data;
 }
 
-export const base64 = (data: Uint8Array) => btoa(Array.from(data, (byte) => String.fromCharCode(byte)).join(""));
+export const encodeBase64 = (data: Uint8Array) => btoa(Array.from(data, (byte) => String.fromCharCode(byte)).join(""));
 
 /** The text of a file in UTF-8, or in UTF-16 with a byte order mark; undefined for anything else. */
 export function decodeText(data: Uint8Array, isComplete = true): string | undefined {
-  const mark = ((data[0] ?? 0) << 8) | (data[1] ?? 0);
-  const encoding = mark === 0xfffe ? "utf-16le" : mark === 0xfeff ? "utf-16be" : "utf-8";
+  const byteOrderMark = ((data[0] ?? 0) << 8) | (data[1] ?? 0);
+  const encoding = byteOrderMark === 0xfffe ? "utf-16le" : byteOrderMark === 0xfeff ? "utf-16be" : "utf-8";
   try {
     const text = new TextDecoder(encoding, { fatal: true }).decode(data, { stream: !isComplete });
     return text.includes("\0") ? undefined : text.replaceAll("\r\n", "\n");

@@ -1,6 +1,6 @@
 // Turns the agent's error texts into problems at positions of the source.
 
-/** Both count from 1. */
+/** Line and column are 1-based. */
 export interface Position {
   line: number;
   column: number;
@@ -32,7 +32,7 @@ export function syntaxProblems(text: string): Problem[] {
   });
 }
 
-/** Reads errors that say `line LINE, column COLUMN`, as those of policies do. */
+/** Reads errors that contain `line LINE, column COLUMN`, as those of policies do. */
 export function positionedProblems(text: string): Problem[] {
   return [...text.matchAll(/line (\d+), column (\d+):? ?(.*)/g)].map(([, line, column, message]) => ({
     message: message || text,
@@ -45,12 +45,12 @@ export function positionedProblems(text: string): Problem[] {
 function locate(source: string[], path: RegExp[]): Pick<Problem, "from" | "to"> {
   let found = -1;
   let end = source.length;
-  const indent = (at: number) => source[at]?.search(/\S/) ?? -1;
+  const indent = (index: number) => source[index]?.search(/\S/) ?? -1;
   for (const step of path) {
-    const next = source.findIndex((line, at) => at > found && at < end && step.test(line));
+    const next = source.findIndex((line, index) => index > found && index < end && step.test(line));
     if (next < 0) continue;
     found = next;
-    const closing = source.findIndex((_, at) => at > next && indent(at) >= 0 && indent(at) <= indent(next));
+    const closing = source.findIndex((_, index) => index > next && indent(index) >= 0 && indent(index) <= indent(next));
     end = closing < 0 ? end : closing;
   }
   if (found < 0) return {};
@@ -60,9 +60,9 @@ function locate(source: string[], path: RegExp[]): Pick<Problem, "from" | "to"> 
   };
 }
 
-const escaped = (text: string) => text.replace(/[\\.+*?()|[\]{}^$]/g, "\\$&");
-const block = (type: string, name: string) => new RegExp(`^\\s*${type}\\s+"?${escaped(name)}"?\\s*\\{`);
-const key = (name: string) => new RegExp(`^\\s*${escaped(name)}\\s*[={]`);
+const escapeRegExp = (text: string) => text.replace(/[\\.+*?()|[\]{}^$]/g, "\\$&");
+const blockPattern = (type: string, name: string) => new RegExp(`^\\s*${type}\\s+"?${escapeRegExp(name)}"?\\s*\\{`);
+const keyPattern = (name: string) => new RegExp(`^\\s*${escapeRegExp(name)}\\s*[={]`);
 
 /** Reads the nested list of validation errors, whose headings name the group and the task. */
 export function validationProblems(text: string, source: string): Problem[] {
@@ -75,16 +75,16 @@ export function validationProblems(text: string, source: string): Problem[] {
       const name = heading[2] ?? "";
       if (!heading[1]) task = name;
       // The heading of a group's network reads like that of a group.
-      else if (lines.some((line) => block("group", name).test(line))) [group, task] = [name, ""];
+      else if (lines.some((line) => blockPattern("group", name).test(line))) [group, task] = [name, ""];
     }
     if (!message || /\d+ errors? occurred:$/.test(message)) continue;
     const configKey = /^config key "([^"]+)"/.exec(message)?.[1];
     const keys = configKey ? ["config", ...configKey.split(".")] : message.startsWith('driver "') ? ["driver"] : [];
     const path = [
       /^\s*job\s/,
-      ...(group ? [block("group", group)] : []),
-      ...(task ? [block("task", task)] : []),
-      ...keys.map(key),
+      ...(group ? [blockPattern("group", group)] : []),
+      ...(task ? [blockPattern("task", task)] : []),
+      ...keys.map(keyPattern),
     ];
     problems.push({ message, file: "input.hcl", ...locate(lines, path) });
   }

@@ -4,30 +4,36 @@ import { url } from "../api/client";
 import type { AllocationStub, Deployment, GroupSummary, JobStub, NodeStub } from "../api/types";
 import { sum, values } from "./format";
 
-export type Tone = "good" | "busy" | "warn" | "bad" | "quiet";
+export type Tone = "good" | "busy" | "warn" | "bad" | "neutral";
 
-const WORDS: Record<Tone, string> = {
+const STATUSES_BY_TONE: Record<Tone, string> = {
   good: "running ready alive healthy passing success successful met schedulable leader",
   busy: "pending starting initializing deploying scheduled canary",
   warn: "blocked paused warning draining ineligible suspect unknown disconnected waiting degraded restarting stopping unplaced",
   bad: "failed failure lost down unhealthy critical unschedulable unavailable expired",
-  quiet: "",
+  neutral: "",
 };
 const TONES = new Map(
-  Object.entries(WORDS).flatMap(([tone, words]) => words.split(" ").map((word) => [word, tone as Tone] as const)),
+  Object.entries(STATUSES_BY_TONE).flatMap(([tone, statuses]) =>
+    statuses.split(" ").map((status) => [status, tone as Tone] as const),
+  ),
 );
 
-export const toneOf = (status: string): Tone => (status ? TONES.get(status) : undefined) ?? "quiet";
+export const toneOf = (status: string): Tone => (status ? TONES.get(status) : undefined) ?? "neutral";
 
-/** A job's status in one word. The API says `dead` for stopped, complete and failed jobs alike. */
+/** A job's status in one word. The API reports `dead` for stopped, complete and failed jobs alike. */
 export function jobStatus(job: Pick<JobStub, "Stop" | "Status" | "Type" | "JobSummary">): string {
   if (job.Stop) return "stopped";
   const groups = values(job.JobSummary?.Summary);
   if (job.Status === "dead") {
-    const troubled = groups.filter((group) => group.Failed + group.Lost > 0);
-    if (!job.Type.endsWith("batch")) return troubled.length > 0 ? "failed" : "dead";
-    // The summary does not tell whether a failure was made up for by a later success.
-    return troubled.length === 0 ? "complete" : troubled.some((group) => group.Complete === 0) ? "failed" : "finished";
+    const failedGroups = groups.filter((group) => group.Failed + group.Lost > 0);
+    if (!job.Type.endsWith("batch")) return failedGroups.length > 0 ? "failed" : "dead";
+    // The summary does not show whether a failed allocation's replacement succeeded.
+    return failedGroups.length === 0
+      ? "complete"
+      : failedGroups.some((group) => group.Complete === 0)
+        ? "failed"
+        : "finished";
   }
   const has = (key: keyof GroupSummary) => groups.some((group) => group[key] > 0);
   if (job.Status !== "running") return job.Status;
@@ -61,7 +67,7 @@ export const isActive = (deployment: Deployment) => !["successful", "failed", "c
 export const unpromotedGroups = (deployment: Deployment) =>
   values(deployment.TaskGroups).filter((group) => group.DesiredCanaries > 0 && !group.Promoted);
 
-/** Whether all canaries are healthy and only an operator can take the deployment further. */
+/** Whether all canaries are healthy and only an operator can advance the deployment. */
 export function awaitsPromotion(deployment: Deployment): boolean {
   const groups = unpromotedGroups(deployment);
   return (
@@ -74,12 +80,12 @@ export function awaitsPromotion(deployment: Deployment): boolean {
 export const activeDeploymentsApi = (namespace: string) =>
   url("/v1/deployments", { namespace, filter: 'Status == "running" or Status == "paused"' });
 
-export interface Amount {
+export interface Resources {
   cpu: number;
   memory: number;
 }
 
-export const total = (amounts: Amount[]): Amount => ({
+export const total = (amounts: Resources[]): Resources => ({
   cpu: sum(amounts, (amount) => amount.cpu),
   memory: sum(amounts, (amount) => amount.memory),
 });
@@ -92,13 +98,13 @@ export const reservedBy = (allocation: AllocationStub) =>
     })),
   );
 
-/** What a node offers to allocations. */
-export const capacityOf = ({ NodeResources: all, ReservedResources: reserved }: NodeStub): Amount => ({
-  cpu: (all?.Cpu.CpuShares ?? 0) - (reserved?.Cpu.CpuShares ?? 0),
-  memory: (all?.Memory.MemoryMB ?? 0) - (reserved?.Memory.MemoryMB ?? 0),
+/** A node's allocatable resources. */
+export const capacityOf = ({ NodeResources: resources, ReservedResources: reserved }: NodeStub): Resources => ({
+  cpu: (resources?.Cpu.CpuShares ?? 0) - (reserved?.Cpu.CpuShares ?? 0),
+  memory: (resources?.Memory.MemoryMB ?? 0) - (reserved?.Memory.MemoryMB ?? 0),
 });
 
-/** The most allocations that the overview and the topology read. */
+/** The maximum number of allocations that the overview and the topology read. */
 export const MAX_ALLOCATIONS = 50_000;
 
 export const liveAllocationsApi = url("/v1/allocations", {

@@ -35,8 +35,8 @@ export function useStore<T>(store: Store<T>): T {
   return store.value;
 }
 
-/** A text that is kept in the browser's storage and shared between tabs. Where storage is blocked, it lasts until the tab closes. */
-export function persistent(key: string): Store<string> {
+/** A string that is persisted in localStorage and shared between tabs. Where storage is blocked, it lasts until the tab closes. */
+export function persistentStore(key: string): Store<string> {
   const store = new Store("");
   try {
     store.set(localStorage.getItem(key) ?? "");

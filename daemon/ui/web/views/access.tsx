@@ -2,7 +2,7 @@
 
 import { useAccess } from "../api/session";
 import { Card, Empty, Header, Loading, Tabs } from "../components/basics";
-import { links, page } from "../lib/router";
+import { links, pageUrl } from "../lib/router";
 import { Policies, PolicyPage } from "./access/policies";
 import { Roles } from "./access/roles";
 import { Tokens } from "./access/tokens";
@@ -14,10 +14,10 @@ const TABS = [
 ] as const;
 
 export function AccessControl({ tab, id }: { tab: string; id: string }) {
-  const { known, aclEnabled, management } = useAccess();
+  const { isLoaded, aclEnabled, management } = useAccess();
   const current = tab === "roles" || tab === "tokens" ? tab : "policies";
   if (!aclEnabled || !management) {
-    const refusal = aclEnabled ? (
+    const placeholder = aclEnabled ? (
       <Empty title="This needs a management token">
         <a class="button" href={links.signIn()}>
           Sign in
@@ -25,13 +25,13 @@ export function AccessControl({ tab, id }: { tab: string; id: string }) {
       </Empty>
     ) : (
       <Empty title="ACLs are off">
-        Whoever reaches the agent may do everything. Turn them on with <code>acl {"{ enabled = true }"}</code>.
+        Anyone who can reach the agent has full access. Enable ACLs with <code>acl {"{ enabled = true }"}</code>.
       </Empty>
     );
     return (
       <>
         <Header title="Access control" />
-        <Card>{known ? refusal : <Loading />}</Card>
+        <Card>{isLoaded ? placeholder : <Loading />}</Card>
       </>
     );
   }
@@ -40,7 +40,7 @@ export function AccessControl({ tab, id }: { tab: string; id: string }) {
   return (
     <>
       <Header title="Access control" />
-      <Tabs current={current} tabs={TABS.map(([name, label]) => [name, label, page(`administration/${name}`)])} />
+      <Tabs current={current} tabs={TABS.map(([name, label]) => [name, label, pageUrl(`administration/${name}`)])} />
       {current === "policies" ? <Policies /> : current === "roles" ? <Roles /> : <Tokens />}
     </>
   );

@@ -1,15 +1,15 @@
 // An allocation's page: its header, its actions and its tabs.
 
-import { put, segment, url } from "../api/client";
+import { put, encodeSegment, url } from "../api/client";
 import { useQuery } from "../api/query";
 import { useAccess } from "../api/session";
 import type { Allocation, Task } from "../api/types";
 import { Action, namespaceFlag } from "../components/action";
 import { AllocationBadges } from "../components/allocations";
-import { Header, Loaded, Select, Tabs } from "../components/basics";
+import { Header, QueryView, Select, Tabs } from "../components/basics";
 import { LogView } from "../components/logs";
 import { shortId } from "../lib/format";
-import { links, page, useParam } from "../lib/router";
+import { links, pageUrl, useParam } from "../lib/router";
 import { isLive } from "../lib/status";
 import { Exec } from "./allocation/exec";
 import { Files } from "./allocation/files";
@@ -24,8 +24,8 @@ function Actions({ allocation: { ID: id, Namespace: namespace, ClientStatus } }:
       <Action
         label="Restart"
         disabled={ClientStatus !== "running"}
-        ask={`Restart allocation ${shortId(id)}?`}
-        done="Restarted its tasks"
+        dialogTitle={`Restart allocation ${shortId(id)}?`}
+        successMessage="Restarted its tasks"
         cli={cli("restart")}
         run={() => put(url(`/v1/client/allocation/${id}/restart`, { namespace }))}
       >
@@ -34,8 +34,8 @@ function Actions({ allocation: { ID: id, Namespace: namespace, ClientStatus } }:
       <Action
         label="Stop"
         kind="danger"
-        ask={`Stop allocation ${shortId(id)}?`}
-        done="Stopping the allocation"
+        dialogTitle={`Stop allocation ${shortId(id)}?`}
+        successMessage="Stopping the allocation"
         cli={cli("stop")}
         run={() => put(url(`/v1/allocation/${id}/stop`, { namespace }))}
       >
@@ -51,7 +51,7 @@ function Logs({ allocation, tasks, initialTask }: { allocation: Allocation; task
   return (
     <LogView key={`${task} ${type}`} sources={[{ allocation: allocation.ID, task, type, label: task }]}>
       {tasks.length > 1 && (
-        <Select label="Task" value={task} onChange={setTask} options={tasks.map((one) => one.Name)} />
+        <Select label="Task" value={task} onChange={setTask} options={tasks.map((candidate) => candidate.Name)} />
       )}
       <Select label="Stream" value={type} onChange={setType} options={["stdout", "stderr"]} />
     </LogView>
@@ -60,30 +60,30 @@ function Logs({ allocation, tasks, initialTask }: { allocation: Allocation; task
 
 /** `path` is `TAB/…`, or `TASK/TAB/…` as in Nomad's links to a task. */
 export function AllocationPage({ id, path }: { id: string; path: string[] }) {
-  const query = useQuery<Allocation>(`/v1/allocation/${segment(id)}`, { topics: ["Allocation"], key: id });
+  const query = useQuery<Allocation>(`/v1/allocation/${encodeSegment(id)}`, { topics: ["Allocation"], key: id });
   const allocation = query.data;
   const { can } = useAccess(allocation?.Namespace);
   const [pathTask = "", tab = "", ...rest] = TABS.includes(path[0] ?? "") ? ["", ...path] : path;
   const tasks = allocation?.Job?.TaskGroups?.find((group) => group.Name === allocation.TaskGroup)?.Tasks ?? [];
-  const task = pathTask || ((tasks.find((one) => !one.Lifecycle) ?? tasks[0])?.Name ?? "");
+  const task = pathTask || ((tasks.find((candidate) => !candidate.Lifecycle) ?? tasks[0])?.Name ?? "");
   const tabs = [
     ["", "Overview", true],
     ["logs", "Logs", can("read-logs", "read-fs")],
     ["fs", "Files", can("read-fs")],
     ["exec", "Terminal", can("alloc-exec")],
   ] as const;
-  const trail: [string, string][] = [["Jobs", page("jobs")]];
-  if (allocation) trail.push([allocation.JobID, links.jobOf(allocation)]);
+  const breadcrumbs: [string, string][] = [["Jobs", pageUrl("jobs")]];
+  if (allocation) breadcrumbs.push([allocation.JobID, links.jobOf(allocation)]);
   return (
     <>
       <Header
         title={`Allocation ${shortId(id)}`}
-        trail={trail}
+        breadcrumbs={breadcrumbs}
         badges={allocation && <AllocationBadges allocation={allocation} />}
       >
         {allocation && isLive(allocation) && can("alloc-lifecycle") && <Actions allocation={allocation} />}
       </Header>
-      <Loaded query={query} what="this allocation">
+      <QueryView query={query} subject="this allocation">
         {(allocation) => (
           <>
             <Tabs
@@ -98,7 +98,7 @@ export function AllocationPage({ id, path }: { id: string; path: string[] }) {
             {!TABS.includes(tab) && <Summary allocation={allocation} tasks={tasks} />}
           </>
         )}
-      </Loaded>
+      </QueryView>
     </>
   );
 }

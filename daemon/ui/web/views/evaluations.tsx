@@ -1,25 +1,26 @@
 // The scheduler's evaluations, and the details of one.
 
 import { useEffect } from "preact/hooks";
-import { segment, url } from "../api/client";
+import { encodeSegment, url } from "../api/client";
 import { useList, usePage, useQuery } from "../api/query";
 import type { AllocationStub, Deployment, Evaluation } from "../api/types";
 import { AllocationTable } from "../components/allocations";
-import { Card, Facts, Header, IdLink, Loaded, Loading, Select, Status, Time } from "../components/basics";
+import { Card, DescriptionList, Header, IdLink, QueryView, Loading, Select, Status, Time } from "../components/basics";
 import { PlacementFailures } from "../components/diff";
 import { NamespaceSelect, PAGE_SIZE, Table, TokenPager } from "../components/table";
 import { entries, printable, shortId } from "../lib/format";
-import { links, navigate, page, useParam } from "../lib/router";
+import { links, navigate, pageUrl, useParam } from "../lib/router";
 
 function outcome({ FailedTGAllocs, WaitingGroups, FailedGroups, StatusDescription }: Evaluation): string {
-  const about = (text: string, groups: string[] | null | undefined) => groups?.length && `${text} ${groups.join(", ")}`;
+  const describeGroups = (text: string, groups: string[] | null | undefined) =>
+    groups?.length && `${text} ${groups.join(", ")}`;
   const parts = [
-    about(
+    describeGroups(
       "Could not place",
       entries(FailedTGAllocs).map(([group]) => group),
     ),
-    about("Dependencies hold back", WaitingGroups),
-    about("A dependency failed for", FailedGroups),
+    describeGroups("Dependencies hold back", WaitingGroups),
+    describeGroups("A dependency failed for", FailedGroups),
   ];
   return printable(parts.filter(Boolean).join("; ") || (StatusDescription ?? ""));
 }
@@ -37,59 +38,59 @@ export function EvaluationTable({ evaluations, withJob = false }: { evaluations:
           "Status",
           (row) => (
             <>
-              <Status is={row.Status} />
+              <Status value={row.Status} />
               <small class="detail">{outcome(row)}</small>
             </>
           ),
           "text",
         ],
-        ["Triggered by", (row) => row.TriggeredBy, "wide"],
-        ["Priority", (row) => row.Priority, "wide"],
-        ["Created", (row) => <Time at={row.CreateTime} />, "wide"],
+        ["Triggered by", (row) => row.TriggeredBy, "desktop-only"],
+        ["Priority", (row) => row.Priority, "desktop-only"],
+        ["Created", (row) => <Time value={row.CreateTime} />, "desktop-only"],
       ]}
     />
   );
 }
 
 function EvaluationPage({ id }: { id: string }) {
-  const query = useQuery<Evaluation>(`/v1/evaluation/${segment(id)}`, { topics: ["Evaluation"], key: id });
-  const allocations = useList<AllocationStub>(`/v1/evaluation/${segment(id)}/allocations`, {
+  const query = useQuery<Evaluation>(`/v1/evaluation/${encodeSegment(id)}`, { topics: ["Evaluation"], key: id });
+  const allocations = useList<AllocationStub>(`/v1/evaluation/${encodeSegment(id)}/allocations`, {
     topics: ["Allocation"],
     job: query.data?.JobID,
   });
-  const other = (related?: string) => related && <IdLink id={related} href={links.evaluation(related)} />;
+  const evaluationLink = (related?: string) => related && <IdLink id={related} href={links.evaluation(related)} />;
   return (
     <>
       <Header
         title={`Evaluation ${shortId(id)}`}
-        trail={[["Evaluations", page("evaluations")]]}
-        badges={query.data && <Status is={query.data.Status} />}
+        breadcrumbs={[["Evaluations", pageUrl("evaluations")]]}
+        badges={query.data && <Status value={query.data.Status} />}
       />
-      <Loaded query={query} what="this evaluation">
+      <QueryView query={query} subject="this evaluation">
         {(evaluation) => (
           <>
             <PlacementFailures groups={evaluation.FailedTGAllocs} />
             <Card>
-              <Facts
-                of={{
+              <DescriptionList
+                items={{
                   Job: <a href={links.jobOf(evaluation)}>{printable(evaluation.JobID)}</a>,
                   "Triggered by": evaluation.TriggeredBy,
                   Outcome: outcome(evaluation),
                   Priority: evaluation.Priority,
-                  Created: <Time at={evaluation.CreateTime} />,
-                  Previous: other(evaluation.PreviousEval),
-                  "Retried by": other(evaluation.BlockedEval),
+                  Created: <Time value={evaluation.CreateTime} />,
+                  Previous: evaluationLink(evaluation.PreviousEval),
+                  "Retried by": evaluationLink(evaluation.BlockedEval),
                 }}
               />
             </Card>
             <Card title="Placed allocations">
-              <Loaded query={allocations} what="allocations">
-                {(all) => <AllocationTable allocations={all} hide="job" />}
-              </Loaded>
+              <QueryView query={allocations} subject="allocations">
+                {(rows) => <AllocationTable allocations={rows} hide="job" />}
+              </QueryView>
             </Card>
           </>
         )}
-      </Loaded>
+      </QueryView>
     </>
   );
 }
@@ -117,14 +118,14 @@ export function Evaluations() {
         />
       </div>
       <Card>
-        <Loaded query={query} what="evaluations">
+        <QueryView query={query} subject="evaluations">
           {({ items, next }) => (
             <>
               <EvaluationTable evaluations={items} withJob />
               <TokenPager next={next} />
             </>
           )}
-        </Loaded>
+        </QueryView>
       </Card>
     </>
   );
@@ -132,16 +133,16 @@ export function Evaluations() {
 
 /** A deployment is shown on its job's page. */
 export function DeploymentRedirect({ id }: { id: string }) {
-  const query = useQuery<Deployment>(`/v1/deployment/${segment(id)}`);
+  const query = useQuery<Deployment>(`/v1/deployment/${encodeSegment(id)}`);
   useEffect(() => {
     if (query.data) navigate(links.jobOf(query.data, "deployments"), true);
   }, [query.data]);
   return (
     <>
       <Header title={`Deployment ${shortId(id)}`} />
-      <Loaded query={query} what="this deployment">
+      <QueryView query={query} subject="this deployment">
         {() => <Loading />}
-      </Loaded>
+      </QueryView>
     </>
   );
 }

@@ -5,8 +5,8 @@ import { JOB_TOPICS, useQuery } from "../api/query";
 import { useAccess } from "../api/session";
 import type { Job, JobSummary, Submission } from "../api/types";
 import { Action, namespaceFlag } from "../components/action";
-import { Header, Loaded, Status, Tabs, Tag } from "../components/basics";
-import { links, navigate, page } from "../lib/router";
+import { Header, QueryView, Status, Tabs, Tag } from "../components/basics";
+import { links, navigate, pageUrl } from "../lib/router";
 import { jobStatus } from "../lib/status";
 import { Children, DispatchAction, ForceAction, hasChildren } from "./job/children";
 import { Dependencies, hasDependencies } from "./job/dependencies";
@@ -45,10 +45,10 @@ async function start(job: Job): Promise<void> {
 function Actions({ job }: { job: Job }) {
   const { can } = useAccess(job.Namespace);
   const flag = namespaceFlag(job.Namespace);
-  const isOver = job.Stop || job.Status === "dead";
+  const isTerminal = job.Stop || job.Status === "dead";
   const purge = async () => {
     await remove(jobApi(job, "", { purge: true }));
-    navigate(page("jobs"));
+    navigate(pageUrl("jobs"));
   };
   return (
     <>
@@ -58,30 +58,32 @@ function Actions({ job }: { job: Job }) {
         (job.ParameterizedJob && !job.Dispatched ? <DispatchAction job={job} /> : <ForceAction job={job} />)}
       {can("submit-job") && (
         <>
-          {job.Stop && <Action label="Start" kind="primary" done={`Started ${job.ID}`} run={() => start(job)} />}
+          {job.Stop && (
+            <Action label="Start" kind="primary" successMessage={`Started ${job.ID}`} run={() => start(job)} />
+          )}
           {!job.ParentID && (
-            <a class="button" href={page("jobs/run", { job: job.ID, namespace: job.Namespace })}>
+            <a class="button" href={pageUrl("jobs/run", { job: job.ID, namespace: job.Namespace })}>
               Edit
             </a>
           )}
-          {!isOver && (
+          {!isTerminal && (
             <Action
               label="Stop"
               kind="danger"
-              ask={`Stop ${job.ID}?`}
-              done={`Stopped ${job.ID}`}
+              dialogTitle={`Stop ${job.ID}?`}
+              successMessage={`Stopped ${job.ID}`}
               run={() => remove(jobApi(job))}
               cli={["job", "stop", flag, job.ID]}
             >
               <p>All its allocations are shut down. The job stays in the list and can be started again.</p>
             </Action>
           )}
-          {isOver && (
+          {isTerminal && (
             <Action
               label="Purge"
               kind="danger"
-              ask={`Purge ${job.ID}?`}
-              done={`Purged ${job.ID}`}
+              dialogTitle={`Purge ${job.ID}?`}
+              successMessage={`Purged ${job.ID}`}
               run={purge}
               cli={["job", "stop", "-purge", flag, job.ID]}
             >
@@ -121,28 +123,28 @@ function Tab({ job, tab, summary }: { job: Job; tab: string; summary: JobSummary
   }
 }
 
-export function JobPage({ job: wanted, tab }: { job: JobRef; tab: string }) {
-  const watch = { topics: JOB_TOPICS, job: wanted.ID };
-  const query = useQuery<Job>(jobApi(wanted), watch);
-  const summary = useQuery<JobSummary>(jobApi(wanted, "/summary"), watch).data;
-  const { can } = useAccess(wanted.Namespace);
+export function JobPage({ job: jobRef, tab }: { job: JobRef; tab: string }) {
+  const watch = { topics: JOB_TOPICS, job: jobRef.ID };
+  const query = useQuery<Job>(jobApi(jobRef), watch);
+  const summary = useQuery<JobSummary>(jobApi(jobRef, "/summary"), watch).data;
+  const { can } = useAccess(jobRef.Namespace);
   const job = query.data;
   const isShown = (job: Job, id: string) => {
     if (id === "dependencies") return hasDependencies(job);
     if (hasChildren(job)) return id === "versions" || id === "definition";
     return id === "logs" ? can("read-logs", "read-fs") : id !== "deployments" || !job.Type.endsWith("batch");
   };
-  const trail: [string, string][] = [["Jobs", page("jobs")]];
-  if (job?.ParentID) trail.push([job.ParentID, links.job({ ID: job.ParentID, Namespace: job.Namespace })]);
+  const breadcrumbs: [string, string][] = [["Jobs", pageUrl("jobs")]];
+  if (job?.ParentID) breadcrumbs.push([job.ParentID, links.job({ ID: job.ParentID, Namespace: job.Namespace })]);
   return (
     <>
       <Header
-        title={job && !job.ParentID ? job.Name : wanted.ID}
-        trail={trail}
+        title={job && !job.ParentID ? job.Name : jobRef.ID}
+        breadcrumbs={breadcrumbs}
         badges={
           job && (
             <>
-              <Status is={jobStatus({ ...job, JobSummary: summary ?? null })} />
+              <Status value={jobStatus({ ...job, JobSummary: summary ?? null })} />
               {job.Namespace !== "default" && <Tag>{job.Namespace}</Tag>}
             </>
           )
@@ -150,7 +152,7 @@ export function JobPage({ job: wanted, tab }: { job: JobRef; tab: string }) {
       >
         {job && <Actions job={job} />}
       </Header>
-      <Loaded query={query} what="this job">
+      <QueryView query={query} subject="this job">
         {(job) => (
           <>
             <Tabs
@@ -163,7 +165,7 @@ export function JobPage({ job: wanted, tab }: { job: JobRef; tab: string }) {
             <Tab job={job} tab={tab} summary={summary} />
           </>
         )}
-      </Loaded>
+      </QueryView>
     </>
   );
 }

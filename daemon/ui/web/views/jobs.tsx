@@ -1,26 +1,26 @@
-// The list of jobs. The agent filters it and cuts it into pages, so its cost does not grow with the cluster.
+// The list of jobs. The agent filters and paginates it, so its cost does not grow with the cluster.
 
 import type { ComponentChildren } from "preact";
-import { contains, literal, url } from "../api/client";
+import { containsFilter, filterLiteral, url } from "../api/client";
 import { JOB_TOPICS, useList, usePage } from "../api/query";
 import { useAccess } from "../api/session";
 import type { Deployment, GroupSummary, JobStub } from "../api/types";
-import { Bar, Card, Empty, Header, Loaded, None, Search, Select, Status, Time } from "../components/basics";
+import { Bar, Card, Empty, Header, QueryView, Placeholder, Search, Select, Status, Time } from "../components/basics";
 import { NamespaceSelect, PAGE_SIZE, Table, TokenPager } from "../components/table";
 import { count, printable, sum, values } from "../lib/format";
-import { links, page, useParam } from "../lib/router";
+import { links, pageUrl, useParam } from "../lib/router";
 import { activeDeploymentsApi, awaitsPromotion, jobStatus } from "../lib/status";
 
-/** Live allocations against those that should be. Failures of the past count only for batch jobs, where they are the result. */
+/** Running allocations against desired ones. Past failures count only for batch jobs, where they are the result. */
 export function AllocationBar({ groups, isBatch }: { groups: GroupSummary[]; isBatch: boolean }) {
-  const of = (key: keyof GroupSummary) => sum(groups, (group) => group[key] || 0);
-  const [running, starting, queued] = [of("Running"), of("Starting"), of("Queued") + of("Unknown")];
-  const [complete, failed] = isBatch ? [of("Complete"), of("Failed") + of("Lost")] : [0, 0];
+  const totalOf = (key: keyof GroupSummary) => sum(groups, (group) => group[key] || 0);
+  const [running, starting, queued] = [totalOf("Running"), totalOf("Starting"), totalOf("Queued") + totalOf("Unknown")];
+  const [complete, failed] = isBatch ? [totalOf("Complete"), totalOf("Failed") + totalOf("Lost")] : [0, 0];
   const numbers = Object.entries({ running, starting, waiting: queued, complete, failed }).filter(
     ([, number]) => number > 0,
   );
   const text = numbers.map(([name, number]) => `${count(number)} ${name}`).join(", ");
-  if (!text) return <None />;
+  if (!text) return <Placeholder />;
   return (
     <div class="allocation-bar">
       <Bar
@@ -28,7 +28,7 @@ export function AllocationBar({ groups, isBatch }: { groups: GroupSummary[]; isB
           ["good", running],
           ["busy", starting],
           ["warn", queued],
-          ["quiet", complete],
+          ["neutral", complete],
           ["bad", failed],
         ]}
         label={text}
@@ -66,12 +66,12 @@ export function JobTable({
     const deployment = deployments.find(
       (candidate) => candidate.JobID === job.ID && candidate.Namespace === job.Namespace,
     );
-    const own = jobStatus(job);
-    if (!deployment || own !== "running") return <Status is={own} />;
+    const baseStatus = jobStatus(job);
+    if (!deployment || baseStatus !== "running") return <Status value={baseStatus} />;
     return awaitsPromotion(deployment) ? (
-      <Status is="needs promotion" tone="busy" />
+      <Status value="needs promotion" tone="busy" />
     ) : (
-      <Status is={deployment.Status === "paused" ? "paused" : "deploying"} />
+      <Status value={deployment.Status === "paused" ? "paused" : "deploying"} />
     );
   };
   return (
@@ -89,11 +89,11 @@ export function JobTable({
           ),
           "text",
         ],
-        jobs.some((job) => job.Namespace !== "default") && ["Namespace", (job) => job.Namespace, "wide"],
+        jobs.some((job) => job.Namespace !== "default") && ["Namespace", (job) => job.Namespace, "desktop-only"],
         ["Status", status],
-        ["Type", (job) => (isParent(job) ? (job.Periodic ? "periodic" : "parameterized") : job.Type), "wide"],
-        ["Allocations", (job) => <Progress job={job} />, "wide"],
-        ["Submitted", (job) => <Time at={job.SubmitTime} />, "wide"],
+        ["Type", (job) => (isParent(job) ? (job.Periodic ? "periodic" : "parameterized") : job.Type), "desktop-only"],
+        ["Allocations", (job) => <Progress job={job} />, "desktop-only"],
+        ["Submitted", (job) => <Time value={job.SubmitTime} />, "desktop-only"],
       ]}
     />
   );
@@ -108,9 +108,9 @@ export function Jobs() {
   const text = search.trim();
   const filter = [
     'ParentID == ""',
-    text && `(${contains("Name", text)} or ${contains("ID", text)})`,
-    status && (status === "stopped" ? "Stop == true" : `Status == ${literal(status)} and Stop == false`),
-    type && `Type == ${literal(type)}`,
+    text && `(${containsFilter("Name", text)} or ${containsFilter("ID", text)})`,
+    status && (status === "stopped" ? "Stop == true" : `Status == ${filterLiteral(status)} and Stop == false`),
+    type && `Type == ${filterLiteral(type)}`,
   ]
     .filter(Boolean)
     .join(" and ");
@@ -118,17 +118,17 @@ export function Jobs() {
     topics: JOB_TOPICS,
   });
   const deployments = useList<Deployment>(activeDeploymentsApi(namespace), { topics: ["Deployment", "Allocation"] });
-  const mayRun = useAccess(namespace).can("submit-job");
+  const canSubmit = useAccess(namespace).can("submit-job");
   const empty =
     text || status || type ? (
       <Empty title="No job matches">
-        <a href={page("jobs")}>Clear the filters</a>
+        <a href={pageUrl("jobs")}>Clear the filters</a>
       </Empty>
     ) : (
       <Empty title="No jobs yet">
-        {mayRun && (
+        {canSubmit && (
           <>
-            <a href={page("jobs/run")}>Run one from the editor</a>, or with <code>nomadctl job run FILE</code>.
+            <a href={pageUrl("jobs/run")}>Run one from the editor</a>, or with <code>nomadctl job run FILE</code>.
           </>
         )}
       </Empty>
@@ -136,8 +136,8 @@ export function Jobs() {
   return (
     <>
       <Header title="Jobs">
-        {mayRun && (
-          <a class="button primary" href={page("jobs/run", { namespace: namespace === "*" ? null : namespace })}>
+        {canSubmit && (
+          <a class="button primary" href={pageUrl("jobs/run", { namespace: namespace === "*" ? null : namespace })}>
             Run a job
           </a>
         )}
@@ -159,14 +159,14 @@ export function Jobs() {
         />
       </div>
       <Card>
-        <Loaded query={jobs} what="jobs">
+        <QueryView query={jobs} subject="jobs">
           {({ items, next }) => (
             <>
               <JobTable jobs={items} deployments={deployments.data} empty={empty} />
               <TokenPager next={next} />
             </>
           )}
-        </Loaded>
+        </QueryView>
       </Card>
     </>
   );

@@ -1,6 +1,6 @@
 // A node's page: usage, allocations, drivers and attributes, with drain and eligibility.
 
-import { put, segment, url } from "../api/client";
+import { put, encodeSegment, url } from "../api/client";
 import { useList, useQuery } from "../api/query";
 import { useAccess } from "../api/session";
 import type { AllocationStub, HostStats, Node } from "../api/types";
@@ -9,10 +9,10 @@ import { AllocationTable } from "../components/allocations";
 import {
   Card,
   Checkbox,
-  Facts,
+  DescriptionList,
   Field,
   Header,
-  Loaded,
+  QueryView,
   Meter,
   Notice,
   Select,
@@ -21,8 +21,8 @@ import {
 } from "../components/basics";
 import { Properties, Table } from "../components/table";
 import { SAMPLE_INTERVAL, UsageCharts } from "../components/usage";
-import { bytes, duration, entries, instant, mebibytes, megahertz, plural, printable, shortId } from "../lib/format";
-import { page, useParam } from "../lib/router";
+import { bytes, duration, entries, epochMillis, mebibytes, megahertz, plural, printable, shortId } from "../lib/format";
+import { pageUrl, useParam } from "../lib/router";
 import { capacityOf, isLive, nodeStatus, reservedBy, total } from "../lib/status";
 
 /** Deadlines of a drain in nanoseconds. The API takes 0 for none and a negative one for force. */
@@ -32,7 +32,7 @@ const DEADLINES = [
   [4 * 3600e9, "4 hours"],
   [24 * 3600e9, "1 day"],
   [0, "No deadline"],
-  [-1, "None: stop everything now"],
+  [-1, "Force: stop everything now"],
 ] as const;
 
 function Actions({ node }: { node: Node }) {
@@ -43,7 +43,7 @@ function Actions({ node }: { node: Node }) {
     return (
       <Action
         label="Cancel drain"
-        done="Cancelled the drain"
+        successMessage="Cancelled the drain"
         run={() => send("drain", { DrainSpec: null, MarkEligible: true })}
       />
     );
@@ -52,19 +52,19 @@ function Actions({ node }: { node: Node }) {
     <>
       <Action
         label={isEligible ? "Mark ineligible" : "Mark eligible"}
-        done={`${node.Name} ${isEligible ? "takes no new allocations" : "takes allocations again"}`}
+        successMessage={`${node.Name} ${isEligible ? "takes no new allocations" : "takes allocations again"}`}
         run={() => send("eligibility", { Eligibility: isEligible ? "ineligible" : "eligible" })}
       />
       <Action
         label="Drain"
         kind="danger"
-        ask={`Drain ${node.Name}?`}
-        done={`Draining ${node.Name}`}
+        dialogTitle={`Drain ${node.Name}?`}
+        successMessage={`Draining ${node.Name}`}
         run={drain}
         cli={["node", "drain", "-enable", shortId(node.ID)]}
       >
         <p>Its allocations move to other nodes, and it takes no new ones until it is marked eligible.</p>
-        <Field label="Time to move" hint="Whatever still runs after this time is stopped.">
+        <Field label="Deadline" hint="Whatever still runs after this time is stopped.">
           <select name="deadline">
             {DEADLINES.map(([value, label]) => (
               <option key={value} value={value}>
@@ -82,23 +82,23 @@ function Actions({ node }: { node: Node }) {
 function Usage({ node, live }: { node: Node; live: AllocationStub[] }) {
   const { data: stats, error } = useQuery<HostStats>(
     node.Status === "ready" ? url("/v1/client/stats", { node_id: node.ID }) : null,
-    { every: SAMPLE_INTERVAL, uncached: true },
+    { interval: SAMPLE_INTERVAL, uncached: true },
   );
   const [capacity, reserved] = [capacityOf(node), total(live.map(reservedBy))];
   return (
     <>
       <div class="stats">
-        <Meter name="CPU reserved" used={reserved.cpu} of={capacity.cpu} format={megahertz} />
-        <Meter name="Memory reserved" used={reserved.memory} of={capacity.memory} format={mebibytes} />
+        <Meter name="CPU reserved" used={reserved.cpu} capacity={capacity.cpu} format={megahertz} />
+        <Meter name="Memory reserved" used={reserved.memory} capacity={capacity.memory} format={mebibytes} />
         {stats?.AllocDirStats && (
-          <Meter name="Disk used" used={stats.AllocDirStats.Used} of={stats.AllocDirStats.Size} format={bytes} />
+          <Meter name="Disk used" used={stats.AllocDirStats.Used} capacity={stats.AllocDirStats.Size} format={bytes} />
         )}
       </div>
       {node.Status === "ready" && (
         <Card title="Host usage" actions={stats && <span class="muted">up {duration(stats.Uptime)}</span>}>
           {error instanceof Error && <Notice tone="warn">The node does not report usage: {error.message}</Notice>}
           <UsageCharts
-            reading={stats}
+            response={stats}
             sample={stats && { cpu: stats.CPUTicksConsumed, memory: stats.Memory?.Used ?? 0 }}
             limit={{
               cpu: node.NodeResources?.Cpu.CpuShares ?? 0,
@@ -116,7 +116,7 @@ function Details({ node }: { node: Node }) {
     topics: ["Allocation"],
     node: node.ID,
   });
-  const [shown, setShown] = useParam("allocations", "live");
+  const [filter, setFilter] = useParam("allocations", "live");
   const live = allocations.data?.filter(isLive) ?? [];
   const deadline = node.DrainStrategy?.ForceDeadline;
   return (
@@ -124,10 +124,10 @@ function Details({ node }: { node: Node }) {
       {node.Drain && (
         <Notice tone="warn">
           This node is draining and has {plural(live.length, "allocation")} left.
-          {instant(deadline) > 0 && (
+          {epochMillis(deadline) > 0 && (
             <>
               {" "}
-              The deadline is <Time at={deadline} />.
+              The deadline is <Time value={deadline} />.
             </>
           )}
         </Notice>
@@ -136,8 +136,8 @@ function Details({ node }: { node: Node }) {
         <Notice tone="bad">This node has stopped sending heartbeats. {node.StatusDescription}</Notice>
       )}
       <Card>
-        <Facts
-          of={{
+        <DescriptionList
+          items={{
             Address: <span class="mono">{node.HTTPAddr}</span>,
             Datacenter: node.Datacenter,
             Pool: node.NodePool,
@@ -153,8 +153,8 @@ function Details({ node }: { node: Node }) {
         actions={
           <Select
             label="Allocations to show"
-            value={shown}
-            onChange={setShown}
+            value={filter}
+            onChange={setFilter}
             options={[
               ["live", "Live"],
               ["all", "All"],
@@ -162,9 +162,9 @@ function Details({ node }: { node: Node }) {
           />
         }
       >
-        <Loaded query={allocations} what="allocations">
-          {(all) => <AllocationTable allocations={shown === "all" ? all : live} hide="node" />}
-        </Loaded>
+        <QueryView query={allocations} subject="allocations">
+          {(rows) => <AllocationTable allocations={filter === "all" ? rows : live} hide="node" />}
+        </QueryView>
       </Card>
       <div class="columns">
         <Card title="Drivers">
@@ -178,7 +178,7 @@ function Details({ node }: { node: Node }) {
                 "Status",
                 ([, driver]) => (
                   <>
-                    <Status is={driver.Healthy ? "healthy" : driver.Detected ? "unhealthy" : "not detected"} />
+                    <Status value={driver.Healthy ? "healthy" : driver.Detected ? "unhealthy" : "not detected"} />
                     {!driver.Healthy && <small class="detail">{driver.HealthDescription}</small>}
                   </>
                 ),
@@ -190,10 +190,10 @@ function Details({ node }: { node: Node }) {
         <Card title="Events">
           <Table
             rows={[...(node.Events ?? [])].reverse()}
-            rowKey={(_, at) => at}
+            rowKey={(_, index) => index}
             empty="No events"
             columns={[
-              ["Time", (event) => <Time at={event.Timestamp} />],
+              ["Time", (event) => <Time value={event.Timestamp} />],
               ["Message", (event) => printable(event.Message), "text"],
             ]}
           />
@@ -201,35 +201,35 @@ function Details({ node }: { node: Node }) {
       </div>
       <Properties
         title="Host volumes"
-        of={Object.fromEntries(
+        items={Object.fromEntries(
           entries(node.HostVolumes).map(([name, volume]) => [
             name,
             volume.Path + (volume.ReadOnly ? " (read-only)" : ""),
           ]),
         )}
       />
-      <Properties title="Meta" of={node.Meta} />
-      <Properties title="Attributes" of={node.Attributes} />
+      <Properties title="Meta" items={node.Meta} />
+      <Properties title="Attributes" items={node.Attributes} />
     </>
   );
 }
 
 export function NodePage({ id }: { id: string }) {
-  const query = useQuery<Node>(`/v1/node/${segment(id)}`, { topics: ["Node"], key: id });
-  const mayChange = useAccess().has("Node", "write");
+  const query = useQuery<Node>(`/v1/node/${encodeSegment(id)}`, { topics: ["Node"], key: id });
+  const canWrite = useAccess().has("Node", "write");
   const node = query.data;
   return (
     <>
       <Header
         title={node?.Name ?? `Node ${shortId(id)}`}
-        trail={[["Nodes", page("clients")]]}
-        badges={node && <Status is={nodeStatus(node)} />}
+        breadcrumbs={[["Nodes", pageUrl("clients")]]}
+        badges={node && <Status value={nodeStatus(node)} />}
       >
-        {node && mayChange && <Actions node={node} />}
+        {node && canWrite && <Actions node={node} />}
       </Header>
-      <Loaded query={query} what="this node">
+      <QueryView query={query} subject="this node">
         {(node) => <Details node={node} />}
-      </Loaded>
+      </QueryView>
     </>
   );
 }

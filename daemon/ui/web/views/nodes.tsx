@@ -3,7 +3,7 @@
 import { useMemo } from "preact/hooks";
 import { useList } from "../api/query";
 import type { NodeStub } from "../api/types";
-import { Card, Empty, Header, Loaded, Search, Select, Status } from "../components/basics";
+import { Card, Empty, Header, QueryView, Search, Select, Status } from "../components/basics";
 import { Table } from "../components/table";
 import { compare, entries, includes, mebibytes, megahertz } from "../lib/format";
 import { links, useParam } from "../lib/router";
@@ -50,12 +50,16 @@ export function Nodes() {
           ),
           "text",
         ],
-        ["Status", (node) => <Status is={nodeStatus(node)} />],
-        ["Address", (node) => node.Address, "mono wide"],
-        ["Datacenter", (node) => node.Datacenter, "wide"],
-        ["Pool", (node) => node.NodePool, "wide"],
-        ["Capacity", (node) => `${megahertz(capacityOf(node).cpu)}, ${mebibytes(capacityOf(node).memory)}`, "wide"],
-        ["Drivers", drivers, "wide text"],
+        ["Status", (node) => <Status value={nodeStatus(node)} />],
+        ["Address", (node) => node.Address, "mono desktop-only"],
+        ["Datacenter", (node) => node.Datacenter, "desktop-only"],
+        ["Pool", (node) => node.NodePool, "desktop-only"],
+        [
+          "Capacity",
+          (node) => `${megahertz(capacityOf(node).cpu)}, ${mebibytes(capacityOf(node).memory)}`,
+          "desktop-only",
+        ],
+        ["Drivers", drivers, "desktop-only text"],
       ]}
     />
   );
@@ -72,9 +76,9 @@ export function Nodes() {
         />
       </div>
       <Card>
-        <Loaded query={useNodes()} what="nodes">
+        <QueryView query={useNodes()} subject="nodes">
           {view}
-        </Loaded>
+        </QueryView>
       </Card>
     </>
   );

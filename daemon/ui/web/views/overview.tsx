@@ -1,14 +1,14 @@
 // The overview: health, capacity, and what needs attention.
 
 import { type JobRef, getPage, leaderless, url } from "../api/client";
-import { JOB_TOPICS, useList, useLive, usePage } from "../api/query";
+import { JOB_TOPICS, useList, useLiveQuery, usePage } from "../api/query";
 import { useAccess } from "../api/session";
 import type { AllocationStub, Deployment, JobStub, NodeStub } from "../api/types";
-import { Bar, Card, Empty, Header, Loaded, Meter, Notice, Status } from "../components/basics";
+import { Bar, Card, Empty, Header, QueryView, Meter, Notice, Status } from "../components/basics";
 import { usePaged } from "../components/table";
-import { Explanations, useWhy } from "../components/why";
-import { count, groupBy, instant, mebibytes, megahertz, plural, printable, values } from "../lib/format";
-import { links, page } from "../lib/router";
+import { Explanations, useExplanations } from "../components/explanations";
+import { count, groupBy, epochMillis, mebibytes, megahertz, plural, printable, values } from "../lib/format";
+import { links, pageUrl } from "../lib/router";
 import {
   MAX_ALLOCATIONS,
   type Tone,
@@ -27,45 +27,43 @@ import { useStore } from "../lib/store";
 import { JobTable } from "./jobs";
 import { useServers } from "./servers";
 
-interface Concern extends JobRef {
+interface JobIssue extends JobRef {
   label: string;
   tone: Tone;
   detail: string;
 }
 
 /** An allocation that is pending for less than this is merely starting. */
-const START_GRACE = 30_000;
+const START_GRACE_PERIOD = 30_000;
 const RECENT_JOBS = 6;
 
 async function loadJobs(
   signal: AbortSignal,
-): Promise<{ jobs: JobStub[]; concerns: Concern[]; deployments: Deployment[] }> {
-  const troubled = 'DesiredStatus == "run" and ClientStatus != "running" and ClientStatus != "complete"';
+): Promise<{ jobs: JobStub[]; issues: JobIssue[]; deployments: Deployment[] }> {
+  const notRunningFilter = 'DesiredStatus == "run" and ClientStatus != "running" and ClientStatus != "complete"';
   const [jobs, deployments, failed, allocations] = await Promise.all([
     getPage<JobStub>("/v1/jobs?namespace=*", signal),
     getPage<Deployment>(activeDeploymentsApi("*"), signal),
     getPage<Deployment>(url("/v1/deployments", { namespace: "*", filter: 'Status == "failed"' }), signal),
     getPage<AllocationStub>(
-      url("/v1/allocations", { namespace: "*", filter: troubled, reverse: true, per_page: 2000 }),
+      url("/v1/allocations", { namespace: "*", filter: notRunningFilter, reverse: true, per_page: 2000 }),
       signal,
     ),
   ]);
   const byJob = <T extends { Namespace: string; JobID: string }>(items: T[]) =>
     groupBy(items, (item) => `${item.Namespace}/${item.JobID}`);
   const [deploymentsOf, allocationsOf] = [byJob([...deployments.items, ...failed.items]), byJob(allocations.items)];
-  const concerns = jobs.items.flatMap((job) => {
+  const issues = jobs.items.flatMap((job) => {
     const key = `${job.Namespace}/${job.ID}`;
-    const concern = concernOf(job, deploymentsOf.get(key) ?? [], allocationsOf.get(key) ?? []);
-    return concern
-      ? [{ ID: job.ID, Namespace: job.Namespace, label: concern[0], tone: concern[1], detail: concern[2] }]
-      : [];
+    const issue = findIssue(job, deploymentsOf.get(key) ?? [], allocationsOf.get(key) ?? []);
+    return issue ? [{ ID: job.ID, Namespace: job.Namespace, label: issue[0], tone: issue[1], detail: issue[2] }] : [];
   });
-  concerns.sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad"));
-  return { jobs: jobs.items.filter((job) => !job.ParentID), concerns, deployments: deployments.items };
+  issues.sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad"));
+  return { jobs: jobs.items.filter((job) => !job.ParentID), issues, deployments: deployments.items };
 }
 
-/** The most urgent thing that is wrong with a job. `allocations` are those that should run and do not. */
-function concernOf(
+/** A job's most urgent issue. `allocations` are those that should run and do not. */
+function findIssue(
   job: JobStub,
   deployments: Deployment[],
   allocations: AllocationStub[],
@@ -86,33 +84,33 @@ function concernOf(
     return ["unplaced", "warn", "Some allocations are not placed."];
   if (deployment && awaitsPromotion(deployment)) return ["needs promotion", "busy", "The canaries are healthy."];
   if (deployment?.Status === "paused") return ["paused", "warn", deployment.StatusDescription];
-  if (current.some((allocation) => Date.now() - instant(allocation.CreateTime) > START_GRACE))
+  if (current.some((allocation) => Date.now() - epochMillis(allocation.CreateTime) > START_GRACE_PERIOD))
     return ["not started", "warn", "Some allocations are placed but do not run yet."];
   return undefined;
 }
 
-function JobConcern({ concern }: { concern: Concern }) {
-  const why = useWhy(concern);
+function JobIssueItem({ issue }: { issue: JobIssue }) {
+  const explanations = useExplanations(issue);
   return (
     <li>
       <div class="row">
-        <a class="name" href={links.job(concern)}>
-          {printable(concern.ID)}
+        <a class="name" href={links.job(issue)}>
+          {printable(issue.ID)}
         </a>
-        {concern.Namespace !== "default" && <span class="muted">{concern.Namespace}</span>}
-        <Status is={concern.label} tone={concern.tone} />
+        {issue.Namespace !== "default" && <span class="muted">{issue.Namespace}</span>}
+        <Status value={issue.label} tone={issue.tone} />
       </div>
-      {why?.length ? <Explanations of={why} /> : <p class="muted">{concern.detail}</p>}
+      {explanations?.length ? <Explanations explanations={explanations} /> : <p class="muted">{issue.detail}</p>}
     </li>
   );
 }
 
-function Attention({ concerns, nodes }: { concerns: Concern[]; nodes: NodeStub[] }) {
-  const { shown, pager } = usePaged(concerns, 8);
-  const unwell = [...groupBy(nodes, nodeStatus)].filter(([status]) =>
+function IssueList({ issues, nodes }: { issues: JobIssue[]; nodes: NodeStub[] }) {
+  const { pageItems, pager } = usePaged(issues, 8);
+  const unavailableNodes = [...groupBy(nodes, nodeStatus)].filter(([status]) =>
     ["down", "disconnected", "draining"].includes(status),
   );
-  if (concerns.length + unwell.length === 0)
+  if (issues.length + unavailableNodes.length === 0)
     return (
       <Empty title="Nothing needs attention">
         Unplaced and failing jobs, and deployments that wait for you, appear here with their reasons.
@@ -121,25 +119,25 @@ function Attention({ concerns, nodes }: { concerns: Concern[]; nodes: NodeStub[]
   return (
     <>
       <ul class="list">
-        {unwell.map(([status, some]) => (
+        {unavailableNodes.map(([status, members]) => (
           <li key={status}>
             <div class="row">
-              <a class="name" href={page("clients", { status })}>
-                {plural(some.length, "node")}
+              <a class="name" href={pageUrl("clients", { status })}>
+                {plural(members.length, "node")}
               </a>
-              <Status is={status} />
+              <Status value={status} />
             </div>
             <p class="muted">
-              {some
+              {members
                 .slice(0, 8)
                 .map((node) => node.Name)
                 .join(", ")}
-              {some.length > 8 && ", …"}
+              {members.length > 8 && ", …"}
             </p>
           </li>
         ))}
-        {shown.map((concern) => (
-          <JobConcern key={`${concern.Namespace}/${concern.ID}`} concern={concern} />
+        {pageItems.map((issue) => (
+          <JobIssueItem key={`${issue.Namespace}/${issue.ID}`} issue={issue} />
         ))}
       </ul>
       {pager}
@@ -147,31 +145,31 @@ function Attention({ concerns, nodes }: { concerns: Concern[]; nodes: NodeStub[]
   );
 }
 
-function Tally({
+function StatusSummary({
   name,
   href,
   statuses,
-  headline,
+  primaryStatus,
   note,
 }: {
   name: string;
   href: string;
   statuses: string[];
-  headline: string;
+  primaryStatus: string;
   note?: string;
 }) {
   const groups = [...groupBy(statuses, (status) => status)].sort(
-    ([a], [b]) => Number(b === headline) - Number(a === headline) || a.localeCompare(b),
+    ([a], [b]) => Number(b === primaryStatus) - Number(a === primaryStatus) || a.localeCompare(b),
   );
-  const text = groups.map(([status, some]) => `${count(some.length)} ${status}`).join(", ") || "none";
+  const text = groups.map(([status, members]) => `${count(members.length)} ${status}`).join(", ") || "none";
   return (
     <a class="stat" href={href}>
       <span class="muted">{name}</span>
       <strong>
-        {count(statuses.filter((status) => status === headline).length)}
+        {count(statuses.filter((status) => status === primaryStatus).length)}
         <small> / {count(statuses.length)}</small>
       </strong>
-      <Bar parts={groups.map(([status, some]) => [toneOf(status), some.length])} label={text} />
+      <Bar parts={groups.map(([status, members]) => [toneOf(status), members.length])} label={text} />
       <span class="muted">{note ?? text}</span>
     </a>
   );
@@ -179,39 +177,51 @@ function Tally({
 
 export function Overview() {
   const access = useAccess();
-  const seesNodes = access.has("Node", "read");
-  const jobs = useLive("overview", loadJobs, { topics: JOB_TOPICS, every: 10_000 });
-  const nodes = useList<NodeStub>(seesNodes ? "/v1/nodes?resources=true" : null, { topics: ["Node"] }).data;
-  const allocations = usePage<AllocationStub>(seesNodes ? liveAllocationsApi : null, { topics: ["Allocation"] }).data;
-  const servers = useServers(seesNodes).data?.filter((server) => server.isLocal && server.Status !== "left");
+  const canReadNodes = access.has("Node", "read");
+  const jobs = useLiveQuery("overview", loadJobs, { topics: JOB_TOPICS, interval: 10_000 });
+  const nodes = useList<NodeStub>(canReadNodes ? "/v1/nodes?resources=true" : null, { topics: ["Node"] }).data;
+  const allocations = usePage<AllocationStub>(canReadNodes ? liveAllocationsApi : null, {
+    topics: ["Allocation"],
+  }).data;
+  const servers = useServers(canReadNodes).data?.filter((server) => server.isLocal && server.Status !== "left");
   const hasNoLeader = useStore(leaderless);
   const capacity = total(nodes?.filter((node) => node.Status === "ready").map(capacityOf) ?? []);
   const used = total(allocations?.items.map(reservedBy) ?? []);
   const runJob = access.can("submit-job") && (
-    <a class="button primary" href={page("jobs/run")}>
+    <a class="button primary" href={pageUrl("jobs/run")}>
       Run a job
     </a>
   );
   return (
     <>
       <Header title="Overview">{runJob}</Header>
-      <Loaded query={jobs} what="the cluster's jobs">
-        {({ jobs, concerns, deployments }) => (
+      <QueryView query={jobs} subject="the cluster's jobs">
+        {({ jobs, issues, deployments }) => (
           <>
             <div class="stats">
-              <Tally name="Jobs" href={page("jobs")} statuses={jobs.map(jobStatus)} headline="running" />
-              {seesNodes && (
+              <StatusSummary
+                name="Jobs"
+                href={pageUrl("jobs")}
+                statuses={jobs.map(jobStatus)}
+                primaryStatus="running"
+              />
+              {canReadNodes && (
                 <>
-                  <Tally name="Nodes" href={page("clients")} statuses={nodes?.map(nodeStatus) ?? []} headline="ready" />
-                  <Tally
+                  <StatusSummary
+                    name="Nodes"
+                    href={pageUrl("clients")}
+                    statuses={nodes?.map(nodeStatus) ?? []}
+                    primaryStatus="ready"
+                  />
+                  <StatusSummary
                     name="Servers"
-                    href={page("servers")}
+                    href={pageUrl("servers")}
                     statuses={servers?.map((server) => server.Status) ?? []}
-                    headline="alive"
+                    primaryStatus="alive"
                     note={hasNoLeader ? "no leader" : undefined}
                   />
-                  <Meter name="CPU reserved" used={used.cpu} of={capacity.cpu} format={megahertz} />
-                  <Meter name="Memory reserved" used={used.memory} of={capacity.memory} format={mebibytes} />
+                  <Meter name="CPU reserved" used={used.cpu} capacity={capacity.cpu} format={megahertz} />
+                  <Meter name="Memory reserved" used={used.memory} capacity={capacity.memory} format={mebibytes} />
                 </>
               )}
             </div>
@@ -221,9 +231,9 @@ export function Overview() {
               </Notice>
             )}
             <Card title="Needs attention">
-              <Attention concerns={concerns} nodes={nodes ?? []} />
+              <IssueList issues={issues} nodes={nodes ?? []} />
             </Card>
-            <Card title="Recently submitted" actions={<a href={page("jobs")}>All jobs</a>}>
+            <Card title="Recently submitted" actions={<a href={pageUrl("jobs")}>All jobs</a>}>
               <JobTable
                 jobs={[...jobs].sort((a, b) => b.SubmitTime - a.SubmitTime).slice(0, RECENT_JOBS)}
                 deployments={deployments}
@@ -231,7 +241,7 @@ export function Overview() {
                   <Empty title="No jobs yet">
                     {access.can("submit-job") ? (
                       <>
-                        <a href={page("jobs/run")}>Run one from the editor</a>, which starts with an example.
+                        <a href={pageUrl("jobs/run")}>Run one from the editor</a>, which starts with an example.
                       </>
                     ) : (
                       "None that your token may list."
@@ -242,7 +252,7 @@ export function Overview() {
             </Card>
           </>
         )}
-      </Loaded>
+      </QueryView>
     </>
   );
 }

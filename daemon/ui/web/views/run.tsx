@@ -2,17 +2,17 @@
 
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { ApiError, type JobRef, get, jobApi, messageOf, put, statusOf, token, url } from "../api/client";
-import { useLive } from "../api/query";
+import { useLiveQuery } from "../api/query";
 import { useAccess } from "../api/session";
 import type { Job, Plan, Submission } from "../api/types";
 import { CliHint, Form, toast } from "../components/action";
-import { Card, ErrorNotice, Header, Loaded, Notice, Status, Time } from "../components/basics";
+import { Card, ErrorNotice, Header, QueryView, Notice, Status, Time } from "../components/basics";
 import { DiffView, PlacementFailures } from "../components/diff";
 import { Editor } from "../components/lazy";
 import { NamespaceSelect } from "../components/table";
-import { bytes, decodeText, instant, plural, printable } from "../lib/format";
+import { bytes, decodeText, epochMillis, plural, printable } from "../lib/format";
 import { type Position, type Problem, syntaxProblems, validationProblems } from "../lib/problems";
-import { links, navigate, page, useParam } from "../lib/router";
+import { links, navigate, pageUrl, useParam } from "../lib/router";
 import { sleep } from "../lib/store";
 import { variablesOf } from "./job/versions";
 
@@ -22,14 +22,14 @@ interface Draft {
 }
 
 /** A job as the parser returns it, which is passed on unchanged. */
-type Parsed = Record<string, unknown> & JobRef;
-interface Checked {
-  job?: Parsed;
+type ParsedJob = Record<string, unknown> & JobRef;
+interface ValidationResult {
+  job?: ParsedJob;
   problems: Problem[];
 }
 
-const CHECK_DELAY = 400;
-const MAX_FILE = 1 << 20;
+const VALIDATION_DELAY = 400;
+const MAX_FILE_SIZE = 1 << 20;
 const SOURCE_FILE = "input.hcl";
 
 const EXAMPLE = `variable "greeting" {
@@ -63,14 +63,14 @@ token.subscribe(() => drafts.clear());
 
 const isJson = (source: string) => source.trimStart().startsWith("{");
 
-async function parse({ source, variables }: Draft, namespace: string, signal?: AbortSignal): Promise<Parsed> {
-  let job: Partial<Parsed>;
+async function parse({ source, variables }: Draft, namespace: string, signal?: AbortSignal): Promise<ParsedJob> {
+  let job: Partial<ParsedJob>;
   if (isJson(source)) {
     if (variables.trim())
       throw new ApiError(400, "A job in JSON takes no variables. Remove them, or write the job in HCL.");
     try {
-      const json = JSON.parse(source) as Partial<Parsed>;
-      job = (json.Job as Partial<Parsed> | undefined) ?? json;
+      const json = JSON.parse(source) as Partial<ParsedJob>;
+      job = (json.Job as Partial<ParsedJob> | undefined) ?? json;
     } catch (error) {
       const [, line, column] = /line (\d+) column (\d+)/.exec(messageOf(error)) ?? [];
       throw new ApiError(400, `${line ? `${SOURCE_FILE}:${line},${column ?? 1}: ` : ""}${messageOf(error)}`);
@@ -82,7 +82,7 @@ async function parse({ source, variables }: Draft, namespace: string, signal?: A
   return { ...job, ID: job.ID, Namespace: job.Namespace || namespace };
 }
 
-async function check(draft: Draft, namespace: string, signal?: AbortSignal): Promise<Checked> {
+async function validate(draft: Draft, namespace: string, signal?: AbortSignal): Promise<ValidationResult> {
   try {
     const job = await parse(draft, namespace, signal);
     const { Error: error } = await put<{ Error: string }>(
@@ -97,14 +97,14 @@ async function check(draft: Draft, namespace: string, signal?: AbortSignal): Pro
   }
 }
 
-function Review({
+function PlanReview({
   job,
   plan,
   draft,
   onBack,
   onRun,
 }: {
-  job: Parsed;
+  job: ParsedJob;
   plan: Plan;
   draft: Draft;
   onBack: () => void;
@@ -125,7 +125,7 @@ function Review({
     }).catch((error: unknown) => {
       if (!/Enforcing job modify index/.test(messageOf(error))) throw error;
       throw new Error(
-        `Somebody changed this job after the plan was made, so nothing was submitted. Go back and plan again.\n${messageOf(error)}`,
+        `This job was modified after the plan was made, so nothing was submitted. Go back and plan again.\n${messageOf(error)}`,
       );
     });
     onRun();
@@ -133,15 +133,15 @@ function Review({
     navigate(links.job(job));
   };
   return (
-    <Form submit="Run" run={run} onCancel={onBack}>
+    <Form submitLabel="Run" run={run} onCancel={onBack}>
       <PlacementFailures groups={plan.FailedTGAllocs} />
       {Object.keys(plan.FailedTGAllocs ?? {}).length === 0 && (
         <Notice tone="good">
-          The cluster has room for this job.
-          {instant(plan.NextPeriodicLaunch) > 0 && (
+          The cluster has capacity for this job.
+          {epochMillis(plan.NextPeriodicLaunch) > 0 && (
             <>
               {" "}
-              The next launch is <Time at={plan.NextPeriodicLaunch} />.
+              The next launch is <Time value={plan.NextPeriodicLaunch} />.
             </>
           )}
         </Notice>
@@ -149,12 +149,12 @@ function Review({
       {preempted.length > 0 && (
         <Notice tone="warn">
           It preempts {plural(preempted.length, "allocation")} of{" "}
-          {[...new Set(preempted.map((one) => one.JobID))].join(", ")}.
+          {[...new Set(preempted.map((item) => item.JobID))].join(", ")}.
         </Notice>
       )}
-      {plan.Dependencies?.filter((one) => one.State !== "met").map((one, at) => (
-        <Notice key={at} tone="quiet">
-          {one.Group || "The job"} will wait for {one.Name} to be {one.Condition}: {one.Description}
+      {plan.Dependencies?.filter((item) => item.State !== "met").map((item, index) => (
+        <Notice key={index} tone="neutral">
+          {item.Group || "The job"} will wait for {item.Name} to be {item.Condition}: {item.Description}
         </Notice>
       ))}
       {plan.Warnings && (
@@ -165,20 +165,20 @@ function Review({
       <Card title={`Plan for ${printable(job.ID)} in namespace ${job.Namespace}`}>
         <DiffView diff={plan.Diff} brief />
       </Card>
-      <CliHint words={["job", "run", `-check-index=${plan.JobModifyIndex}`, "FILE"]} />
+      <CliHint args={["job", "run", `-check-index=${plan.JobModifyIndex}`, "FILE"]} />
     </Form>
   );
 }
 
-function Workbench({ initial, draftKey }: { initial: Draft; draftKey: string }) {
+function JobEditor({ initial, draftKey }: { initial: Draft; draftKey: string }) {
   const [draft, setDraft] = useState(drafts.get(draftKey) ?? initial);
   const [namespace, setNamespace] = useParam("namespace", "default");
-  const [checked, setChecked] = useState<Checked>();
-  const [planned, setPlanned] = useState<{ job: Parsed; plan: Plan; draft: Draft }>();
+  const [validation, setValidation] = useState<ValidationResult>();
+  const [pendingPlan, setPendingPlan] = useState<{ job: ParsedJob; plan: Plan; draft: Draft }>();
   const [error, setError] = useState<unknown>();
   const [isPlanning, setPlanning] = useState(false);
   const [reveal, setReveal] = useState<{ source?: Position; variables?: Position }>({});
-  const mayRun = useAccess(checked?.job?.Namespace ?? namespace);
+  const access = useAccess(validation?.job?.Namespace ?? namespace);
 
   const edit = (change: Partial<Draft>) =>
     setDraft((before) => {
@@ -188,18 +188,18 @@ function Workbench({ initial, draftKey }: { initial: Draft; draftKey: string }) 
     });
   useEffect(() => {
     const abort = new AbortController();
-    void sleep(CHECK_DELAY, abort.signal)
-      .then(() => check(draft, namespace, abort.signal))
+    void sleep(VALIDATION_DELAY, abort.signal)
+      .then(() => validate(draft, namespace, abort.signal))
       .then(
         (result) => {
           if (!abort.signal.aborted) {
-            setChecked(result);
+            setValidation(result);
             setError(undefined);
           }
         },
         (caught: unknown) => {
           if (!abort.signal.aborted) {
-            setChecked(undefined);
+            setValidation(undefined);
             setError(caught);
           }
         },
@@ -210,11 +210,11 @@ function Workbench({ initial, draftKey }: { initial: Draft; draftKey: string }) 
   const plan = async () => {
     setPlanning(true);
     try {
-      const result = await check(draft, namespace);
-      setChecked(result);
+      const result = await validate(draft, namespace);
+      setValidation(result);
       setError(undefined);
       if (result.job)
-        setPlanned({
+        setPendingPlan({
           job: result.job,
           draft,
           plan: await put<Plan>(jobApi(result.job, "/plan"), { Job: result.job, Diff: true }),
@@ -227,20 +227,26 @@ function Workbench({ initial, draftKey }: { initial: Draft; draftKey: string }) 
   const open = async (input: HTMLInputElement) => {
     const file = input.files?.[0];
     if (!file) return;
-    const source = file.size > MAX_FILE ? undefined : decodeText(new Uint8Array(await file.arrayBuffer()));
+    const source = file.size > MAX_FILE_SIZE ? undefined : decodeText(new Uint8Array(await file.arrayBuffer()));
     if (source !== undefined) edit({ source });
     else
       toast(
-        file.size > MAX_FILE
-          ? `${file.name} is larger than ${bytes(MAX_FILE)}.`
+        file.size > MAX_FILE_SIZE
+          ? `${file.name} is larger than ${bytes(MAX_FILE_SIZE)}.`
           : `${file.name} is not UTF-8 or UTF-16 text.`,
         true,
       );
     input.value = "";
   };
-  const inSource = useMemo(() => checked?.problems.filter((problem) => problem.file === SOURCE_FILE), [checked]);
-  const inVariables = useMemo(() => checked?.problems.filter((problem) => problem.file !== SOURCE_FILE), [checked]);
-  const place = ({ file, from }: Problem) =>
+  const sourceProblems = useMemo(
+    () => validation?.problems.filter((problem) => problem.file === SOURCE_FILE),
+    [validation],
+  );
+  const variableProblems = useMemo(
+    () => validation?.problems.filter((problem) => problem.file !== SOURCE_FILE),
+    [validation],
+  );
+  const positionLink = ({ file, from }: Problem) =>
     from && (
       <button class="link" onClick={() => setReveal({ [file === SOURCE_FILE ? "source" : "variables"]: { ...from } })}>
         {file === SOURCE_FILE ? "Line" : "Variables, line"} {from.line}
@@ -249,12 +255,14 @@ function Workbench({ initial, draftKey }: { initial: Draft; draftKey: string }) 
 
   return (
     <>
-      {planned && <Review {...planned} onBack={() => setPlanned(undefined)} onRun={() => drafts.delete(draftKey)} />}
-      <div class="workbench" hidden={Boolean(planned)}>
+      {pendingPlan && (
+        <PlanReview {...pendingPlan} onBack={() => setPendingPlan(undefined)} onRun={() => drafts.delete(draftKey)} />
+      )}
+      <div class="job-editor" hidden={Boolean(pendingPlan)}>
         <Card
           title="Job"
           actions={
-            <label class="button file">
+            <label class="button file-picker">
               Open a file
               <input type="file" onChange={(event) => void open(event.currentTarget)} />
             </label>
@@ -265,32 +273,32 @@ function Workbench({ initial, draftKey }: { initial: Draft; draftKey: string }) 
             size="large"
             value={draft.source}
             onChange={(source) => edit({ source })}
-            problems={inSource}
+            problems={sourceProblems}
             reveal={reveal.source}
           />
         </Card>
         <div class="stack">
           <div class="row">
             <span class="grow">
-              {checked &&
-                (checked.job ? (
-                  <Status is="valid" tone="good" />
+              {validation &&
+                (validation.job ? (
+                  <Status value="valid" tone="good" />
                 ) : (
-                  <Status is={plural(checked.problems.length, "problem")} tone="bad" />
+                  <Status value={plural(validation.problems.length, "problem")} tone="bad" />
                 ))}
             </span>
-            <NamespaceSelect value={namespace} onChange={setNamespace} all={false} />
-            <button class="primary" disabled={isPlanning || !mayRun.can("submit-job")} onClick={() => void plan()}>
+            <NamespaceSelect value={namespace} onChange={setNamespace} includeAll={false} />
+            <button class="primary" disabled={isPlanning || !access.can("submit-job")} onClick={() => void plan()}>
               Plan
             </button>
           </div>
-          {mayRun.known && !mayRun.can("submit-job") && (
-            <Notice tone="quiet">Your token may not submit jobs in this namespace.</Notice>
+          {access.isLoaded && !access.can("submit-job") && (
+            <Notice tone="neutral">Your token may not submit jobs in this namespace.</Notice>
           )}
           <ErrorNotice error={error} />
-          {checked?.problems.map((problem, at) => (
-            <Notice key={at} tone="bad">
-              {place(problem)} {printable(problem.message)}
+          {validation?.problems.map((problem, index) => (
+            <Notice key={index} tone="bad">
+              {positionLink(problem)} {printable(problem.message)}
             </Notice>
           ))}
           <Card title="Variables" actions={<code class="muted">name = "value"</code>}>
@@ -299,7 +307,7 @@ function Workbench({ initial, draftKey }: { initial: Draft; draftKey: string }) 
               size="small"
               value={draft.variables}
               onChange={(variables) => edit({ variables })}
-              problems={inVariables}
+              problems={variableProblems}
               reveal={reveal.variables}
             />
           </Card>
@@ -329,29 +337,31 @@ export function RunJob() {
   const [id] = useParam("job");
   const [namespace] = useParam("namespace", "default");
   const [job] = useState({ ID: id, Namespace: namespace });
-  const stored = useLive(id ? `draft ${jobApi(job)}` : null, (signal) => loadDraft(job, signal), { uncached: true });
+  const stored = useLiveQuery(id ? `draft ${jobApi(job)}` : null, (signal) => loadDraft(job, signal), {
+    uncached: true,
+  });
   // A draft belongs to the version that it began with, so that a later visit does not undo a newer submission.
-  const [first, setFirst] = useState(stored.data);
-  if (!first && stored.data) setFirst(stored.data);
+  const [initialDraft, setInitialDraft] = useState(stored.data);
+  if (!initialDraft && stored.data) setInitialDraft(stored.data);
   if (!id)
     return (
       <>
-        <Header title="Run a job" trail={[["Jobs", page("jobs")]]} />
-        <Workbench initial={{ source: EXAMPLE, variables: "" }} draftKey="" />
+        <Header title="Run a job" breadcrumbs={[["Jobs", pageUrl("jobs")]]} />
+        <JobEditor initial={{ source: EXAMPLE, variables: "" }} draftKey="" />
       </>
     );
   return (
     <>
       <Header
         title={`Edit ${id}`}
-        trail={[
-          ["Jobs", page("jobs")],
+        breadcrumbs={[
+          ["Jobs", pageUrl("jobs")],
           [id, links.job(job)],
         ]}
       />
-      <Loaded query={first ? { data: first } : stored} what="this job">
-        {(draft) => <Workbench initial={draft} draftKey={jobApi(job, "", { version: draft.version })} />}
-      </Loaded>
+      <QueryView query={initialDraft ? { data: initialDraft } : stored} subject="this job">
+        {(draft) => <JobEditor initial={draft} draftKey={jobApi(job, "", { version: draft.version })} />}
+      </QueryView>
     </>
   );
 }

@@ -1,9 +1,9 @@
 // The servers of all regions, and every gossip member of this one.
 
 import { get } from "../api/client";
-import { useList, useLive } from "../api/query";
+import { useList, useLiveQuery } from "../api/query";
 import type { Host, List, Member } from "../api/types";
-import { Card, Header, Loaded, None, Status, Tag } from "../components/basics";
+import { Card, Header, QueryView, Placeholder, Status, Tag } from "../components/basics";
 import { Table } from "../components/table";
 import { compare, hostPort } from "../lib/format";
 import { links } from "../lib/router";
@@ -32,15 +32,16 @@ async function loadServers(signal: AbortSignal): Promise<Server[]> {
   return servers.sort((a, b) => Number(b.isLocal) - Number(a.isLocal) || compare(a.Name, b.Name));
 }
 
-export const useServers = (isWanted = true) => useLive(isWanted ? "servers" : null, loadServers, { every: INTERVAL });
+export const useServers = (enabled = true) =>
+  useLiveQuery(enabled ? "servers" : null, loadServers, { interval: INTERVAL });
 
 export function Servers() {
-  const hosts = useList<Host>("/v1/agent/hosts", { topics: ["Node"], every: INTERVAL });
+  const hosts = useList<Host>("/v1/agent/hosts", { topics: ["Node"], interval: INTERVAL });
   return (
     <>
       <Header title="Servers" />
       <Card>
-        <Loaded query={useServers()} what="servers">
+        <QueryView query={useServers()} subject="servers">
           {(servers) => (
             <Table
               rows={servers}
@@ -52,24 +53,24 @@ export function Servers() {
                   "Status",
                   (server) => (
                     <span class="badges">
-                      <Status is={server.Status} />
+                      <Status value={server.Status} />
                       {server.isLeader && <Tag>leader</Tag>}
                     </span>
                   ),
                 ],
-                ["Address", (server) => hostPort(server.Addr, server.Port), "mono wide"],
-                ["Region", (server) => server.Tags?.region, "wide"],
-                ["Datacenter", (server) => server.Tags?.dc, "wide"],
+                ["Address", (server) => hostPort(server.Addr, server.Port), "mono desktop-only"],
+                ["Region", (server) => server.Tags?.region, "desktop-only"],
+                ["Datacenter", (server) => server.Tags?.dc, "desktop-only"],
               ]}
             />
           )}
-        </Loaded>
+        </QueryView>
       </Card>
       <Card title="Gossip members">
-        <Loaded query={hosts} what="gossip members">
-          {(all) => (
+        <QueryView query={hosts} subject="gossip members">
+          {(rows) => (
             <Table
-              rows={[...all].sort(
+              rows={[...rows].sort(
                 (a, b) => Number(a.Status === "alive") - Number(b.Status === "alive") || compare(a.Name, b.Name),
               )}
               rowKey={(host) => host.ID + host.Name}
@@ -80,15 +81,15 @@ export function Servers() {
                   (host) => (host.Role.includes("client") ? <a href={links.node(host.ID)}>{host.Name}</a> : host.Name),
                   "text",
                 ],
-                ["Status", (host) => <Status is={host.Status} />],
-                ["Role", (host) => host.Role, "wide"],
-                ["Address", (host) => host.Address || <None />, "mono wide"],
-                ["Datacenter", (host) => host.Datacenter, "wide"],
-                ["Version", (host) => host.Version, "wide"],
+                ["Status", (host) => <Status value={host.Status} />],
+                ["Role", (host) => host.Role, "desktop-only"],
+                ["Address", (host) => host.Address || <Placeholder />, "mono desktop-only"],
+                ["Datacenter", (host) => host.Datacenter, "desktop-only"],
+                ["Version", (host) => host.Version, "desktop-only"],
               ]}
             />
           )}
-        </Loaded>
+        </QueryView>
       </Card>
     </>
   );

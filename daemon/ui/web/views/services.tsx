@@ -1,18 +1,18 @@
 // Services of both providers, with the health and addresses of their instances.
 
-import { segment, url } from "../api/client";
+import { encodeSegment, url } from "../api/client";
 import { useList } from "../api/query";
 import type { List, ServiceInstance } from "../api/types";
-import { Card, Empty, Header, IdLink, Loaded, Search, Status, Tag } from "../components/basics";
+import { Card, Empty, Header, IdLink, QueryView, Search, Status, Tag } from "../components/basics";
 import { NamespaceSelect, Table } from "../components/table";
 import { hostPort, includes, printable } from "../lib/format";
-import { links, page, useParam } from "../lib/router";
+import { links, pageUrl, useParam } from "../lib/router";
 
 /** An instance's health includes that of its node. */
-export const SERVICE_WATCH = { topics: ["Service", "Node"], every: 10_000 };
+export const SERVICE_WATCH = { topics: ["Service", "Node"], interval: 10_000 };
 
 const useInstances = (name: string, namespace: string) =>
-  useList<ServiceInstance>(url(`/v1/service/${segment(name)}`, { namespace, provider: "all" }), SERVICE_WATCH);
+  useList<ServiceInstance>(url(`/v1/service/${encodeSegment(name)}`, { namespace, provider: "all" }), SERVICE_WATCH);
 
 const Tags = ({ tags }: { tags: List<string> }) => (
   <span class="badges">
@@ -25,9 +25,9 @@ const Tags = ({ tags }: { tags: List<string> }) => (
 export function InstanceTable({ instances, show }: { instances: ServiceInstance[]; show: "service" | "job" }) {
   const health = (instance: ServiceInstance) => (
     <>
-      <Status is={instance.Status} />
-      {instance.Checks?.filter((check) => check.Status !== "passing").map((check, at) => (
-        <small key={at} class="detail">
+      <Status value={instance.Status} />
+      {instance.Checks?.filter((check) => check.Status !== "passing").map((check, index) => (
+        <small key={index} class="detail">
           {printable(`${check.Name}: ${check.Output}`)}
         </small>
       ))}
@@ -53,15 +53,15 @@ export function InstanceTable({ instances, show }: { instances: ServiceInstance[
         show === "job" && [
           "Job",
           (instance) => <a href={links.jobOf(instance)}>{printable(instance.JobID)}</a>,
-          "wide",
+          "desktop-only",
         ],
         [
           "Allocation",
           (instance) => <IdLink id={instance.AllocID} href={links.allocation(instance.AllocID)} />,
-          "wide",
+          "desktop-only",
         ],
-        ["Provider", (instance) => instance.Provider, "wide"],
-        ["Tags", (instance) => <Tags tags={instance.Tags} />, "wide text"],
+        ["Provider", (instance) => instance.Provider, "desktop-only"],
+        ["Tags", (instance) => <Tags tags={instance.Tags} />, "desktop-only text"],
       ]}
     />
   );
@@ -75,7 +75,7 @@ function Health({ name, namespace }: { name: string; namespace: string }) {
   return (
     <>
       <Status
-        is={`${passing} of ${instances.length} passing`}
+        value={`${passing} of ${instances.length} passing`}
         tone={passing === instances.length ? "good" : passing ? "warn" : "bad"}
       />
       <small class="detail mono">
@@ -104,7 +104,7 @@ export function Services() {
         <NamespaceSelect value={namespace} onChange={setNamespace} />
       </div>
       <Card>
-        <Loaded query={query} what="services">
+        <QueryView query={query} subject="services">
           {() => (
             <Table
               rows={rows.filter((row) => includes(search, row.ServiceName, ...(row.Tags ?? [])))}
@@ -128,13 +128,17 @@ export function Services() {
                   ),
                   "text",
                 ],
-                rows.some((row) => row.Namespace !== "default") && ["Namespace", (row) => row.Namespace, "wide"],
+                rows.some((row) => row.Namespace !== "default") && [
+                  "Namespace",
+                  (row) => row.Namespace,
+                  "desktop-only",
+                ],
                 ["Instances", (row) => <Health name={row.ServiceName} namespace={row.Namespace} />, "text"],
-                ["Tags", (row) => <Tags tags={row.Tags} />, "wide text"],
+                ["Tags", (row) => <Tags tags={row.Tags} />, "desktop-only text"],
               ]}
             />
           )}
-        </Loaded>
+        </QueryView>
       </Card>
     </>
   );
@@ -145,13 +149,13 @@ export function ServicePage({ name, namespace }: { name: string; namespace: stri
     <>
       <Header
         title={name}
-        trail={[["Services", page("services")]]}
+        breadcrumbs={[["Services", pageUrl("services")]]}
         badges={namespace !== "default" && <Tag>{namespace}</Tag>}
       />
       <Card>
-        <Loaded query={useInstances(name, namespace)} what="this service">
+        <QueryView query={useInstances(name, namespace)} subject="this service">
           {(instances) => <InstanceTable instances={instances} show="job" />}
-        </Loaded>
+        </QueryView>
       </Card>
     </>
   );

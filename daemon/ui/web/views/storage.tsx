@@ -1,24 +1,24 @@
 // Host volumes, CSI volumes and CSI plugins, with what claims them.
 
-import { segment, url } from "../api/client";
+import { encodeSegment, url } from "../api/client";
 import { useList, useQuery } from "../api/query";
 import type { CsiVolume, Dict, HostVolume, HostVolumeClaim, Plugin, PluginHealth, PluginInstance } from "../api/types";
 import { AllocationTable } from "../components/allocations";
-import { Card, Empty, Facts, Header, IdLink, Loaded, Status } from "../components/basics";
+import { Card, Empty, DescriptionList, Header, IdLink, QueryView, Status } from "../components/basics";
 import { NamespaceSelect, Table } from "../components/table";
 import { bytes, entries, printable } from "../lib/format";
-import { links, page, useParam } from "../lib/router";
+import { links, pageUrl, useParam } from "../lib/router";
 
 const WATCH = { topics: ["CSIVolume", "HostVolume", "Node", "Allocation"] };
-const trail = (): [string, string][] => [["Storage", page("storage")]];
-const schedulable = (volume: CsiVolume) => <Status is={volume.Schedulable ? "schedulable" : "unschedulable"} />;
+const breadcrumbs = (): [string, string][] => [["Storage", pageUrl("storage")]];
+const schedulable = (volume: CsiVolume) => <Status value={volume.Schedulable ? "schedulable" : "unschedulable"} />;
 
-function Healthy({ of, kind }: { of: PluginHealth; kind: "Controllers" | "Nodes" }) {
-  const [healthy, expected] = [of[`${kind}Healthy`], of[`${kind}Expected`]];
+function HealthBadge({ health, kind }: { health: PluginHealth; kind: "Controllers" | "Nodes" }) {
+  const [healthy, expected] = [health[`${kind}Healthy`], health[`${kind}Expected`]];
   return (
     <Status
-      is={`${healthy} of ${expected} healthy`}
-      tone={expected === 0 ? "quiet" : healthy >= expected ? "good" : healthy ? "warn" : "bad"}
+      value={`${healthy} of ${expected} healthy`}
+      tone={expected === 0 ? "neutral" : healthy >= expected ? "good" : healthy ? "warn" : "bad"}
     />
   );
 }
@@ -34,7 +34,7 @@ export function Storage() {
         <NamespaceSelect value={namespace} onChange={setNamespace} />
       </Header>
       <Card title="Host volumes">
-        <Loaded query={host} what="host volumes">
+        <QueryView query={host} subject="host volumes">
           {(rows) => (
             <Table
               rows={rows}
@@ -54,17 +54,17 @@ export function Storage() {
                   ),
                   "text",
                 ],
-                ["State", (row) => <Status is={row.State} />],
-                ["Namespace", (row) => row.Namespace, "wide"],
-                ["Node", (row) => <IdLink id={row.NodeID} href={links.node(row.NodeID)} />, "wide"],
-                ["Plugin", (row) => row.PluginID, "wide"],
+                ["State", (row) => <Status value={row.State} />],
+                ["Namespace", (row) => row.Namespace, "desktop-only"],
+                ["Node", (row) => <IdLink id={row.NodeID} href={links.node(row.NodeID)} />, "desktop-only"],
+                ["Plugin", (row) => row.PluginID, "desktop-only"],
               ]}
             />
           )}
-        </Loaded>
+        </QueryView>
       </Card>
       <Card title="CSI volumes">
-        <Loaded query={csi} what="CSI volumes">
+        <QueryView query={csi} subject="CSI volumes">
           {(rows) => (
             <Table
               rows={rows}
@@ -81,16 +81,20 @@ export function Storage() {
                   "text",
                 ],
                 ["State", schedulable],
-                ["Namespace", (row) => row.Namespace, "wide"],
-                ["Claims", (row) => `${row.CurrentWriters ?? 0} writing, ${row.CurrentReaders ?? 0} reading`, "wide"],
-                ["Plugin", (row) => <a href={links.plugin(row.PluginID)}>{row.PluginID}</a>, "wide"],
+                ["Namespace", (row) => row.Namespace, "desktop-only"],
+                [
+                  "Claims",
+                  (row) => `${row.CurrentWriters ?? 0} writing, ${row.CurrentReaders ?? 0} reading`,
+                  "desktop-only",
+                ],
+                ["Plugin", (row) => <a href={links.plugin(row.PluginID)}>{row.PluginID}</a>, "desktop-only"],
               ]}
             />
           )}
-        </Loaded>
+        </QueryView>
       </Card>
       <Card title="CSI plugins">
-        <Loaded query={plugins} what="plugins">
+        <QueryView query={plugins} subject="plugins">
           {(rows) => (
             <Table
               rows={rows}
@@ -110,13 +114,13 @@ export function Storage() {
                   ),
                   "text",
                 ],
-                ["Controllers", (row) => <Healthy of={row} kind="Controllers" />, "wide"],
-                ["Nodes", (row) => <Healthy of={row} kind="Nodes" />],
-                ["Provider", (row) => row.Provider, "wide"],
+                ["Controllers", (row) => <HealthBadge health={row} kind="Controllers" />, "desktop-only"],
+                ["Nodes", (row) => <HealthBadge health={row} kind="Nodes" />],
+                ["Provider", (row) => row.Provider, "desktop-only"],
               ]}
             />
           )}
-        </Loaded>
+        </QueryView>
       </Card>
     </>
   );
@@ -126,8 +130,8 @@ function CsiDetails({ volume }: { volume: CsiVolume }) {
   return (
     <>
       <Card>
-        <Facts
-          of={{
+        <DescriptionList
+          items={{
             State: schedulable(volume),
             Namespace: volume.Namespace,
             Plugin: <a href={links.plugin(volume.PluginID)}>{volume.PluginID}</a>,
@@ -150,13 +154,16 @@ function CsiDetails({ volume }: { volume: CsiVolume }) {
               "State",
               (claim) => (
                 <>
-                  <Status is={claim.Step} tone={claim.LastError ? "bad" : claim.Step === "taken" ? "good" : "busy"} />
+                  <Status
+                    value={claim.Step}
+                    tone={claim.LastError ? "bad" : claim.Step === "taken" ? "good" : "busy"}
+                  />
                   <small class="detail">{printable(claim.LastError)}</small>
                 </>
               ),
               "text",
             ],
-            ["Node", (claim) => <IdLink id={claim.NodeID} href={links.node(claim.NodeID)} />, "wide"],
+            ["Node", (claim) => <IdLink id={claim.NodeID} href={links.node(claim.NodeID)} />, "desktop-only"],
           ]}
         />
       </Card>
@@ -172,9 +179,9 @@ function HostDetails({ volume }: { volume: HostVolume }) {
   return (
     <>
       <Card>
-        <Facts
-          of={{
-            State: <Status is={volume.State} />,
+        <DescriptionList
+          items={{
+            State: <Status value={volume.State} />,
             Namespace: volume.Namespace,
             Node: <IdLink id={volume.NodeID} href={links.node(volume.NodeID)} />,
             Plugin: volume.PluginID,
@@ -202,11 +209,11 @@ function HostDetails({ volume }: { volume: HostVolume }) {
 }
 
 export function VolumePage({ kind, id, namespace }: { kind: "csi" | "host"; id: string; namespace: string }) {
-  const query = useQuery<CsiVolume | HostVolume>(url(`/v1/volume/${kind}/${segment(id)}`, { namespace }), WATCH);
+  const query = useQuery<CsiVolume | HostVolume>(url(`/v1/volume/${kind}/${encodeSegment(id)}`, { namespace }), WATCH);
   return (
     <>
-      <Header title={query.data?.Name || id} trail={trail()} />
-      <Loaded query={query} what="this volume">
+      <Header title={query.data?.Name || id} breadcrumbs={breadcrumbs()} />
+      <QueryView query={query} subject="this volume">
         {(volume) => (
           <>
             {"Schedulable" in volume ? <CsiDetails volume={volume} /> : <HostDetails volume={volume} />}
@@ -215,28 +222,28 @@ export function VolumePage({ kind, id, namespace }: { kind: "csi" | "host"; id: 
             </Card>
           </>
         )}
-      </Loaded>
+      </QueryView>
     </>
   );
 }
 
 export function PluginPage({ id }: { id: string }) {
-  const query = useQuery<Plugin>(`/v1/plugin/csi/${segment(id)}`, WATCH);
-  const instances = (title: string, of: Dict<PluginInstance>) => (
+  const query = useQuery<Plugin>(`/v1/plugin/csi/${encodeSegment(id)}`, WATCH);
+  const instances = (title: string, byNode: Dict<PluginInstance>) => (
     <Card title={title}>
       <Table
-        rows={entries(of)}
+        rows={entries(byNode)}
         rowKey={([node]) => node}
         empty="None are running"
         columns={[
           ["Node", ([node]) => <IdLink id={node} href={links.node(node)} />],
-          ["Allocation", ([, one]) => <IdLink id={one.AllocID} href={links.allocation(one.AllocID)} />],
+          ["Allocation", ([, instance]) => <IdLink id={instance.AllocID} href={links.allocation(instance.AllocID)} />],
           [
             "Health",
-            ([, one]) => (
+            ([, instance]) => (
               <>
-                <Status is={one.Healthy ? "healthy" : "unhealthy"} />
-                {!one.Healthy && <small class="detail">{printable(one.HealthDescription)}</small>}
+                <Status value={instance.Healthy ? "healthy" : "unhealthy"} />
+                {!instance.Healthy && <small class="detail">{printable(instance.HealthDescription)}</small>}
               </>
             ),
             "text",
@@ -247,17 +254,17 @@ export function PluginPage({ id }: { id: string }) {
   );
   return (
     <>
-      <Header title={id} trail={trail()} />
-      <Loaded query={query} what="this plugin">
+      <Header title={id} breadcrumbs={breadcrumbs()} />
+      <QueryView query={query} subject="this plugin">
         {(plugin) => (
           <>
             <Card>
-              <Facts
-                of={{
+              <DescriptionList
+                items={{
                   Provider: plugin.Provider,
                   Version: plugin.Version,
-                  Controllers: <Healthy of={plugin} kind="Controllers" />,
-                  Nodes: <Healthy of={plugin} kind="Nodes" />,
+                  Controllers: <HealthBadge health={plugin} kind="Controllers" />,
+                  Nodes: <HealthBadge health={plugin} kind="Nodes" />,
                 }}
               />
             </Card>
@@ -265,7 +272,7 @@ export function PluginPage({ id }: { id: string }) {
             {instances("Node plugins", plugin.Nodes)}
           </>
         )}
-      </Loaded>
+      </QueryView>
     </>
   );
 }

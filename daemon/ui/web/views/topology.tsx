@@ -3,12 +3,12 @@
 import { useMemo, useState } from "preact/hooks";
 import { usePage } from "../api/query";
 import type { AllocationStub, NodeStub } from "../api/types";
-import { Card, Empty, Header, Loaded, Notice, Search, Select, Status } from "../components/basics";
+import { Card, Empty, Header, QueryView, Notice, Search, Select, Status } from "../components/basics";
 import { usePaged } from "../components/table";
 import { compare, count, groupBy, includes, mebibytes, megahertz, plural, printable } from "../lib/format";
 import { links, useParam } from "../lib/router";
 import {
-  type Amount,
+  type Resources,
   MAX_ALLOCATIONS,
   capacityOf,
   liveAllocationsApi,
@@ -23,44 +23,44 @@ const MAX_LEGEND = 24;
 
 const jobKey = (allocation: AllocationStub) => `${allocation.Namespace}/${allocation.JobID}`;
 
-interface Focus {
+interface Highlight {
   job: string;
   setJob: (job: string) => void;
   colorOf: (job: string) => string;
 }
 
-function Fill({
+function ReservationBar({
   node,
   allocations,
   kind,
-  focus,
+  highlight,
 }: {
   node: NodeStub;
   allocations: AllocationStub[];
-  kind: keyof Amount;
-  focus: Focus;
+  kind: keyof Resources;
+  highlight: Highlight;
 }) {
   const capacity = Math.max(1, capacityOf(node)[kind]);
   const format = kind === "cpu" ? megahertz : mebibytes;
   const used = total(allocations.map(reservedBy))[kind];
-  // The parts are a shortcut for the pointer. The node's page lists the same allocations for everybody.
+  // The segments are a mouse shortcut. Keyboard and screen reader users find the same allocations on the node's page.
   return (
-    <div class="fill">
+    <div class="reservation">
       <span class="muted">{kind === "cpu" ? "CPU" : "Memory"}</span>
-      <div class="parts" aria-hidden="true">
+      <div class="segments" aria-hidden="true">
         {allocations.map((allocation) => (
           <a
             key={allocation.ID}
             href={links.allocation(allocation.ID)}
             tabIndex={-1}
             title={`${allocation.Name}: ${format(reservedBy(allocation)[kind])}`}
-            class={focus.job && focus.job !== jobKey(allocation) ? "dim" : undefined}
+            class={highlight.job && highlight.job !== jobKey(allocation) ? "dim" : undefined}
             style={{
               width: `${(100 * reservedBy(allocation)[kind]) / capacity}%`,
-              background: focus.colorOf(jobKey(allocation)),
+              background: highlight.colorOf(jobKey(allocation)),
             }}
-            onMouseEnter={() => focus.setJob(jobKey(allocation))}
-            onMouseLeave={() => focus.setJob("")}
+            onMouseEnter={() => highlight.setJob(jobKey(allocation))}
+            onMouseLeave={() => highlight.setJob("")}
           />
         ))}
       </div>
@@ -79,43 +79,46 @@ export function Topology() {
     () =>
       groupBy(
         [...(allocations?.items ?? [])].sort((a, b) => compare(a.Name, b.Name)),
-        (one) => one.NodeID,
+        (allocation) => allocation.NodeID,
       ),
     [allocations],
   );
-  const listed = useMemo(() => {
-    const fullness = (node: NodeStub) =>
+  const matchingNodes = useMemo(() => {
+    const memoryUtilization = (node: NodeStub) =>
       total((byNode.get(node.ID) ?? []).map(reservedBy)).memory / Math.max(1, capacityOf(node).memory);
     return (nodes.data ?? [])
-      .filter((node) => nodeMatches(node, search) || byNode.get(node.ID)?.some((one) => includes(search, one.JobID)))
-      .map((node) => ({ node, rank: order === "name" ? 0 : fullness(node) }))
+      .filter(
+        (node) =>
+          nodeMatches(node, search) || byNode.get(node.ID)?.some((allocation) => includes(search, allocation.JobID)),
+      )
+      .map((node) => ({ node, rank: order === "name" ? 0 : memoryUtilization(node) }))
       .sort((a, b) => compare(a.node.Datacenter, b.node.Datacenter) || b.rank - a.rank)
       .map(({ node }) => node);
   }, [nodes.data, byNode, search, order]);
-  const { shown, pager } = usePaged(listed, NODES_PER_PAGE);
+  const { pageItems, pager } = usePaged(matchingNodes, NODES_PER_PAGE);
   const jobs = [
     ...groupBy(
-      shown.flatMap((node) => byNode.get(node.ID) ?? []),
+      pageItems.flatMap((node) => byNode.get(node.ID) ?? []),
       jobKey,
     ),
   ].sort(([a], [b]) => compare(a, b));
   // Steps of the golden angle keep neighbouring jobs apart in hue.
-  const hues = new Map(jobs.map(([key], at) => [key, (170 + at * 137.5) % 360]));
-  const focus = { job, setJob, colorOf: (key: string) => `hsl(${hues.get(key) ?? 0} 48% 56%)` };
+  const hues = new Map(jobs.map(([key], index) => [key, (170 + index * 137.5) % 360]));
+  const highlight = { job, setJob, colorOf: (key: string) => `hsl(${hues.get(key) ?? 0} 48% 56%)` };
 
   const tile = (node: NodeStub) => {
-    const own = byNode.get(node.ID) ?? [];
+    const nodeAllocations = byNode.get(node.ID) ?? [];
     return (
       <div key={node.ID} class="tile">
         <div class="row">
           <a class="name grow" href={links.node(node.ID)}>
             {node.Name}
           </a>
-          {nodeStatus(node) !== "ready" && <Status is={nodeStatus(node)} />}
-          <span class="muted">{plural(own.length, "allocation")}</span>
+          {nodeStatus(node) !== "ready" && <Status value={nodeStatus(node)} />}
+          <span class="muted">{plural(nodeAllocations.length, "allocation")}</span>
         </div>
-        <Fill node={node} allocations={own} kind="cpu" focus={focus} />
-        <Fill node={node} allocations={own} kind="memory" focus={focus} />
+        <ReservationBar node={node} allocations={nodeAllocations} kind="cpu" highlight={highlight} />
+        <ReservationBar node={node} allocations={nodeAllocations} kind="memory" highlight={highlight} />
       </div>
     );
   };
@@ -135,7 +138,7 @@ export function Topology() {
         />
       </div>
       {allocations?.next && <Notice tone="warn">Only the first {count(MAX_ALLOCATIONS)} allocations are shown.</Notice>}
-      <Loaded query={nodes} what="nodes">
+      <QueryView query={nodes} subject="nodes">
         {() => (
           <>
             <div class="legend">
@@ -150,27 +153,27 @@ export function Topology() {
                       onFocus={() => setJob(key)}
                       onBlur={() => setJob("")}
                     >
-                      <i style={{ background: focus.colorOf(key) }} />
+                      <i style={{ background: highlight.colorOf(key) }} />
                       {printable(first.JobID)}
                     </a>
                   ),
               )}
               {jobs.length > MAX_LEGEND && <span class="muted">and {count(jobs.length - MAX_LEGEND)} more</span>}
             </div>
-            {shown.length === 0 && (
+            {pageItems.length === 0 && (
               <Card>
                 <Empty title={search ? "No node matches" : "No nodes yet"} />
               </Card>
             )}
-            {[...groupBy(shown, (node) => node.Datacenter)].map(([datacenter, some]) => (
+            {[...groupBy(pageItems, (node) => node.Datacenter)].map(([datacenter, datacenterNodes]) => (
               <Card key={datacenter} title={`Datacenter ${datacenter}`}>
-                <div class="tiles">{some.map(tile)}</div>
+                <div class="tiles">{datacenterNodes.map(tile)}</div>
               </Card>
             ))}
             {pager}
           </>
         )}
-      </Loaded>
+      </QueryView>
     </>
   );
 }

@@ -1,23 +1,23 @@
-// Variables. Values are not in the document until they are asked for, and writes never overwrite a change unseen.
+// Variables. Values are not in the document until the user reveals them, and writes use check-and-set.
 
 import { useState } from "preact/hooks";
 import { ApiError, type Params, put, remove, statusOf, url } from "../api/client";
 import { useList, useQuery } from "../api/query";
 import { useAccess } from "../api/session";
 import type { Variable, VariableStub } from "../api/types";
-import { Action, Copy, Form, field, namespaceFlag, toast } from "../components/action";
-import { Card, Empty, Field, Header, Loaded, Search, Tag, Time } from "../components/basics";
+import { Action, CopyButton, Form, field, namespaceFlag, toast } from "../components/action";
+import { Card, Empty, Field, Header, QueryView, Search, Tag, Time } from "../components/basics";
 import { NamespaceSelect, Table } from "../components/table";
 import { entries, includes, printable } from "../lib/format";
-import { encodePath, links, navigate, page, useParam } from "../lib/router";
+import { encodePath, links, navigate, pageUrl, useParam } from "../lib/router";
 
 const WATCH = { topics: ["Variable"], uncached: true };
 const MASK = "••••••••";
-const trail = (): [string, string][] => [["Variables", page("variables")]];
+const breadcrumbs = (): [string, string][] => [["Variables", pageUrl("variables")]];
 const variableApi = (path: string, namespace: string, params: Params = {}) =>
   url(`/v1/var/${encodePath(path)}`, { namespace, ...params });
 
-/** Replaces the conflict answer, whose body is the other version with its secrets. */
+/** Replaces the 409 response, whose body is the other version with its secrets. */
 const explainConflict = (message: string) => (error: unknown) => {
   throw statusOf(error) === 409 ? new ApiError(409, message) : error;
 };
@@ -26,12 +26,15 @@ export function Variables({ prefix }: { prefix: string }) {
   const [namespace, setNamespace] = useParam("namespace", "*");
   const [search, setSearch] = useParam("search");
   const query = useList<VariableStub>(url("/v1/vars", { namespace, prefix }), { topics: ["Variable"] });
-  const mayWrite = useAccess(namespace).has("Variables", "write");
+  const canWrite = useAccess(namespace).has("Variables", "write");
   return (
     <>
-      <Header title={prefix || "Variables"} trail={prefix ? trail() : []}>
-        {mayWrite && (
-          <a class="button primary" href={page("variables/new", { namespace: namespace === "*" ? null : namespace })}>
+      <Header title={prefix || "Variables"} breadcrumbs={prefix ? breadcrumbs() : []}>
+        {canWrite && (
+          <a
+            class="button primary"
+            href={pageUrl("variables/new", { namespace: namespace === "*" ? null : namespace })}
+          >
             New variable
           </a>
         )}
@@ -41,10 +44,10 @@ export function Variables({ prefix }: { prefix: string }) {
         <NamespaceSelect value={namespace} onChange={setNamespace} />
       </div>
       <Card>
-        <Loaded query={query} what="variables">
-          {(all) => (
+        <QueryView query={query} subject="variables">
+          {(rows) => (
             <Table
-              rows={all.filter((row) => includes(search, row.Path))}
+              rows={rows.filter((row) => includes(search, row.Path))}
               rowKey={(row) => `${row.Namespace}/${row.Path}`}
               empty={
                 search ? (
@@ -57,12 +60,12 @@ export function Variables({ prefix }: { prefix: string }) {
               }
               columns={[
                 ["Path", (row) => <a href={links.variable(row.Path, row.Namespace)}>{row.Path}</a>, "mono text"],
-                ["Namespace", (row) => row.Namespace, "wide"],
-                ["Modified", (row) => <Time at={row.ModifyTime} />],
+                ["Namespace", (row) => row.Namespace, "desktop-only"],
+                ["Modified", (row) => <Time value={row.ModifyTime} />],
               ]}
             />
           )}
-        </Loaded>
+        </QueryView>
       </Card>
     </>
   );
@@ -103,8 +106,8 @@ function VariableEditor({
         .replace(/^\/+|\/+$/g, "");
     if (!/^[\w~/-]{1,128}$/.test(path))
       throw new Error("A path has 1 to 128 letters, digits and the characters - _ ~ /.");
-    const repeated = items.find((item, at) => items.findIndex((other) => other.key === item.key) !== at);
-    if (repeated) throw new Error(`The key ${repeated.key} appears twice.`);
+    const duplicate = items.find((item, index) => items.findIndex((other) => other.key === item.key) !== index);
+    if (duplicate) throw new Error(`The key ${duplicate.key} appears twice.`);
     const body = {
       Path: path,
       Namespace: namespace,
@@ -113,7 +116,7 @@ function VariableEditor({
     await put(variableApi(path, namespace, { cas: original?.ModifyIndex ?? 0 }), body).catch(
       explainConflict(
         original
-          ? "This variable was changed or locked after you began to edit it, so nothing was saved. Cancel to see its present values."
+          ? "This variable was changed or locked after you began to edit it, so nothing was saved. Cancel to see its current values."
           : "A variable with this path exists already.",
       ),
     );
@@ -123,17 +126,17 @@ function VariableEditor({
   return (
     <Card>
       <div class="body">
-        <Form submit="Save" run={save} onCancel={() => onDone()}>
+        <Form submitLabel="Save" run={save} onCancel={() => onDone()}>
           {!original && (
             <Field label="Path" hint="The tasks of a job can read nomad/jobs/JOB without a policy.">
               <input class="mono" name="path" required autocapitalize="off" />
             </Field>
           )}
-          {items.map((item, at) => (
+          {items.map((item, index) => (
             <div key={item.id} class="item">
               <input
                 class="mono"
-                aria-label={`Key ${at + 1}`}
+                aria-label={`Key ${index + 1}`}
                 placeholder="key"
                 required
                 autocapitalize="off"
@@ -143,7 +146,7 @@ function VariableEditor({
               {item.isShown ? (
                 <textarea
                   class="mono"
-                  aria-label={`Value ${at + 1}`}
+                  aria-label={`Value ${index + 1}`}
                   placeholder="value"
                   spellcheck={false}
                   rows={Math.min(8, item.value.split("\n").length)}
@@ -184,12 +187,12 @@ export function NewVariable() {
   const [namespace, setNamespace] = useParam("namespace", "default");
   return (
     <>
-      <Header title="New variable" trail={trail()}>
-        <NamespaceSelect value={namespace} onChange={setNamespace} all={false} />
+      <Header title="New variable" breadcrumbs={breadcrumbs()}>
+        <NamespaceSelect value={namespace} onChange={setNamespace} includeAll={false} />
       </Header>
       <VariableEditor
         namespace={namespace}
-        onDone={(path) => navigate(path ? links.variable(path, namespace) : page("variables"))}
+        onDone={(path) => navigate(path ? links.variable(path, namespace) : pageUrl("variables"))}
       />
     </>
   );
@@ -197,37 +200,41 @@ export function NewVariable() {
 
 export function VariablePage({ path, namespace }: { path: string; namespace: string }) {
   const query = useQuery<Variable>(variableApi(path, namespace), WATCH);
-  const mayWrite = useAccess(namespace).has("Variables", "write");
-  const [edited, setEdited] = useState<Variable>();
-  const [shown, setShown] = useState<string[]>([]);
+  const canWrite = useAccess(namespace).has("Variables", "write");
+  const [editedVariable, setEditedVariable] = useState<Variable>();
+  const [revealedKeys, setRevealedKeys] = useState<string[]>([]);
   const destroy = async () => {
     await remove(variableApi(path, namespace, { cas: query.data?.ModifyIndex })).catch(
       explainConflict("This variable is locked or has just been changed, so it was not deleted."),
     );
-    navigate(page("variables"));
+    navigate(pageUrl("variables"));
   };
   const controls = ([key, value]: [string, string]) => (
     <span class="actions">
       <button
-        aria-label={`${shown.includes(key) ? "Hide" : "Show"} ${key}`}
-        onClick={() => setShown(shown.includes(key) ? shown.filter((other) => other !== key) : [...shown, key])}
+        aria-label={`${revealedKeys.includes(key) ? "Hide" : "Show"} ${key}`}
+        onClick={() =>
+          setRevealedKeys(
+            revealedKeys.includes(key) ? revealedKeys.filter((other) => other !== key) : [...revealedKeys, key],
+          )
+        }
       >
-        {shown.includes(key) ? "Hide" : "Show"}
+        {revealedKeys.includes(key) ? "Hide" : "Show"}
       </button>
-      <Copy text={value} />
+      <CopyButton text={value} />
     </span>
   );
   return (
     <>
-      <Header title={path} trail={trail()} badges={namespace !== "default" && <Tag>{namespace}</Tag>}>
-        {query.data && mayWrite && !edited && (
+      <Header title={path} breadcrumbs={breadcrumbs()} badges={namespace !== "default" && <Tag>{namespace}</Tag>}>
+        {query.data && canWrite && !editedVariable && (
           <>
-            <button onClick={() => setEdited(query.data)}>Edit</button>
+            <button onClick={() => setEditedVariable(query.data)}>Edit</button>
             <Action
               label="Delete"
               kind="danger"
-              ask={`Delete ${path}?`}
-              done={`Deleted ${path}`}
+              dialogTitle={`Delete ${path}?`}
+              successMessage={`Deleted ${path}`}
               run={destroy}
               cli={["var", "purge", namespaceFlag(namespace), path]}
             >
@@ -236,16 +243,16 @@ export function VariablePage({ path, namespace }: { path: string; namespace: str
           </>
         )}
       </Header>
-      {edited ? (
-        <VariableEditor variable={edited} namespace={namespace} onDone={() => setEdited(undefined)} />
+      {editedVariable ? (
+        <VariableEditor variable={editedVariable} namespace={namespace} onDone={() => setEditedVariable(undefined)} />
       ) : (
-        <Loaded query={query} what="this variable">
+        <QueryView query={query} subject="this variable">
           {(variable) => (
             <Card
               title="Items"
               actions={
                 <span class="muted">
-                  modified <Time at={variable.ModifyTime} />
+                  modified <Time value={variable.ModifyTime} />
                 </span>
               }
             >
@@ -257,7 +264,7 @@ export function VariablePage({ path, namespace }: { path: string; namespace: str
                   ["Key", ([key]) => printable(key), "mono text"],
                   [
                     "Value",
-                    ([key, value]) => <span class="lines">{shown.includes(key) ? printable(value) : MASK}</span>,
+                    ([key, value]) => <span class="lines">{revealedKeys.includes(key) ? printable(value) : MASK}</span>,
                     "mono text",
                   ],
                   ["", controls, "end"],
@@ -265,7 +272,7 @@ export function VariablePage({ path, namespace }: { path: string; namespace: str
               />
             </Card>
           )}
-        </Loaded>
+        </QueryView>
       )}
     </>
   );

@@ -1,19 +1,19 @@
 // ACL policies, and the editor for their rules.
 
 import { useMemo, useState } from "preact/hooks";
-import { get, messageOf, put, remove, segment, statusOf } from "../../api/client";
+import { get, messageOf, put, remove, encodeSegment, statusOf } from "../../api/client";
 import { useList, useQuery } from "../../api/query";
 import type { List, Policy } from "../../api/types";
 import { Action, Form, field, toast } from "../../components/action";
-import { Card, Checkbox, Choices, Empty, Field, Header, Loaded } from "../../components/basics";
+import { Card, Checkbox, CheckboxGroup, Empty, Field, Header, QueryView } from "../../components/basics";
 import { Editor } from "../../components/lazy";
 import { Table } from "../../components/table";
 import { printable } from "../../lib/format";
 import { positionedProblems } from "../../lib/problems";
-import { navigate, page } from "../../lib/router";
+import { navigate, pageUrl } from "../../lib/router";
 
 /** ACL objects have no events. */
-export const ACL_WATCH = { every: 5000 };
+export const ACL_WATCH = { interval: 5000 };
 
 const EXAMPLE = `namespace "default" {
   policy = "read"
@@ -24,11 +24,11 @@ node {
 }
 `;
 
-const policyApi = (name: string) => `/v1/acl/policy/${segment(name)}`;
-/** The parameter tells a policy that is named "new" from the page that creates one. */
+const policyApi = (name: string) => `/v1/acl/policy/${encodeSegment(name)}`;
+/** The parameter distinguishes a policy that is named "new" from the page that creates one. */
 const policyLink = (name: string) =>
-  page(`administration/policies/${segment(name)}`, { existing: name === "new" || null });
-const listLink = () => page("administration/policies");
+  pageUrl(`administration/policies/${encodeSegment(name)}`, { existing: name === "new" || null });
+const listLink = () => pageUrl("administration/policies");
 
 export const PolicyLinks = ({ names }: { names: List<string> }) => (
   <span class="badges">
@@ -40,19 +40,19 @@ export const PolicyLinks = ({ names }: { names: List<string> }) => (
   </span>
 );
 
-/** Checkboxes named `policy`. Chosen policies that do not exist are listed too, so that saving does not drop them. */
-export function PolicyChoices({ chosen = [] }: { chosen?: string[] }) {
+/** Checkboxes named `policy`. Selected policies that do not exist are listed too, so that saving does not drop them. */
+export function PolicyCheckboxes({ selected = [] }: { selected?: string[] }) {
   const existing = useList<Policy>("/v1/acl/policies").data?.map((policy) => policy.Name) ?? [];
-  const names = [...new Set([...existing, ...chosen])];
+  const names = [...new Set([...existing, ...selected])];
   return (
-    <Choices label="Policies">
+    <CheckboxGroup label="Policies">
       {names.map((name) => (
-        <Checkbox key={name} name="policy" value={name} checked={chosen.includes(name)}>
+        <Checkbox key={name} name="policy" value={name} checked={selected.includes(name)}>
           {name}
         </Checkbox>
       ))}
       {names.length === 0 && <span class="muted">There are none yet.</span>}
-    </Choices>
+    </CheckboxGroup>
   );
 }
 
@@ -61,12 +61,12 @@ export function Policies() {
     <Card
       title="Policies"
       actions={
-        <a class="button primary" href={page("administration/policies/new")}>
+        <a class="button primary" href={pageUrl("administration/policies/new")}>
           New policy
         </a>
       }
     >
-      <Loaded query={useList<Policy>("/v1/acl/policies", ACL_WATCH)} what="policies">
+      <QueryView query={useList<Policy>("/v1/acl/policies", ACL_WATCH)} subject="policies">
         {(rows) => (
           <Table
             rows={rows}
@@ -90,18 +90,18 @@ export function Policies() {
             ]}
           />
         )}
-      </Loaded>
+      </QueryView>
     </Card>
   );
 }
 
 function PolicyEditor({ policy }: { policy?: Policy }) {
   const [rules, setRules] = useState(policy?.Rules ?? EXAMPLE);
-  const [refusal, setRefusal] = useState("");
-  const problems = useMemo(() => positionedProblems(refusal), [refusal]);
+  const [saveError, setSaveError] = useState("");
+  const problems = useMemo(() => positionedProblems(saveError), [saveError]);
   const save = async (form: FormData) => {
     const name = policy?.Name ?? field(form, "name");
-    // The API would replace a policy of the same name without a word.
+    // The API would silently replace a policy of the same name.
     const exists =
       !policy &&
       (await get(policyApi(name)).then(
@@ -118,14 +118,14 @@ function PolicyEditor({ policy }: { policy?: Policy }) {
       Rules: rules,
       JobACL: policy?.JobACL,
     }).catch((error: unknown) => {
-      setRefusal(messageOf(error));
+      setSaveError(messageOf(error));
       throw error;
     });
     toast(`Saved ${name}`);
     navigate(listLink());
   };
   return (
-    <Form submit="Save" run={save} onCancel={() => navigate(listLink())}>
+    <Form submitLabel="Save" run={save} onCancel={() => navigate(listLink())}>
       <div class="columns">
         {!policy && (
           <Field label="Name">
@@ -153,7 +153,7 @@ function PolicyEditor({ policy }: { policy?: Policy }) {
           problems={problems}
           onChange={(text) => {
             setRules(text);
-            setRefusal("");
+            setSaveError("");
           }}
         />
       </Card>
@@ -170,13 +170,13 @@ export function PolicyPage({ name }: { name: string }) {
   };
   return (
     <>
-      <Header title={name || "New policy"} trail={[["Policies", listLink()]]}>
+      <Header title={name || "New policy"} breadcrumbs={[["Policies", listLink()]]}>
         {query.data && (
           <Action
             label="Delete"
             kind="danger"
-            ask={`Delete the policy ${name}?`}
-            done={`Deleted ${name}`}
+            dialogTitle={`Delete the policy ${name}?`}
+            successMessage={`Deleted ${name}`}
             run={destroy}
             cli={["acl", "policy", "delete", name]}
           >
@@ -185,9 +185,9 @@ export function PolicyPage({ name }: { name: string }) {
         )}
       </Header>
       {name ? (
-        <Loaded query={query} what="this policy">
+        <QueryView query={query} subject="this policy">
           {(policy) => <PolicyEditor policy={policy} />}
-        </Loaded>
+        </QueryView>
       ) : (
         <PolicyEditor />
       )}

@@ -4,10 +4,10 @@ import { put, remove } from "../../api/client";
 import { useList } from "../../api/query";
 import type { Role } from "../../api/types";
 import { Action, field } from "../../components/action";
-import { Card, Empty, Field, Loaded } from "../../components/basics";
+import { Card, Empty, Field, QueryView } from "../../components/basics";
 import { Table } from "../../components/table";
 import { compare, printable } from "../../lib/format";
-import { ACL_WATCH, PolicyChoices, PolicyLinks } from "./policies";
+import { ACL_WATCH, PolicyCheckboxes, PolicyLinks } from "./policies";
 
 const policiesOf = (role?: Role) => role?.Policies?.map((policy) => policy.Name);
 
@@ -22,10 +22,10 @@ function SaveRole({ role }: { role?: Role }) {
   return (
     <Action
       label={role ? "Edit" : "New role"}
-      submit="Save"
+      submitLabel="Save"
       kind={role ? undefined : "primary"}
-      ask={role ? `Edit ${role.Name}` : "New role"}
-      done="Saved the role"
+      dialogTitle={role ? `Edit ${role.Name}` : "New role"}
+      successMessage="Saved the role"
       run={save}
     >
       <Field label="Name">
@@ -34,7 +34,7 @@ function SaveRole({ role }: { role?: Role }) {
       <Field label="Description">
         <input name="description" maxLength={256} defaultValue={role?.Description} />
       </Field>
-      <PolicyChoices chosen={policiesOf(role)} />
+      <PolicyCheckboxes selected={policiesOf(role)} />
     </Action>
   );
 }
@@ -46,8 +46,8 @@ export function Roles() {
       <Action
         label="Delete"
         kind="danger"
-        ask={`Delete the role ${role.Name}?`}
-        done={`Deleted ${role.Name}`}
+        dialogTitle={`Delete the role ${role.Name}?`}
+        successMessage={`Deleted ${role.Name}`}
         run={() => remove(`/v1/acl/role/${role.ID}`)}
         cli={["acl", "role", "delete", role.ID]}
       >
@@ -57,7 +57,7 @@ export function Roles() {
   );
   return (
     <Card title="Roles" actions={<SaveRole />}>
-      <Loaded query={useList<Role>("/v1/acl/roles", ACL_WATCH)} what="roles">
+      <QueryView query={useList<Role>("/v1/acl/roles", ACL_WATCH)} subject="roles">
         {(rows) => (
           <Table
             rows={[...rows].sort((a, b) => compare(a.Name, b.Name))}
@@ -79,7 +79,7 @@ export function Roles() {
             ]}
           />
         )}
-      </Loaded>
+      </QueryView>
     </Card>
   );
 }

@@ -1,33 +1,33 @@
 // Signing in with a token, a JWT or an OIDC provider, and signing out.
 
 import { call, token } from "../../api/client";
-import { useLive, useQuery } from "../../api/query";
+import { useLiveQuery, useQuery } from "../../api/query";
 import { signInError, signInWithJwt, signInWithToken, startOidc, useAccess } from "../../api/session";
 import type { AuthMethod, List, Token } from "../../api/types";
 import { Action, CliHint, Form, field } from "../../components/action";
-import { Card, Empty, ErrorNotice, Facts, Field, Header, Loading } from "../../components/basics";
-import { navigate, page } from "../../lib/router";
+import { Card, Empty, ErrorNotice, DescriptionList, Field, Header, Loading } from "../../components/basics";
+import { navigate, pageUrl } from "../../lib/router";
 import { useStore } from "../../lib/store";
 import { Expiry } from "./tokens";
 
-async function finish(signingIn: Promise<void>): Promise<void> {
+async function completeSignIn(signingIn: Promise<void>): Promise<void> {
   signInError.set(undefined);
   await signingIn;
-  navigate(page(""));
+  navigate(pageUrl(""));
 }
 
-function Methods() {
+function SignInMethods() {
   const methods =
-    useLive("auth methods", (signal) => call<List<AuthMethod>>("/v1/acl/auth-methods", { signal, secret: "" }), {})
+    useLiveQuery("auth methods", (signal) => call<List<AuthMethod>>("/v1/acl/auth-methods", { signal, secret: "" }), {})
       .data ?? [];
-  const ofType = (type: string) =>
+  const methodsOfType = (type: string) =>
     methods.filter((method) => method.Type === type).sort((a, b) => Number(b.Default) - Number(a.Default));
   return (
     <>
-      {ofType("OIDC").length > 0 && (
+      {methodsOfType("OIDC").length > 0 && (
         <Card title="Single sign-on">
           <div class="body row">
-            {ofType("OIDC").map(({ Name }) => (
+            {methodsOfType("OIDC").map(({ Name }) => (
               <Action key={Name} kind="primary" label={`Sign in with ${Name}`} run={() => startOidc(Name)} />
             ))}
           </div>
@@ -35,24 +35,24 @@ function Methods() {
       )}
       <Card title="With a token">
         <div class="body">
-          <Form submit="Sign in" run={(form) => finish(signInWithToken(field(form, "secret").trim()))}>
+          <Form submitLabel="Sign in" run={(form) => completeSignIn(signInWithToken(field(form, "secret").trim()))}>
             <Field label="Secret ID" hint="It is kept in this browser until you sign out.">
               <input name="secret" type="password" required autocomplete="off" />
             </Field>
-            <CliHint words={["ui", "-authenticate"]} />
+            <CliHint args={["ui", "-authenticate"]} />
           </Form>
         </div>
       </Card>
-      {ofType("JWT").length > 0 && (
+      {methodsOfType("JWT").length > 0 && (
         <Card title="With a JWT">
           <div class="body">
             <Form
-              submit="Sign in with JWT"
-              run={(form) => finish(signInWithJwt(field(form, "method"), field(form, "jwt").trim()))}
+              submitLabel="Sign in with JWT"
+              run={(form) => completeSignIn(signInWithJwt(field(form, "method"), field(form, "jwt").trim()))}
             >
               <Field label="Auth method">
                 <select name="method">
-                  {ofType("JWT").map(({ Name }) => (
+                  {methodsOfType("JWT").map(({ Name }) => (
                     <option key={Name}>{Name}</option>
                   ))}
                 </select>
@@ -69,7 +69,7 @@ function Methods() {
 }
 
 export function SignIn() {
-  const { known, aclEnabled } = useAccess();
+  const { isLoaded, aclEnabled } = useAccess();
   const self = useQuery<Token>(aclEnabled && token.value ? "/v1/acl/token/self" : null, { uncached: true }).data;
   return (
     <div class="stack narrow-page">
@@ -79,8 +79,8 @@ export function SignIn() {
       <ErrorNotice error={useStore(signInError)} />
       {self && (
         <Card>
-          <Facts
-            of={{
+          <DescriptionList
+            items={{
               Name: self.Name,
               Type: self.Type,
               Policies: self.Policies?.join(", "),
@@ -92,9 +92,9 @@ export function SignIn() {
         </Card>
       )}
       {aclEnabled ? (
-        <Methods />
+        <SignInMethods />
       ) : (
-        <Card>{known ? <Empty title="ACLs are off">This cluster needs no sign-in.</Empty> : <Loading />}</Card>
+        <Card>{isLoaded ? <Empty title="ACLs are off">This cluster needs no sign-in.</Empty> : <Loading />}</Card>
       )}
     </div>
   );

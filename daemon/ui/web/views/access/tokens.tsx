@@ -4,15 +4,15 @@ import { useState } from "preact/hooks";
 import { put, remove } from "../../api/client";
 import { useList } from "../../api/query";
 import type { Role, Token } from "../../api/types";
-import { Action, Copy, field } from "../../components/action";
-import { Card, Checkbox, Choices, Field, Loaded, Notice, Status, Tag, Time } from "../../components/basics";
+import { Action, CopyButton, field } from "../../components/action";
+import { Card, Checkbox, CheckboxGroup, Field, QueryView, Notice, Status, Tag, Time } from "../../components/basics";
 import { Table } from "../../components/table";
-import { instant, printable, shortId } from "../../lib/format";
-import { ACL_WATCH, PolicyChoices, PolicyLinks } from "./policies";
+import { epochMillis, printable, shortId } from "../../lib/format";
+import { ACL_WATCH, PolicyCheckboxes, PolicyLinks } from "./policies";
 
 export function Expiry({ token }: { token: Token }) {
-  const time = instant(token.ExpirationTime);
-  return !time ? <>never</> : time < Date.now() ? <Status is="expired" /> : <Time at={token.ExpirationTime} />;
+  const time = epochMillis(token.ExpirationTime);
+  return !time ? <>never</> : time < Date.now() ? <Status value="expired" /> : <Time value={token.ExpirationTime} />;
 }
 
 function Permissions({ token }: { token?: Token }) {
@@ -27,20 +27,20 @@ function Permissions({ token }: { token?: Token }) {
           <option value="management">Management: everything</option>
         </select>
       </Field>
-      {type === "client" && <PolicyChoices chosen={token?.Policies ?? []} />}
+      {type === "client" && <PolicyCheckboxes selected={token?.Policies ?? []} />}
       {type === "client" && roles.length > 0 && (
-        <Choices label="Roles">
+        <CheckboxGroup label="Roles">
           {roles.map((role) => (
             <Checkbox
               key={role.ID}
               name="role"
               value={role.ID}
-              checked={token?.Roles?.some((own) => own.ID === role.ID)}
+              checked={token?.Roles?.some((link) => link.ID === role.ID)}
             >
               {role.Name}
             </Checkbox>
           ))}
-        </Choices>
+        </CheckboxGroup>
       )}
     </>
   );
@@ -73,10 +73,10 @@ function SaveToken({ token, onCreated }: { token?: Token; onCreated?: (token: To
   return (
     <Action
       label={token ? "Edit" : "New token"}
-      submit={token ? "Save" : "Create"}
+      submitLabel={token ? "Save" : "Create"}
       kind={token ? undefined : "primary"}
-      ask={token ? `Edit ${token.Name}` : "New token"}
-      done={token && "Saved the token"}
+      dialogTitle={token ? `Edit ${token.Name}` : "New token"}
+      successMessage={token && "Saved the token"}
       run={save}
     >
       <Field label="Name">
@@ -102,18 +102,21 @@ export function Tokens() {
       <Action
         label="Delete"
         kind="danger"
-        ask={`Delete the token ${nameOf(token)}?`}
-        done="Deleted the token"
+        dialogTitle={`Delete the token ${nameOf(token)}?`}
+        successMessage="Deleted the token"
         run={() => remove(`/v1/acl/token/${token.AccessorID}`)}
         cli={["acl", "token", "delete", token.AccessorID]}
       >
-        <p>Whoever uses it is refused at once, including you if you are signed in with it. This cannot be undone.</p>
+        <p>
+          Requests that use it are rejected at once, including yours if you are signed in with it. This cannot be
+          undone.
+        </p>
       </Action>
     </span>
   );
   const permissions = (token: Token) =>
     token.Type === "management" ? (
-      <Status is="management" tone="warn" />
+      <Status value="management" tone="warn" />
     ) : (
       <span class="badges">
         <PolicyLinks names={token.Policies} />
@@ -131,16 +134,16 @@ export function Tokens() {
           </p>
           <div class="row">
             <code class="secret">{created.SecretID}</code>
-            <Copy text={created.SecretID ?? ""} />
+            <CopyButton text={created.SecretID ?? ""} />
             <button onClick={() => setCreated(undefined)}>Done</button>
           </div>
         </Notice>
       )}
       <Card title="Tokens" actions={<SaveToken onCreated={setCreated} />}>
-        <Loaded query={useList<Token>("/v1/acl/tokens", ACL_WATCH)} what="tokens">
+        <QueryView query={useList<Token>("/v1/acl/tokens", ACL_WATCH)} subject="tokens">
           {(rows) => (
             <Table
-              rows={[...rows].sort((a, b) => instant(b.CreateTime) - instant(a.CreateTime))}
+              rows={[...rows].sort((a, b) => epochMillis(b.CreateTime) - epochMillis(a.CreateTime))}
               rowKey={(row) => row.AccessorID}
               empty="No tokens"
               columns={[
@@ -154,14 +157,14 @@ export function Tokens() {
                   ),
                   "text",
                 ],
-                ["Permissions", permissions, "wide text"],
-                ["Created", (row) => <Time at={row.CreateTime} />, "wide"],
-                ["Expires", (row) => <Expiry token={row} />, "wide"],
+                ["Permissions", permissions, "desktop-only text"],
+                ["Created", (row) => <Time value={row.CreateTime} />, "desktop-only"],
+                ["Expires", (row) => <Expiry token={row} />, "desktop-only"],
                 ["", actions, "end"],
               ]}
             />
           )}
-        </Loaded>
+        </QueryView>
       </Card>
     </>
   );

@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import type { Allocation, Task } from "../../api/types";
 import { Card, Empty, Notice, Select } from "../../components/basics";
 import { Terminal } from "../../components/lazy";
-import { printable, shellWord } from "../../lib/format";
+import { printable, shellQuote } from "../../lib/format";
 import { useParam } from "../../lib/router";
 
 interface Session {
@@ -14,7 +14,7 @@ interface Session {
 }
 
 /** Splits a command at spaces outside quotes. */
-const words = (text: string) =>
+const splitCommand = (text: string) =>
   (text.match(/(?:"[^"]*"|'[^']*'|\S)+/g) ?? []).map((word) => word.replace(/"([^"]*)"|'([^']*)'/g, "$1$2"));
 
 export function Exec({
@@ -30,29 +30,29 @@ export function Exec({
   const [actionName, setAction] = useParam("action");
   const [text, setText] = useState("/bin/sh");
   const [session, setSession] = useState<Session>();
-  const [ending, setEnding] = useState("");
-  const actions = tasks.find((one) => one.Name === task)?.Actions ?? [];
-  const action = actions.find((one) => one.Name === actionName);
-  const command = action ? [action.Command, ...(action.Args ?? [])] : words(text);
+  const [closeMessage, setCloseMessage] = useState("");
+  const actions = tasks.find((candidate) => candidate.Name === task)?.Actions ?? [];
+  const action = actions.find((candidate) => candidate.Name === actionName);
+  const command = action ? [action.Command, ...(action.Args ?? [])] : splitCommand(text);
   const isRunning = allocation.TaskStates?.[task]?.State === "running";
-  const isOpen = session !== undefined && !ending;
+  const isOpen = session !== undefined && !closeMessage;
   const start = (event: Event) => {
     event.preventDefault();
-    setEnding("");
+    setCloseMessage("");
     setSession({ number: (session?.number ?? 0) + 1, task, command });
   };
   return (
     <>
       <form class="toolbar" onSubmit={start}>
         {tasks.length > 1 && (
-          <Select label="Task" value={task} onChange={setTask} options={tasks.map((one) => one.Name)} />
+          <Select label="Task" value={task} onChange={setTask} options={tasks.map((candidate) => candidate.Name)} />
         )}
         {actions.length > 0 && (
           <Select
             label="Action"
             value={action?.Name ?? ""}
             onChange={setAction}
-            options={[["", "Any command"], ...actions.map((one) => one.Name)]}
+            options={[["", "Any command"], ...actions.map((candidate) => candidate.Name)]}
           />
         )}
         <input
@@ -62,7 +62,7 @@ export function Exec({
           disabled={isOpen}
           autocapitalize="off"
           spellcheck={false}
-          value={action ? command.map(shellWord).join(" ") : text}
+          value={action ? command.map(shellQuote).join(" ") : text}
           onInput={(event) => setText(event.currentTarget.value)}
         />
         {isOpen ? (
@@ -75,14 +75,14 @@ export function Exec({
           </button>
         )}
       </form>
-      {ending && <Notice tone="quiet">{printable(ending)}</Notice>}
+      {closeMessage && <Notice tone="neutral">{printable(closeMessage)}</Notice>}
       {session ? (
         <Terminal
           key={session.number}
           allocation={allocation.ID}
           task={session.task}
           command={session.command}
-          onEnd={setEnding}
+          onClose={setCloseMessage}
         />
       ) : (
         <Card>

@@ -1,10 +1,10 @@
 // A browser for an allocation's directory. File contents are only ever shown as text.
 
 import { download, get, request, url } from "../../api/client";
-import { useLive } from "../../api/query";
+import { useLiveQuery } from "../../api/query";
 import type { FileInfo, List } from "../../api/types";
 import { Action } from "../../components/action";
-import { Card, Code, Empty, Loaded, Notice, Time } from "../../components/basics";
+import { Card, Code, Empty, QueryView, Notice, Time } from "../../components/basics";
 import { Table } from "../../components/table";
 import { bytes, compare, decodeText, printable } from "../../lib/format";
 import { encodePath, links } from "../../lib/router";
@@ -28,16 +28,19 @@ async function load(id: string, path: string, signal: AbortSignal): Promise<Entr
 }
 
 export function Files({ id, path }: { id: string; path: string[] }) {
-  const joined = `/${path.join("/")}`;
-  const query = useLive(`files ${id} ${joined}`, (signal) => load(id, joined, signal), { every: 5000, uncached: true });
+  const fullPath = `/${path.join("/")}`;
+  const query = useLiveQuery(`files ${id} ${fullPath}`, (signal) => load(id, fullPath, signal), {
+    interval: 5000,
+    uncached: true,
+  });
   const link = (parts: string[]) => links.allocation(id, ["fs", ...parts.map(encodePath)].join("/"));
-  const trail = (
+  const breadcrumbs = (
     <span class="path mono">
       <a href={link([])}>{id.slice(0, 8)}</a>
-      {path.map((part, at) => (
-        <span key={at}>
+      {path.map((part, index) => (
+        <span key={index}>
           {" "}
-          / <a href={link(path.slice(0, at + 1))}>{printable(part)}</a>
+          / <a href={link(path.slice(0, index + 1))}>{printable(part)}</a>
         </span>
       ))}
     </span>
@@ -61,8 +64,8 @@ export function Files({ id, path }: { id: string; path: string[] }) {
               "mono text",
             ],
             ["Size", (file) => (file.IsDir ? "" : bytes(file.Size))],
-            ["Mode", (file) => file.FileMode, "mono wide"],
-            ["Modified", (file) => <Time at={file.ModTime} />, "wide"],
+            ["Mode", (file) => file.FileMode, "mono desktop-only"],
+            ["Modified", (file) => <Time value={file.ModTime} />, "desktop-only"],
           ]}
         />
       );
@@ -72,7 +75,7 @@ export function Files({ id, path }: { id: string; path: string[] }) {
     return (
       <>
         {info.Size > MAX_PREVIEW && (
-          <Notice tone="quiet">
+          <Notice tone="neutral">
             These are the first {bytes(MAX_PREVIEW)} of {bytes(info.Size)}.
           </Notice>
         )}
@@ -81,14 +84,14 @@ export function Files({ id, path }: { id: string; path: string[] }) {
     );
   };
   const info = query.data?.info;
-  const save = info && !info.IsDir && info.Size > 0 && (
-    <Action label="Download" run={() => download(url(`/v1/client/fs/cat/${id}`, { path: joined }), info.Name)} />
+  const downloadButton = info && !info.IsDir && info.Size > 0 && (
+    <Action label="Download" run={() => download(url(`/v1/client/fs/cat/${id}`, { path: fullPath }), info.Name)} />
   );
   return (
-    <Card title={trail} actions={save}>
-      <Loaded query={query} what="this path">
+    <Card title={breadcrumbs} actions={downloadButton}>
+      <QueryView query={query} subject="this path">
         {view}
-      </Loaded>
+      </QueryView>
     </Card>
   );
 }

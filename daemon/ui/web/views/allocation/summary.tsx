@@ -6,10 +6,10 @@ import { useAccess } from "../../api/session";
 import type { Allocation, CheckResult, Dict, Task, Usage } from "../../api/types";
 import { Action, field, namespaceFlag } from "../../components/action";
 import { lastProblem } from "../../components/allocations";
-import { Card, ExternalLink, Facts, Field, IdLink, Notice, Status, Tag, Time } from "../../components/basics";
+import { Card, ExternalLink, DescriptionList, Field, IdLink, Notice, Status, Tag, Time } from "../../components/basics";
 import { Table } from "../../components/table";
 import { SAMPLE_INTERVAL, UsageCharts } from "../../components/usage";
-import { hostPort, instant, printable, shortId, values } from "../../lib/format";
+import { hostPort, epochMillis, printable, shortId, values } from "../../lib/format";
 import { links } from "../../lib/router";
 import { allocationStatus, isLive, toneOf } from "../../lib/status";
 
@@ -52,8 +52,8 @@ function TaskActions({
         <>
           <Action
             label="Signal"
-            ask={`Send a signal to ${task.Name}`}
-            done="Sent the signal"
+            dialogTitle={`Send a signal to ${task.Name}`}
+            successMessage="Sent the signal"
             cli={cli("signal", "-s=SIGNAL")}
             run={(form) => send("signal", { Task: task.Name, Signal: field(form, "signal") })}
           >
@@ -68,8 +68,8 @@ function TaskActions({
           </Action>
           <Action
             label="Restart task"
-            ask={`Restart ${task.Name}?`}
-            done={`Restarted ${task.Name}`}
+            dialogTitle={`Restart ${task.Name}?`}
+            successMessage={`Restarted ${task.Name}`}
             cli={cli("restart")}
             run={() => send("restart", { TaskName: task.Name })}
           >
@@ -89,7 +89,7 @@ function TaskCard({ allocation, task, usage }: { allocation: Allocation; task: T
   const title = (
     <>
       {printable(task.Name)}
-      <Status is={state?.Failed ? "failed" : (state?.State ?? "pending")} />
+      <Status value={state?.Failed ? "failed" : (state?.State ?? "pending")} />
       {task.Lifecycle && (
         <Tag>
           {task.Lifecycle.Hook}
@@ -100,17 +100,17 @@ function TaskCard({ allocation, task, usage }: { allocation: Allocation; task: T
   );
   return (
     <Card title={title} actions={<TaskActions allocation={allocation} task={task} isRunning={isRunning} />}>
-      <Facts
-        of={{
+      <DescriptionList
+        items={{
           Driver: task.Driver,
           Image: typeof image === "string" && image,
-          Started: instant(state?.StartedAt) > 0 && <Time at={state?.StartedAt} />,
+          Started: epochMillis(state?.StartedAt) > 0 && <Time value={state?.StartedAt} />,
           Restarts: state?.Restarts,
         }}
       />
       {isRunning && (
         <UsageCharts
-          reading={usage}
+          response={usage}
           limit={{ cpu: reserved?.Cpu.CpuShares ?? 0, memory: (reserved?.Memory.MemoryMB ?? 0) * 2 ** 20 }}
           sample={
             usage && {
@@ -122,14 +122,14 @@ function TaskCard({ allocation, task, usage }: { allocation: Allocation; task: T
       )}
       <Table
         rows={[...(state?.Events ?? [])].reverse()}
-        rowKey={(_, at) => at}
+        rowKey={(_, index) => index}
         empty="No events yet"
         columns={[
-          ["Time", (event) => <Time at={event.Time} />, "narrow"],
+          ["Time", (event) => <Time value={event.Time} />, "narrow"],
           [
             "Event",
             (event) =>
-              event.FailsTask || /Fail/.test(event.Type) ? <Status is={event.Type} tone="bad" /> : event.Type,
+              event.FailsTask || /Fail/.test(event.Type) ? <Status value={event.Type} tone="bad" /> : event.Type,
             "narrow",
           ],
           ["Message", (event) => printable(event.DisplayMessage), "text"],
@@ -140,15 +140,15 @@ function TaskCard({ allocation, task, usage }: { allocation: Allocation; task: T
 }
 
 export function Summary({ allocation, tasks }: { allocation: Allocation; tasks: Task[] }) {
-  const client = (what: string) =>
-    allocation.ClientStatus === "running" ? `/v1/client/allocation/${allocation.ID}/${what}` : null;
-  const stats = useQuery<{ Tasks: Dict<{ ResourceUsage: Usage }> }>(client("stats"), {
-    every: SAMPLE_INTERVAL,
+  const clientApi = (endpoint: string) =>
+    allocation.ClientStatus === "running" ? `/v1/client/allocation/${allocation.ID}/${endpoint}` : null;
+  const stats = useQuery<{ Tasks: Dict<{ ResourceUsage: Usage }> }>(clientApi("stats"), {
+    interval: SAMPLE_INTERVAL,
     uncached: true,
   });
-  const checks = values(useQuery<Dict<CheckResult>>(client("checks"), { topics: ["Service"], every: 2000 }).data);
+  const checks = values(useQuery<Dict<CheckResult>>(clientApi("checks"), { topics: ["Service"], interval: 2000 }).data);
   const ports = allocation.AllocatedResources?.Shared?.Ports ?? [];
-  const other = (id: string) => id && <IdLink id={id} href={links.allocation(id)} />;
+  const allocationLink = (id: string) => id && <IdLink id={id} href={links.allocation(id)} />;
   const problem = lastProblem(allocation);
   return (
     <>
@@ -157,15 +157,15 @@ export function Summary({ allocation, tasks }: { allocation: Allocation; tasks: 
         <Notice tone="warn">The node does not report usage: {stats.error.message}</Notice>
       )}
       <Card>
-        <Facts
-          of={{
+        <DescriptionList
+          items={{
             Name: printable(allocation.Name),
             Node: <a href={links.node(allocation.NodeID)}>{allocation.NodeName}</a>,
             "Job version": allocation.JobVersion,
-            Created: <Time at={allocation.CreateTime} />,
+            Created: <Time value={allocation.CreateTime} />,
             "Stopped because": allocation.DesiredStatus !== "run" && allocation.DesiredDescription,
-            Replaces: other(allocation.PreviousAllocation),
-            "Replaced by": other(allocation.NextAllocation),
+            Replaces: allocationLink(allocation.PreviousAllocation),
+            "Replaced by": allocationLink(allocation.NextAllocation),
             ID: <span class="mono">{allocation.ID}</span>,
           }}
         />
@@ -213,7 +213,7 @@ export function Summary({ allocation, tasks }: { allocation: Allocation; tasks: 
                   "Status",
                   (check) => (
                     <>
-                      <Status is={check.Status} />
+                      <Status value={check.Status} />
                       <small class="detail">{printable(check.Output.slice(0, 300))}</small>
                     </>
                   ),

@@ -1,14 +1,14 @@
-// The jobs that a periodic or parameterized job launches, and the ways to launch one.
+// The jobs that a periodic or parameterized job launches, and the actions that launch one.
 
-import { ApiError, jobApi, literal, put, url } from "../../api/client";
+import { ApiError, jobApi, filterLiteral, put, url } from "../../api/client";
 import { JOB_TOPICS, useList } from "../../api/query";
 import type { Job, JobStub } from "../../api/types";
 import { Action, field, namespaceFlag, toast } from "../../components/action";
-import { Card, Empty, Field, Loaded } from "../../components/basics";
-import { base64, bytes } from "../../lib/format";
+import { Card, Empty, Field, QueryView } from "../../components/basics";
+import { encodeBase64, bytes } from "../../lib/format";
 import { JobTable } from "../jobs";
 
-/** The agent's limit. Checking it here avoids reading a huge file only to have it refused. */
+/** The agent's limit. Checking it here avoids reading a huge file only to have it rejected. */
 const MAX_PAYLOAD = 16 << 10;
 
 export const hasChildren = (job: Job) => Boolean(job.Periodic) || (Boolean(job.ParameterizedJob) && !job.Dispatched);
@@ -17,7 +17,7 @@ export function Children({ job }: { job: Job }) {
   const path = url("/v1/jobs", {
     namespace: job.Namespace,
     prefix: `${job.ID}/`,
-    filter: `ParentID == ${literal(job.ID)}`,
+    filter: `ParentID == ${filterLiteral(job.ID)}`,
   });
   const query = useList<JobStub>(path, { topics: JOB_TOPICS, job: job.ID });
   const empty = (
@@ -25,9 +25,9 @@ export function Children({ job }: { job: Job }) {
   );
   return (
     <Card title="Launches">
-      <Loaded query={query} what="launches">
-        {(all) => <JobTable jobs={[...all].sort((a, b) => b.SubmitTime - a.SubmitTime)} empty={empty} />}
-      </Loaded>
+      <QueryView query={query} subject="launches">
+        {(rows) => <JobTable jobs={[...rows].sort((a, b) => b.SubmitTime - a.SubmitTime)} empty={empty} />}
+      </QueryView>
     </Card>
   );
 }
@@ -36,8 +36,8 @@ export const ForceAction = ({ job }: { job: Job }) => (
   <Action
     label="Launch now"
     kind="primary"
-    ask={`Launch ${job.ID} now?`}
-    done="Launched"
+    dialogTitle={`Launch ${job.ID} now?`}
+    successMessage="Launched"
     run={() => put(jobApi(job, "/periodic/force"))}
     cli={["job", "periodic", "force", namespaceFlag(job.Namespace), job.ID]}
   >
@@ -52,7 +52,7 @@ async function payloadOf(form: FormData): Promise<string | undefined> {
   const payload = hasFile ? file : new Blob([text]);
   if (payload.size > MAX_PAYLOAD)
     throw new ApiError(400, `The payload has ${bytes(payload.size)}; the limit is ${bytes(MAX_PAYLOAD)}.`);
-  return payload.size ? base64(new Uint8Array(await payload.arrayBuffer())) : undefined;
+  return payload.size ? encodeBase64(new Uint8Array(await payload.arrayBuffer())) : undefined;
 }
 
 export function DispatchAction({ job }: { job: Job }) {
@@ -61,18 +61,18 @@ export function DispatchAction({ job }: { job: Job }) {
   const mode = job.ParameterizedJob?.Payload;
   const dispatch = async (form: FormData) => {
     const meta = keys.map((key) => [key, field(form, `meta.${key}`)] as const).filter(([, value]) => value);
-    const answer = await put<{ DispatchedJobID: string }>(jobApi(job, "/dispatch"), {
+    const response = await put<{ DispatchedJobID: string }>(jobApi(job, "/dispatch"), {
       JobID: job.ID,
       Meta: Object.fromEntries(meta),
       Payload: await payloadOf(form),
     });
-    toast(`Dispatched ${answer.DispatchedJobID}`);
+    toast(`Dispatched ${response.DispatchedJobID}`);
   };
   return (
     <Action
       label="Dispatch"
       kind="primary"
-      ask={`Dispatch ${job.ID}`}
+      dialogTitle={`Dispatch ${job.ID}`}
       run={dispatch}
       cli={[
         "job",

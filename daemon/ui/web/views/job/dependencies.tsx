@@ -1,9 +1,9 @@
 // What a job and its groups wait for, and what those wait for in turn, as a graph.
 
 import { get, jobApi, statusOf } from "../../api/client";
-import { JOB_TOPICS, useLive } from "../../api/query";
+import { JOB_TOPICS, useLiveQuery } from "../../api/query";
 import type { DependencyStatus, Job, List } from "../../api/types";
-import { Card, Loaded, Status } from "../../components/basics";
+import { Card, QueryView, Status } from "../../components/basics";
 import { Table } from "../../components/table";
 import { groupBy, printable } from "../../lib/format";
 import { links } from "../../lib/router";
@@ -63,18 +63,18 @@ function layOut(edges: Edge[]): Map<string, Vertex & { x: number; y: number }> {
     }
     return depths.get(key) ?? 0;
   };
-  const vertices = [...new Map(edges.flatMap((edge) => [edge.from, edge.to]).map((one) => [one.key, one])).values()];
-  const columns = [...groupBy(vertices, (one) => String(depthOf(one.key))).values()];
+  const vertices = [...new Map(edges.flatMap((edge) => [edge.from, edge.to]).map((node) => [node.key, node])).values()];
+  const columns = [...groupBy(vertices, (node) => String(depthOf(node.key))).values()];
   const tallest = Math.max(...columns.map((column) => column.length));
   return new Map(
     columns.flatMap((column) =>
       column.map(
-        (one, row) =>
+        (node, row) =>
           [
-            one.key,
+            node.key,
             {
-              ...one,
-              x: depthOf(one.key) * (WIDTH + GAP_X),
+              ...node,
+              x: depthOf(node.key) * (WIDTH + GAP_X),
               y: (row + (tallest - column.length) / 2) * (HEIGHT + GAP_Y),
             },
           ] as const,
@@ -84,27 +84,27 @@ function layOut(edges: Edge[]): Map<string, Vertex & { x: number; y: number }> {
 }
 
 function Graph({ edges, root }: { edges: Edge[]; root: Job }) {
-  const placed = layOut(edges);
-  const vertices = [...placed.values()];
+  const positions = layOut(edges);
+  const vertices = [...positions.values()];
   const size = {
-    width: Math.max(...vertices.map((one) => one.x)) + WIDTH,
-    height: Math.max(...vertices.map((one) => one.y)) + HEIGHT,
+    width: Math.max(...vertices.map((node) => node.x)) + WIDTH,
+    height: Math.max(...vertices.map((node) => node.y)) + HEIGHT,
   };
-  const arrow = ({ from, to, status }: Edge, at: number) => {
-    const [start, end] = [placed.get(from.key), placed.get(to.key)];
+  const arrow = ({ from, to, status }: Edge, index: number) => {
+    const [start, end] = [positions.get(from.key), positions.get(to.key)];
     if (!start || !end) return null;
     const [x1, y1, x2, y2] = [start.x + WIDTH, start.y + HEIGHT / 2, end.x - 2, end.y + HEIGHT / 2];
     const curve = (x: number, y: number, toX: number, toY: number) =>
       `C${(x + toX) / 2} ${y} ${(x + toX) / 2} ${toY} ${toX} ${toY}`;
     // An edge that skips columns passes above them.
-    const skips = end.x - start.x > WIDTH + GAP_X;
-    const path = skips
+    const skipsColumns = end.x - start.x > WIDTH + GAP_X;
+    const path = skipsColumns
       ? `${curve(x1, y1, x1 + GAP_X, -GAP_Y)}H${x2 - GAP_X}${curve(x2 - GAP_X, -GAP_Y, x2, y2)}`
       : curve(x1, y1, x2, y2);
     return (
-      <g key={at} class={toneOf(status.State)}>
+      <g key={index} class={toneOf(status.State)}>
         <path d={`M${x1} ${y1}${path}m-6 -4l6 4l-6 4`} />
-        <text x={(x1 + x2) / 2} y={(skips ? -GAP_Y : (y1 + y2) / 2) + 4}>
+        <text x={(x1 + x2) / 2} y={(skipsColumns ? -GAP_Y : (y1 + y2) / 2) + 4}>
           {status.Condition}
         </text>
       </g>
@@ -116,15 +116,15 @@ function Graph({ edges, root }: { edges: Edge[]; root: Job }) {
         <svg {...size} aria-hidden="true">
           {edges.map(arrow)}
         </svg>
-        {vertices.map((one) => (
+        {vertices.map((node) => (
           <a
-            key={one.key}
-            class={one.job === root.ID ? "vertex own" : "vertex"}
-            href={links.job({ ID: one.job, Namespace: root.Namespace })}
-            style={{ left: one.x, top: one.y, width: WIDTH, height: HEIGHT }}
+            key={node.key}
+            class={node.job === root.ID ? "vertex root" : "vertex"}
+            href={links.job({ ID: node.job, Namespace: root.Namespace })}
+            style={{ left: node.x, top: node.y, width: WIDTH, height: HEIGHT }}
           >
-            <strong>{printable(one.group || one.job)}</strong>
-            <small>{one.group ? `group of ${printable(one.job)}` : "job"}</small>
+            <strong>{printable(node.group || node.job)}</strong>
+            <small>{node.group ? `group of ${printable(node.job)}` : "job"}</small>
           </a>
         ))}
       </div>
@@ -133,9 +133,9 @@ function Graph({ edges, root }: { edges: Edge[]; root: Job }) {
 }
 
 export function Dependencies({ job }: { job: Job }) {
-  const query = useLive(jobApi(job, "/dependencies"), (signal) => loadEdges(job, signal), { topics: JOB_TOPICS });
+  const query = useLiveQuery(jobApi(job, "/dependencies"), (signal) => loadEdges(job, signal), { topics: JOB_TOPICS });
   return (
-    <Loaded query={query} what="dependencies">
+    <QueryView query={query} subject="dependencies">
       {(edges) => (
         <>
           {edges.length > 0 && (
@@ -146,7 +146,7 @@ export function Dependencies({ job }: { job: Job }) {
           <Card>
             <Table
               rows={edges}
-              rowKey={(_, at) => at}
+              rowKey={(_, index) => index}
               empty="This job has no depends_on blocks"
               columns={[
                 ["Dependent", (edge) => nameOf(edge.to), "text"],
@@ -155,7 +155,7 @@ export function Dependencies({ job }: { job: Job }) {
                   "State",
                   ({ status }) => (
                     <>
-                      <Status is={status.State} />
+                      <Status value={status.State} />
                       <small class="detail">{printable(status.Description)}</small>
                     </>
                   ),
@@ -166,6 +166,6 @@ export function Dependencies({ job }: { job: Job }) {
           </Card>
         </>
       )}
-    </Loaded>
+    </QueryView>
   );
 }

@@ -5,9 +5,9 @@ import { useList } from "../../api/query";
 import { useAccess } from "../../api/session";
 import type { Deployment, DeploymentGroup, Job } from "../../api/types";
 import { Action, namespaceFlag } from "../../components/action";
-import { Bar, Card, Empty, Loaded, Status, Time } from "../../components/basics";
+import { Bar, Card, Empty, QueryView, Status, Time } from "../../components/basics";
 import { usePaged } from "../../components/table";
-import { entries, instant, printable, shortId, values } from "../../lib/format";
+import { entries, epochMillis, printable, shortId, values } from "../../lib/format";
 import { awaitsPromotion, isActive, unpromotedGroups } from "../../lib/status";
 
 function GroupProgress({ name, group, active }: { name: string; group: DeploymentGroup; active: boolean }) {
@@ -23,7 +23,7 @@ function GroupProgress({ name, group, active }: { name: string; group: Deploymen
   ]
     .filter(Boolean)
     .join(", ");
-  const hasDeadline = active && instant(group.RequireProgressBy) > Date.now() && starting > 0;
+  const hasDeadline = active && epochMillis(group.RequireProgressBy) > Date.now() && starting > 0;
   return (
     <div class="progress">
       <div class="row">
@@ -32,7 +32,7 @@ function GroupProgress({ name, group, active }: { name: string; group: Deploymen
           {text}
           {hasDeadline && (
             <>
-              ; deadline <Time at={group.RequireProgressBy} />
+              ; deadline <Time value={group.RequireProgressBy} />
             </>
           )}
         </span>
@@ -43,7 +43,7 @@ function GroupProgress({ name, group, active }: { name: string; group: Deploymen
           ["busy", active ? starting : 0],
           ["bad", group.UnhealthyAllocs],
         ]}
-        of={group.DesiredTotal}
+        max={group.DesiredTotal}
         label={text}
       />
     </div>
@@ -52,7 +52,7 @@ function GroupProgress({ name, group, active }: { name: string; group: Deploymen
 
 function Controls({ deployment }: { deployment: Deployment }) {
   const { ID: id, Namespace: namespace } = deployment;
-  const change = (verb: string, body: object = {}) =>
+  const update = (verb: string, body: object = {}) =>
     put(url(`/v1/deployment/${verb}/${id}`, { namespace }), { DeploymentID: id, ...body });
   const cli = (verb: string) => ["deployment", verb, namespaceFlag(namespace), shortId(id)];
   const isPaused = deployment.Status === "paused";
@@ -64,21 +64,21 @@ function Controls({ deployment }: { deployment: Deployment }) {
           label="Promote"
           kind="primary"
           disabled={canaries.some((group) => group.HealthyAllocs < group.DesiredCanaries)}
-          ask={`Promote version ${deployment.JobVersion}?`}
-          done="Promoted the canaries"
-          run={() => change("promote", { All: true })}
+          dialogTitle={`Promote version ${deployment.JobVersion}?`}
+          successMessage="Promoted the canaries"
+          run={() => update("promote", { All: true })}
           cli={cli("promote")}
         >
           <p>The remaining allocations are replaced with this version.</p>
         </Action>
       )}
-      <Action label={isPaused ? "Resume" : "Pause"} run={() => change("pause", { Pause: !isPaused })} />
+      <Action label={isPaused ? "Resume" : "Pause"} run={() => update("pause", { Pause: !isPaused })} />
       <Action
         label="Fail"
         kind="danger"
-        ask="Fail this deployment?"
-        done="Failed the deployment"
-        run={() => change("fail")}
+        dialogTitle="Fail this deployment?"
+        successMessage="Failed the deployment"
+        run={() => update("fail")}
         cli={cli("fail")}
       >
         <p>
@@ -93,11 +93,11 @@ function Controls({ deployment }: { deployment: Deployment }) {
 
 export function DeploymentCard({ deployment }: { deployment: Deployment }) {
   const active = isActive(deployment);
-  const mayChange = useAccess(deployment.Namespace).can("submit-job");
+  const canWrite = useAccess(deployment.Namespace).can("submit-job");
   const status = awaitsPromotion(deployment) ? (
-    <Status is="needs promotion" tone="busy" />
+    <Status value="needs promotion" tone="busy" />
   ) : (
-    <Status is={deployment.Status === "running" ? "deploying" : deployment.Status} />
+    <Status value={deployment.Status === "running" ? "deploying" : deployment.Status} />
   );
   return (
     <Card
@@ -106,7 +106,7 @@ export function DeploymentCard({ deployment }: { deployment: Deployment }) {
           Deployment of version {deployment.JobVersion} {status}
         </>
       }
-      actions={active && mayChange && <Controls deployment={deployment} />}
+      actions={active && canWrite && <Controls deployment={deployment} />}
     >
       <div class="body">
         {entries(deployment.TaskGroups).map(([name, group]) => (
@@ -114,7 +114,7 @@ export function DeploymentCard({ deployment }: { deployment: Deployment }) {
         ))}
         <p class="muted">
           {deployment.StatusDescription} · <span class="mono">{shortId(deployment.ID)}</span> · started{" "}
-          <Time at={deployment.CreateTime} />
+          <Time value={deployment.CreateTime} />
         </p>
       </div>
     </Card>
@@ -123,14 +123,14 @@ export function DeploymentCard({ deployment }: { deployment: Deployment }) {
 
 export function Deployments({ job }: { job: Job }) {
   const query = useList<Deployment>(jobApi(job, "/deployments"), { topics: ["Deployment", "Allocation"], job: job.ID });
-  const { shown, pager } = usePaged(
+  const { pageItems, pager } = usePaged(
     [...(query.data ?? [])].sort((a, b) => b.CreateIndex - a.CreateIndex),
     10,
   );
   return (
-    <Loaded query={query} what="deployments">
+    <QueryView query={query} subject="deployments">
       {() =>
-        shown.length === 0 ? (
+        pageItems.length === 0 ? (
           <Card>
             <Empty title="No deployments">
               Deployments come from the job's update block, and finished ones are garbage collected.
@@ -138,13 +138,13 @@ export function Deployments({ job }: { job: Job }) {
           </Card>
         ) : (
           <>
-            {shown.map((deployment) => (
+            {pageItems.map((deployment) => (
               <DeploymentCard key={deployment.ID} deployment={deployment} />
             ))}
             {pager}
           </>
         )
       }
-    </Loaded>
+    </QueryView>
   );
 }

@@ -4,9 +4,9 @@ import { jobApi } from "../../api/client";
 import { useList } from "../../api/query";
 import type { AllocationStub, Evaluation, Job, ServiceInstance } from "../../api/types";
 import { AllocationTable } from "../../components/allocations";
-import { Card, Empty, Loaded, Notice, Search, Select } from "../../components/basics";
+import { Card, Empty, QueryView, Notice, Search, Select } from "../../components/basics";
 import { LogView } from "../../components/logs";
-import { entries, includes, instant, shortId } from "../../lib/format";
+import { entries, includes, epochMillis, shortId } from "../../lib/format";
 import { useParam } from "../../lib/router";
 import { isLive } from "../../lib/status";
 import { EvaluationTable } from "../evaluations";
@@ -20,8 +20,9 @@ export const useAllocations = (job: Job) =>
 export function JobAllocations({ job }: { job: Job }) {
   const [search, setSearch] = useParam("search");
   const [status, setStatus] = useParam("status");
-  const passes = (one: AllocationStub) =>
-    (!status || one.ClientStatus === status) && includes(search, one.ID, one.Name, one.NodeName);
+  const matchesFilters = (allocation: AllocationStub) =>
+    (!status || allocation.ClientStatus === status) &&
+    includes(search, allocation.ID, allocation.Name, allocation.NodeName);
   return (
     <>
       <div class="toolbar">
@@ -34,9 +35,9 @@ export function JobAllocations({ job }: { job: Job }) {
         />
       </div>
       <Card>
-        <Loaded query={useAllocations(job)} what="allocations">
-          {(all) => <AllocationTable allocations={all.filter(passes)} hide="job" />}
-        </Loaded>
+        <QueryView query={useAllocations(job)} subject="allocations">
+          {(rows) => <AllocationTable allocations={rows.filter(matchesFilters)} hide="job" />}
+        </QueryView>
       </Card>
     </>
   );
@@ -46,9 +47,9 @@ export function JobEvaluations({ job }: { job: Job }) {
   const query = useList<Evaluation>(jobApi(job, "/evaluations"), { topics: ["Evaluation"], job: job.ID });
   return (
     <Card>
-      <Loaded query={query} what="evaluations">
-        {(all) => <EvaluationTable evaluations={[...all].sort((a, b) => b.CreateIndex - a.CreateIndex)} />}
-      </Loaded>
+      <QueryView query={query} subject="evaluations">
+        {(rows) => <EvaluationTable evaluations={[...rows].sort((a, b) => b.CreateIndex - a.CreateIndex)} />}
+      </QueryView>
     </Card>
   );
 }
@@ -57,9 +58,9 @@ export function JobServices({ job }: { job: Job }) {
   const query = useList<ServiceInstance>(jobApi(job, "/services", { provider: "all" }), SERVICE_WATCH);
   return (
     <Card>
-      <Loaded query={query} what="services">
-        {(all) => <InstanceTable instances={all} show="service" />}
-      </Loaded>
+      <QueryView query={query} subject="services">
+        {(rows) => <InstanceTable instances={rows} show="service" />}
+      </QueryView>
     </Card>
   );
 }
@@ -67,17 +68,18 @@ export function JobServices({ job }: { job: Job }) {
 export function JobLogs({ job }: { job: Job }) {
   const [task, setTask] = useParam("task");
   const [type, setType] = useParam("type", "both");
-  const names = [...new Set(job.TaskGroups?.flatMap((group) => group.Tasks?.map((one) => one.Name) ?? []))];
-  const view = (all: AllocationStub[]) => {
-    // Allocations that have not been replaced, so that the last words of a failed or finished one are included.
-    const current = all.filter(
-      (one) => isLive(one) || (!one.NextAllocation && (job.Stop || one.DesiredStatus === "run")),
+  const names = [...new Set(job.TaskGroups?.flatMap((group) => group.Tasks?.map((candidate) => candidate.Name) ?? []))];
+  const view = (rows: AllocationStub[]) => {
+    // Allocations that have not been replaced, so that the final output of a failed or finished one is included.
+    const current = rows.filter(
+      (candidate) =>
+        isLive(candidate) || (!candidate.NextAllocation && (job.Stop || candidate.DesiredStatus === "run")),
     );
     const sources = current
       .sort((a, b) => b.CreateIndex - a.CreateIndex || a.ID.localeCompare(b.ID))
       .flatMap((allocation) =>
         entries(allocation.TaskStates)
-          .filter(([name, state]) => (!task || name === task) && instant(state.StartedAt) > 0)
+          .filter(([name, state]) => (!task || name === task) && epochMillis(state.StartedAt) > 0)
           .flatMap(([name]) =>
             (type === "both" ? ["stdout", "stderr"] : [type]).map((stream) => ({
               allocation: allocation.ID,
@@ -89,7 +91,7 @@ export function JobLogs({ job }: { job: Job }) {
             })),
           ),
       );
-    if (all.length === 0)
+    if (rows.length === 0)
       return (
         <Card>
           <Empty title="No allocation has run yet" />
@@ -98,7 +100,7 @@ export function JobLogs({ job }: { job: Job }) {
     return (
       <>
         {sources.length > MAX_LOG_SOURCES && (
-          <Notice tone="quiet">
+          <Notice tone="neutral">
             This follows the newest {MAX_LOG_SOURCES} of {sources.length} logs. Choose a task or a stream to narrow them
             down.
           </Notice>
@@ -118,8 +120,8 @@ export function JobLogs({ job }: { job: Job }) {
     );
   };
   return (
-    <Loaded query={useAllocations(job)} what="allocations">
+    <QueryView query={useAllocations(job)} subject="allocations">
       {view}
-    </Loaded>
+    </QueryView>
   );
 }

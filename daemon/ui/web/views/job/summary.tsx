@@ -6,9 +6,18 @@ import { useAccess } from "../../api/session";
 import type { Deployment, Group, Job, JobSummary } from "../../api/types";
 import { Action, field, namespaceFlag } from "../../components/action";
 import { AllocationTable } from "../../components/allocations";
-import { Card, ExternalLink, Facts, Field, Loaded, Notice, type Parent, Time } from "../../components/basics";
+import {
+  Card,
+  ExternalLink,
+  DescriptionList,
+  Field,
+  QueryView,
+  Notice,
+  type WithChildren,
+  Time,
+} from "../../components/basics";
 import { Properties, Table } from "../../components/table";
-import { Explanations, useWhy } from "../../components/why";
+import { Explanations, useExplanations } from "../../components/explanations";
 import { mebibytes, megahertz, printable, sum, values } from "../../lib/format";
 import { links } from "../../lib/router";
 import { isActive, isLive } from "../../lib/status";
@@ -27,8 +36,8 @@ function ScaleAction({ job, group }: { job: Job; group: Group }) {
   return (
     <Action
       label="Scale"
-      ask={`Scale ${group.Name}`}
-      done={`Scaled ${group.Name}`}
+      dialogTitle={`Scale ${group.Name}`}
+      successMessage={`Scaled ${group.Name}`}
       run={scale}
       cli={["job", "scale", namespaceFlag(job.Namespace), job.ID, group.Name, "COUNT"]}
     >
@@ -54,15 +63,19 @@ function ScaleAction({ job, group }: { job: Job; group: Group }) {
 }
 
 function Groups({ job, summary }: { job: Job; summary: JobSummary | undefined }) {
-  const mayScale =
+  const canScale =
     useAccess(job.Namespace).can("scale-job", "submit-job") &&
     !job.Stop &&
     !job.Type.startsWith("sys") &&
     !hasChildren(job) &&
     !job.ParentID;
   const reserved = (group: Group) => {
-    const of = (key: "CPU" | "Cores" | "MemoryMB") => sum(group.Tasks ?? [], (task) => task.Resources?.[key] ?? 0);
-    return [of("Cores") && `${of("Cores")} cores`, of("CPU") && megahertz(of("CPU")), mebibytes(of("MemoryMB"))]
+    const totalOf = (key: "CPU" | "Cores" | "MemoryMB") => sum(group.Tasks ?? [], (task) => task.Resources?.[key] ?? 0);
+    return [
+      totalOf("Cores") && `${totalOf("Cores")} cores`,
+      totalOf("CPU") && megahertz(totalOf("CPU")),
+      mebibytes(totalOf("MemoryMB")),
+    ]
       .filter(Boolean)
       .join(", ");
   };
@@ -78,10 +91,14 @@ function Groups({ job, summary }: { job: Job; summary: JobSummary | undefined })
         columns={[
           ["Group", (group) => <strong>{printable(group.Name)}</strong>, "text"],
           ["Count", (group) => (job.Type.startsWith("sys") ? "per node" : group.Count)],
-          !hasChildren(job) && ["Allocations", progress, "wide"],
-          ["Tasks", (group) => group.Tasks?.map((task) => `${task.Name} (${task.Driver})`).join(", "), "wide text"],
-          ["Each reserves", reserved, "wide"],
-          mayScale && ["", (group) => <ScaleAction job={job} group={group} />, "end"],
+          !hasChildren(job) && ["Allocations", progress, "desktop-only"],
+          [
+            "Tasks",
+            (group) => group.Tasks?.map((task) => `${task.Name} (${task.Driver})`).join(", "),
+            "desktop-only text",
+          ],
+          ["Each reserves", reserved, "desktop-only"],
+          canScale && ["", (group) => <ScaleAction job={job} group={group} />, "end"],
         ]}
       />
     </Card>
@@ -91,9 +108,11 @@ function Groups({ job, summary }: { job: Job; summary: JobSummary | undefined })
 function Allocations({ job }: { job: Job }) {
   return (
     <Card title="Allocations" actions={<a href={links.job(job, "allocations")}>All allocations</a>}>
-      <Loaded query={useAllocations(job)} what="allocations">
-        {(all) => {
-          const current = all.filter((one) => isLive(one) || (one.DesiredStatus === "run" && !one.NextAllocation));
+      <QueryView query={useAllocations(job)} subject="allocations">
+        {(rows) => {
+          const current = rows.filter(
+            (allocation) => isLive(allocation) || (allocation.DesiredStatus === "run" && !allocation.NextAllocation),
+          );
           return (
             <AllocationTable
               allocations={current}
@@ -102,28 +121,28 @@ function Allocations({ job }: { job: Job }) {
             />
           );
         }}
-      </Loaded>
+      </QueryView>
     </Card>
   );
 }
 
 /** The children replace the list of allocations, for a job that launches others. */
-export function Summary({ job, summary, children }: Parent & { job: Job; summary: JobSummary | undefined }) {
-  const why = useWhy(job.Stop || hasChildren(job) ? null : job);
+export function Summary({ job, summary, children }: WithChildren & { job: Job; summary: JobSummary | undefined }) {
+  const explanations = useExplanations(job.Stop || hasChildren(job) ? null : job);
   const deployment = useQuery<Deployment | null>(jobApi(job, "/deployment"), {
     topics: ["Deployment", "Allocation", "Job"],
     job: job.ID,
   }).data;
   const isDeploying =
     deployment && (isActive(deployment) || (deployment.Status === "failed" && deployment.JobVersion === job.Version));
-  const isUnwell =
+  const needsAttention =
     values(summary?.Summary).some((group) => group.Queued > 0) || !isDeploying || deployment.Status !== "running";
   const schedule = job.Periodic && [job.Periodic.Spec, ...(job.Periodic.Specs ?? [])].filter(Boolean).join("; ");
   return (
     <>
-      {why && why.length > 0 && (
-        <Notice tone={isUnwell ? "warn" : "quiet"}>
-          <Explanations of={why} />
+      {explanations && explanations.length > 0 && (
+        <Notice tone={needsAttention ? "warn" : "neutral"}>
+          <Explanations explanations={explanations} />
         </Notice>
       )}
       {isDeploying && <DeploymentCard deployment={deployment} />}
@@ -132,16 +151,16 @@ export function Summary({ job, summary, children }: Parent & { job: Job; summary
           <div class="about">
             {job.UI.Description && <p class="lines">{printable(job.UI.Description)}</p>}
             <div class="row">
-              {job.UI.Links?.map((link, at) => (
-                <ExternalLink key={at} href={link.URL ?? link.Url}>
+              {job.UI.Links?.map((link, index) => (
+                <ExternalLink key={index} href={link.URL ?? link.Url}>
                   {printable(link.Label)}
                 </ExternalLink>
               ))}
             </div>
           </div>
         )}
-        <Facts
-          of={{
+        <DescriptionList
+          items={{
             ID: job.ID !== job.Name && job.ID,
             Type: job.Type,
             Schedule: schedule && (
@@ -154,13 +173,13 @@ export function Summary({ job, summary, children }: Parent & { job: Job; summary
             Priority: job.Priority,
             Datacenters: job.Datacenters?.join(", "),
             "Node pool": job.NodePool,
-            Submitted: <Time at={job.SubmitTime} />,
+            Submitted: <Time value={job.SubmitTime} />,
           }}
         />
       </Card>
       <Groups job={job} summary={summary} />
       {children || <Allocations job={job} />}
-      <Properties title="Meta" of={job.Meta} />
+      <Properties title="Meta" items={job.Meta} />
     </>
   );
 }

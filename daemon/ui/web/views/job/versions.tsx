@@ -4,8 +4,8 @@ import { jobApi, put, statusOf, url } from "../../api/client";
 import { useQuery } from "../../api/query";
 import { useAccess } from "../../api/session";
 import type { Diff, Job, List, Submission } from "../../api/types";
-import { Action, Copy, namespaceFlag } from "../../components/action";
-import { Card, Loaded, Select, Status, Tag, Time } from "../../components/basics";
+import { Action, CopyButton, namespaceFlag } from "../../components/action";
+import { Card, QueryView, Select, Status, Tag, Time } from "../../components/basics";
 import { DiffView } from "../../components/diff";
 import { Editor } from "../../components/lazy";
 import { entries } from "../../lib/format";
@@ -16,15 +16,15 @@ export function Versions({ job }: { job: Job }) {
     topics: ["Job", "Deployment"],
     job: job.ID,
   });
-  const mayRevert = useAccess(job.Namespace).can("submit-job");
+  const canRevert = useAccess(job.Namespace).can("submit-job");
   const title = (version: Job) => (
     <>
       Version {version.Version}
-      {version.Version === job.Version && <Status is="current" tone="busy" />}
-      {version.Stable && <Status is="stable" tone="good" />}
+      {version.Version === job.Version && <Status value="current" tone="busy" />}
+      {version.Stable && <Status value="stable" tone="good" />}
       {version.VersionTag && <Tag>{version.VersionTag.Name}</Tag>}
       <span class="muted">
-        <Time at={version.SubmitTime} />
+        <Time value={version.SubmitTime} />
       </span>
     </>
   );
@@ -33,11 +33,11 @@ export function Versions({ job }: { job: Job }) {
       <a class="button" href={url(links.job(job, "definition"), { version })}>
         Source
       </a>
-      {mayRevert && version !== job.Version && (
+      {canRevert && version !== job.Version && (
         <Action
           label="Revert"
-          ask={`Revert ${job.ID} to version ${version}?`}
-          done={`Reverted to version ${version}`}
+          dialogTitle={`Revert ${job.ID} to version ${version}?`}
+          successMessage={`Reverted to version ${version}`}
           cli={["job", "revert", namespaceFlag(job.Namespace), job.ID, String(version)]}
           run={() =>
             put(jobApi(job, "/revert"), { JobID: job.ID, JobVersion: version, EnforcePriorVersion: job.Version })
@@ -49,21 +49,19 @@ export function Versions({ job }: { job: Job }) {
     </>
   );
   return (
-    <Loaded query={query} what="versions">
+    <QueryView query={query} subject="versions">
       {({ Versions, Diffs }) =>
-        Versions?.map((version, at) => (
+        Versions?.map((version, index) => (
           <Card key={version.Version} title={title(version)} actions={actions(version)}>
-            {Diffs?.[at] ? (
-              <DiffView diff={Diffs[at]} />
+            {Diffs?.[index] ? (
+              <DiffView diff={Diffs[index]} />
             ) : (
-              <p class="body muted">
-                {version.Version === 0 ? "The first version." : "The oldest version that is kept."}
-              </p>
+              <p class="body muted">{version.Version === 0 ? "The first version." : "The oldest retained version."}</p>
             )}
           </Card>
         ))
       }
-    </Loaded>
+    </QueryView>
   );
 }
 
@@ -109,7 +107,7 @@ export function Source({ job }: { job: Job }) {
               ]}
             />
           )}
-          <Copy text={text} />
+          <CopyButton text={text} />
         </>
       }
     >
@@ -118,7 +116,7 @@ export function Source({ job }: { job: Job }) {
   );
   if (stored && (isMissing || format === "json")) return card(JSON.stringify(stored, null, 2));
   return (
-    <Loaded query={submission} what="this version">
+    <QueryView query={submission} subject="this version">
       {(found) => (
         <>
           {card(found.Source.replaceAll("\r\n", "\n"))}
@@ -129,6 +127,6 @@ export function Source({ job }: { job: Job }) {
           )}
         </>
       )}
-    </Loaded>
+    </QueryView>
   );
 }
