@@ -3,14 +3,14 @@
 #   make run    build, start an agent and run an example job
 #   make run-elasticsearch   build an image, start an agent, run examples/elasticsearch and print its health (as root)
 #   make test   install what the tests need, build, and run the tests that every change must pass
-#   make test-all   those, and the slow ones: all seeds and mutants, power cuts, packages, Elasticsearch, third-party clients
-#   make simulate SEEDS=N [SEED=k] [MUTANT=name]   the cluster in virtual time, everything failing; SEED alone replays.
-#               With MUTANT a defect is planted: exits 0 when it is found, non-zero when it is not. Names: make simulate-mutants
-#   make power-cut [CUTS=20] [SEED=k]  a server in a virtual machine loses its power while it is written to; nothing acknowledged is lost
-#   make kept   store format fixtures of this release for the tests of later ones; after a new command, message or field, and before
+#   make test-all   those, and the slow ones: all seeds and mutants, power loss, packages, Elasticsearch, third-party clients
+#   make simulate SEEDS=N [SEED=k] [MUTANT=name]   simulate a cluster in virtual time with fault injection; SEED alone replays a run.
+#               MUTANT injects a known bug: exits 0 if it is detected, non-zero if not. Names: make simulate-mutants
+#   make power-cut [CUTS=20] [SEED=k]  power off a server's virtual machine during writes, and check that no acknowledged write is lost
+#   make kept   record this release's format fixtures for compatibility tests; run after adding a command, message or field, and before
 #               each release: appends to each crate's tests/kept, never replaces
-#   make hostile [SECONDS=600]   a hostile peer at the ports of RPC and gossip for so long; memory may grow by 5 MB
-#   make bench  measure, print the table and write target/bench.json
+#   make hostile [SECONDS=600]   run a malicious peer against the RPC and gossip ports; memory may grow by at most 5 MB
+#   make bench  run the benchmarks, print the table and write target/bench.json
 #   make bench-c1m  place 1,000 jobs of 1,000 tasks on 5,000 simulated nodes (NODES=, JOBS=, COUNT=, LIMIT= seconds)
 #   make completions man   write shell completions and manual pages (build does, too)
 #   make deb    build the Debian package, into target/packages
@@ -81,11 +81,11 @@ bench: build
 bench-c1m: binaries
 	$(CARGO) bench --locked --workspace --bench c1m
 
-# A development build goes on without Node.js; packages and measurements must have the web UI.
+# A development build works without Node.js; packages and benchmarks must include the web UI.
 deb rpm bench: export NOMADD_REQUIRE_UI := 1
-# Smaller programs, at the price of the time that it takes to make them.
+# Smaller binaries, at the cost of build time.
 deb rpm bench bench-c1m: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS := 1
-# Functions that come out alike are there once, where Rust brings the linker that can do that.
+# Identical code folding, if the Rust toolchain ships lld, which supports it.
 ifneq ($(wildcard $(shell rustc --print sysroot 2>/dev/null)/lib/rustlib/x86_64-unknown-linux-gnu/bin/gcc-ld),)
 deb rpm bench bench-c1m: export CARGO_BUILD_RUSTFLAGS := -C link-arg=-Wl,--icf=all
 endif

@@ -1,5 +1,5 @@
 # Built by `make rpm`, which defines nomadd_version, nomadd_binaries (a directory with nomadd and its helpers; without it cargo
-# builds them) and nomadd_changelog (made from CHANGELOG.md). Paths are written out, for distributions define their macros
+# builds them) and nomadd_changelog (generated from CHANGELOG.md). Paths are literal, because distributions define their macros
 # differently or not at all.
 %{!?nomadd_version:%global nomadd_version 0.2.0}
 %global debug_package %{nil}
@@ -10,7 +10,7 @@
 Name:           nomadd
 Version:        %{nomadd_version}
 Release:        1
-Summary:        Orchestrator that speaks Nomad's job files and API
+Summary:        Workload orchestrator compatible with Nomad
 Group:          System/Daemons
 License:        MIT OR Apache-2.0
 URL:            https://github.com/nomadd/nomadd
@@ -20,7 +20,7 @@ ExclusiveArch:  x86_64 aarch64
 Conflicts:      nomad
 # Without root certificates no image can be pulled, even over plain HTTP.
 Requires:       ca-certificates
-# The agent runs without: for groups on the bridge, and for containers whose ports have other numbers inside.
+# Optional: for bridge networking and for container port mapping.
 Recommends:     containernetworking-plugins
 Recommends:     iptables-nft
 # RHEL 10 has the netfilter modules xt_comment and xt_addrtype, which the bridge needs, in this package.
@@ -32,14 +32,14 @@ Recommends:     nftables
 Recommends:     iproute
 
 %description
-nomadd turns Linux hosts into one place to run things. Every host runs this
-agent; a job file says what shall run, and nomadctl registers it.
+nomadd schedules workloads across a cluster of Linux hosts. Every host runs
+this agent; a job file describes a workload, and nomadctl registers it.
 
 It reads HashiCorp Nomad's job files and agent configuration and serves its
 HTTP API, in one small process; tasks outlive restarts and upgrades of the
-agent. This package brings the agent, the command line nomadctl (also as
-"nomad", an alternative) and a systemd service that is not started until it
-is asked to.
+agent. This package contains the agent, the command-line tool nomadctl (also
+installed as "nomad" through the alternatives system) and a systemd service
+that is disabled by default.
 
 %prep
 %setup -q
@@ -52,14 +52,14 @@ packaging/install-tree %{?nomadd_binaries}%{!?nomadd_binaries:target/release} %{
 strip --strip-unneeded %{buildroot}/usr/bin/nomadd %{buildroot}/usr/libexec/nomadd/nomadd-executor \
     %{buildroot}/usr/libexec/nomadd/nomadd-launcher
 install -d -m 711 %{buildroot}/var/lib/nomadd
-# What update-alternatives makes, so that the package is known to own it.
+# Placeholders for the links that update-alternatives creates, so that the package owns them.
 install -d %{buildroot}/etc/alternatives
 for name in nomad nomad.1.gz; do ln -s /nowhere %{buildroot}/etc/alternatives/$name; done
 ln -s /etc/alternatives/nomad %{buildroot}/usr/bin/nomad
 ln -s /etc/alternatives/nomad.1.gz %{buildroot}/usr/share/man/man1/nomad.1.gz
 install -D -m 644 -t %{buildroot}/usr/share/licenses/nomadd LICENSE LICENSE-MIT LICENSE-APACHE
 
-# Every step is left out where its program is missing (containers, other init systems), and none fails the transaction.
+# Every step is skipped where its program is missing (containers, other init systems), and none fails the transaction.
 %post
 if command -v systemd-sysusers >/dev/null 2>&1; then systemd-sysusers nomadd.conf || :; fi
 if command -v systemd-tmpfiles >/dev/null 2>&1; then systemd-tmpfiles --create nomadd.conf || :; fi
@@ -69,7 +69,7 @@ if command -v update-alternatives >/dev/null 2>&1; then
 fi
 if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 if [ "$1" -eq 1 ]; then
-    echo "nomadd: look at /etc/nomad.d/nomad.hcl, then start the agent: systemctl enable --now nomadd"
+    echo "nomadd: review /etc/nomad.d/nomad.hcl, then start the agent: systemctl enable --now nomadd"
 fi
 
 %preun
@@ -81,7 +81,7 @@ fi
 %postun
 if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 
-# At the end of the whole transaction, when the files of all packages are new and those of the old ones gone.
+# At the end of the whole transaction, when all new files are installed and all old ones removed.
 %posttrans
 if [ -d /run/systemd/system ] && systemctl --quiet is-active nomadd.service; then
     # KillMode=process: only the agent exits, and the new one adopts its tasks.

@@ -1,4 +1,4 @@
-# A rollout with one canary. Each version first runs beside the old one, and replaces it only after a promotion:
+# A rollout with one canary. Each version first runs alongside the old one, and replaces it only after a promotion:
 #
 #   nomadctl job run canary.nomad.hcl
 #   nomadctl job run -detach -var version=2 canary.nomad.hcl

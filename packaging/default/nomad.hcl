@@ -10,27 +10,27 @@
 # Holds the cluster's state, the allocations and their logs.
 data_dir = "/var/lib/nomadd"
 
-# Only this host reaches the API (4646), other agents' calls (4647) and gossip (4648). Without ACLs,
-# anyone who reaches the API can run jobs. Read /usr/share/doc/nomadd/security.md before you open it.
+# Only this host reaches the API (4646), RPC (4647) and gossip (4648). Without ACLs,
+# anyone who reaches the API can run jobs. Read /usr/share/doc/nomadd/security.md before you expose it.
 bind_addr = "127.0.0.1"
 
 # log_level = "INFO"
 # datacenter = "dc1"
 # region     = "global"
 
-# One host that is a cluster of its own. Three hosts: `bootstrap_expect = 3` on each, a `bind_addr` that
-# the others reach, `server_join { retry_join = ["10.0.0.1", "10.0.0.2", "10.0.0.3"] }`; best before the
+# A single-server cluster. For three servers: `bootstrap_expect = 3` on each, a `bind_addr` that
+# the others can reach, `server_join { retry_join = ["10.0.0.1", "10.0.0.2", "10.0.0.3"] }`; ideally before the
 # first start, see /usr/share/doc/nomadd/cluster.md.
 server {
   enabled          = true
   bootstrap_expect = 1
 }
 
-# This host runs tasks. A host that does only that: `enabled = false` above and `servers = ["10.0.0.1"]` here.
+# This host runs tasks. For a client-only host: `enabled = false` above and `servers = ["10.0.0.1"]` here.
 client {
   enabled = true
 
-  # The interface whose address the ports of tasks are on; without it, that of the default route.
+  # The interface on whose address task ports are allocated. Default: the interface of the default route.
   # network_interface = "lo"
 
   # Resources reserved for the host itself.

@@ -1,9 +1,9 @@
-# What the steps have in common.
+# Helpers that the steps share.
 # shellcheck shell=bash
 
 # Waits until a command succeeds, or until the step's timeout, which prints the command's last output.
 wait_for() {
-  until "$@" >/tmp/last 2>&1; do sleep 0.3; done
+  until "$@" >/tmp/wait.log 2>&1; do sleep 0.3; done
 }
 
 # The allocations of a job, as `ID STATUS` each.
@@ -12,7 +12,7 @@ allocations() {
 }
 
 # Whether the only allocation of a job has this status.
-is() {
+has_status() {
   local found
   found=$(allocations "$1")
   echo "$found"
@@ -20,14 +20,14 @@ is() {
 }
 
 # The id of the only allocation of a job.
-id_of() {
+alloc_id() {
   allocations "$1" | cut -d' ' -f1
 }
 
 # Registers a job of the jobs directory and waits for the status of its allocation.
 run_until() {
   nomadctl job run -detach "/steps/jobs/$1.nomad.hcl"
-  wait_for is "$1" "$2"
+  wait_for has_status "$1" "$2"
 }
 
 # The cgroup of the only unit with this name prefix.
@@ -42,12 +42,12 @@ has_process() {
   [[ -n $(cat "$(cgroup_of "$1")/task/cgroup.procs") ]]
 }
 
-# Fails with both when the values differ.
-same() {
+# Fails, printing both values, when they differ.
+assert_eq() {
   [[ $1 == "$2" ]] || { echo "expected: $2"; echo "found:    $1"; return 1; }
 }
 
-# Fails when a command succeeds: behind `!` a failure would end no step.
-not() {
-  if "$@"; then echo "that is so, and should not be: $*"; return 1; fi
+# Fails when a command succeeds. A plain `!` would not do, because `set -e` ignores it.
+assert_fails() {
+  if "$@"; then echo "expected to fail, but succeeded: $*"; return 1; fi
 }

@@ -18,8 +18,8 @@ import (
 	"github.com/hashicorp/nomad/api"
 )
 
-// as gives a client with another token. The tests of this file need an agent with ACLs and a management token in NOMAD_TOKEN.
-func as(t *testing.T, secret string) *api.Client {
+// withToken returns a client that uses another token. The tests in this file need an agent with ACLs and a management token in NOMAD_TOKEN.
+func withToken(t *testing.T, secret string) *api.Client {
 	client := connect(t)
 	client.SetSecretID(secret)
 	return client
@@ -51,8 +51,8 @@ func TestACLPoliciesRolesAndTokens(t *testing.T) {
 	must(t, err)
 	hold(t, byID.Name == "readers" && byName.ID == role.ID && len(roles) == 1, "%+v %+v %+v", byID, byName, roles)
 
-	wanted := &api.ACLToken{Type: "client", Roles: []*api.ACLTokenRoleLink{{Name: "readers"}}, ExpirationTTL: time.Hour}
-	token, _, err := client.ACLTokens().Create(wanted, nil)
+	request := &api.ACLToken{Type: "client", Roles: []*api.ACLTokenRoleLink{{Name: "readers"}}, ExpirationTTL: time.Hour}
+	token, _, err := client.ACLTokens().Create(request, nil)
 	must(t, err)
 	hold(t, token.ExpirationTime != nil && token.ExpirationTime.Sub(token.CreateTime) == time.Hour, "%+v", token)
 	token.Name = "renamed"
@@ -64,29 +64,29 @@ func TestACLPoliciesRolesAndTokens(t *testing.T) {
 	must(t, err)
 	hold(t, stored.Name == "renamed" && len(tokens) == 1, "%+v %+v", stored, tokens)
 
-	reader := as(t, token.SecretID)
+	reader := withToken(t, token.SecretID)
 	self, _, err := reader.ACLTokens().Self(nil)
 	must(t, err)
-	own, _, err := reader.ACLPolicies().Self(nil)
+	selfPolicies, _, err := reader.ACLPolicies().Self(nil)
 	must(t, err)
-	hold(t, self.AccessorID == token.AccessorID && len(own) == 1, "%+v %+v", self, own)
+	hold(t, self.AccessorID == token.AccessorID && len(selfPolicies) == 1, "%+v %+v", self, selfPolicies)
 	_, _, err = reader.Jobs().List(nil)
 	must(t, err)
 	_, _, err = reader.Jobs().Register(sleeper("denied"), nil)
 	refused(t, err, "Permission denied")
 
-	once, _, err := reader.ACLTokens().UpsertOneTimeToken(nil)
+	oneTime, _, err := reader.ACLTokens().UpsertOneTimeToken(nil)
 	must(t, err)
-	exchanged, _, err := as(t, "").ACLTokens().ExchangeOneTimeToken(once.OneTimeSecretID, nil)
+	exchanged, _, err := withToken(t, "").ACLTokens().ExchangeOneTimeToken(oneTime.OneTimeSecretID, nil)
 	must(t, err)
-	hold(t, exchanged.SecretID == token.SecretID, "another token came back")
-	_, _, err = as(t, "").ACLTokens().ExchangeOneTimeToken(once.OneTimeSecretID, nil)
+	hold(t, exchanged.SecretID == token.SecretID, "the exchange returned a different token")
+	_, _, err = withToken(t, "").ACLTokens().ExchangeOneTimeToken(oneTime.OneTimeSecretID, nil)
 	hold(t, err != nil, "a one-time token worked twice")
 
-	given := &api.ACLToken{AccessorID: "5d1c2a0e-7c55-4a6b-9d0e-3f1f6f2c8a11", SecretID: "6e2d2a0e-7c55-4a6b-9d0e-3f1f6f2c8a22", Type: "client", Policies: []string{"reader"}}
-	_, _, err = client.ACLTokens().Upload(given, nil)
+	uploaded := &api.ACLToken{AccessorID: "5d1c2a0e-7c55-4a6b-9d0e-3f1f6f2c8a11", SecretID: "6e2d2a0e-7c55-4a6b-9d0e-3f1f6f2c8a22", Type: "client", Policies: []string{"reader"}}
+	_, _, err = client.ACLTokens().Upload(uploaded, nil)
 	must(t, err)
-	_, _, err = as(t, given.SecretID).Jobs().List(nil)
+	_, _, err = withToken(t, uploaded.SecretID).Jobs().List(nil)
 	must(t, err)
 
 	_, err = client.ACLTokens().Delete(token.AccessorID, nil)
@@ -120,7 +120,7 @@ func TestACLLoginWithAJWT(t *testing.T) {
 	must(t, err)
 	method, _, err = client.ACLAuthMethods().Get("ci", nil)
 	must(t, err)
-	methods, _, err := as(t, "").ACLAuthMethods().List(nil)
+	methods, _, err := withToken(t, "").ACLAuthMethods().List(nil)
 	must(t, err)
 	hold(t, method.Config.ClockSkewLeeway == time.Minute && len(methods) == 1 && methods[0].Default, "%+v %+v", method, methods)
 
@@ -134,7 +134,7 @@ func TestACLLoginWithAJWT(t *testing.T) {
 
 	rule, _, err := client.ACLBindingRules().Create(&api.ACLBindingRule{AuthMethod: "ci", Selector: `"dev" in list.groups`, BindType: "management"}, nil)
 	must(t, err)
-	_, _, err = as(t, "").ACLAuth().Login(login, nil)
+	_, _, err = withToken(t, "").ACLAuth().Login(login, nil)
 	refused(t, err, "no role or policy bindings matched")
 	rule.Selector = `"ops" in list.groups`
 	_, _, err = client.ACLBindingRules().Update(rule, nil)
@@ -144,7 +144,7 @@ func TestACLLoginWithAJWT(t *testing.T) {
 	rules, _, err := client.ACLBindingRules().List(nil)
 	must(t, err)
 	hold(t, stored.Selector == rule.Selector && len(rules) == 1, "%+v %+v", stored, rules)
-	token, _, err := as(t, "").ACLAuth().Login(login, nil)
+	token, _, err := withToken(t, "").ACLAuth().Login(login, nil)
 	must(t, err)
 	hold(t, token.Type == "management" && token.Name == "JWT-ci", "%s %s", token.Type, token.Name)
 
@@ -168,18 +168,18 @@ func TestACLVariablesAndLocks(t *testing.T) {
 	listed, _, err := variables.PrefixList("go/", nil)
 	must(t, err)
 	hold(t, items["user"] == "c" && len(listed) == 1, "%+v %+v", items, listed)
-	_, _, err = as(t, "").Variables().Read("go/db", nil)
+	_, _, err = withToken(t, "").Variables().Read("go/db", nil)
 	hold(t, err != nil, "a variable was read without a token")
 	_, err = variables.CheckedDelete("go/db", updated.ModifyIndex, nil)
 	must(t, err)
 	_, _, err = variables.Read("go/db", nil)
 	hold(t, errors.Is(err, api.ErrVariablePathNotFound), "%v", err)
 
-	held, _, err := variables.AcquireLock(&api.Variable{Path: "go/lock", Lock: &api.VariableLock{TTL: "1m", LockDelay: "15s"}}, nil)
+	lock, _, err := variables.AcquireLock(&api.Variable{Path: "go/lock", Lock: &api.VariableLock{TTL: "1m", LockDelay: "15s"}}, nil)
 	must(t, err)
-	_, _, err = variables.RenewLock(held, nil)
+	_, _, err = variables.RenewLock(lock, nil)
 	must(t, err)
-	_, _, err = variables.ReleaseLock(held, nil)
+	_, _, err = variables.ReleaseLock(lock, nil)
 	must(t, err)
 }
 
@@ -206,7 +206,7 @@ func TestACLWorkloadIdentity(t *testing.T) {
 		}
 		return nil
 	})
-	workload := as(t, jwt)
+	workload := withToken(t, jwt)
 	_, _, err := workload.Variables().Read("nomad/jobs/holder", nil)
 	must(t, err)
 	for _, path := range []string{"nomad/jobs/other", "shared/x"} {
@@ -218,7 +218,7 @@ func TestACLWorkloadIdentity(t *testing.T) {
 	must(t, err)
 	_, _, err = workload.Variables().Read("shared/x", nil)
 	must(t, err)
-	own, _, err := workload.ACLPolicies().Self(nil)
+	selfPolicies, _, err := workload.ACLPolicies().Self(nil)
 	must(t, err)
-	hold(t, len(own) == 1 && own[0].JobACL.JobID == "holder", "%+v", own)
+	hold(t, len(selfPolicies) == 1 && selfPolicies[0].JobACL.JobID == "holder", "%+v", selfPolicies)
 }

@@ -12,16 +12,16 @@ def connect(token=None):
     return nomad.Nomad(address=os.environ["NOMAD_ADDR"], token=token, timeout=60)
 
 
-def until(what, find):
+def wait_for(description, probe):
     deadline = time.monotonic() + 300
     while time.monotonic() < deadline:
         try:
-            if found := find():
+            if found := probe():
                 return found
         except exceptions.BaseNomadException:
             pass
         time.sleep(0.05)
-    raise TimeoutError(what)
+    raise TimeoutError(description)
 
 
 class Acl(unittest.TestCase):
@@ -64,8 +64,8 @@ class Acl(unittest.TestCase):
         config = {"command": "/bin/sh", "args": ["-c", "echo $NOMAD_TOKEN > local/identity; exec sleep 3600"]}
         task = {"Name": "t", "Driver": "raw_exec", "Config": config, "Identity": {"Env": True}}
         self.root.job.register_job("holder", {"Job": {"ID": "holder", "TaskGroups": [{"Name": "g", "Tasks": [task]}]}})
-        allocation = until("an allocation", lambda: self.root.job.get_allocations("holder"))[0]["ID"]
-        jwt = until("the identity", lambda: self.root.client.cat.read_file(allocation, path="t/local/identity").strip())
+        allocation = wait_for("an allocation", lambda: self.root.job.get_allocations("holder"))[0]["ID"]
+        jwt = wait_for("the identity", lambda: self.root.client.cat.read_file(allocation, path="t/local/identity").strip())
         variable = connect(jwt).variable
         self.assertEqual(variable.get_variable("nomad/jobs/holder")["Items"], {"k": "holder"})
         self.assertRaises(exceptions.URLNotAuthorizedNomadException, variable.get_variable, "nomad/jobs/other")

@@ -1,8 +1,8 @@
-# 400: a java program ends well, and a task that the kernel kills for its memory is told as such
+# 400: a java task completes, and an OOM-killed task is reported as such
 nomadctl job run -detach /steps/jobs/java.nomad.hcl
 run_until greedy failed
-nomadctl alloc status "$(id_of greedy)" | tee /dev/stderr | grep "OOM Killed"
-nomadctl alloc status -json "$(id_of greedy)" | grep -E '"oom_killed": "true"'
-wait_for is java complete
-said() { nomadctl alloc logs "$(id_of java)"; nomadctl alloc logs -stderr "$(id_of java)"; }
-said | tee /dev/stderr | grep "Key and Certificate Management Tool"
+nomadctl alloc status "$(alloc_id greedy)" | tee /dev/stderr | grep "OOM Killed"
+nomadctl alloc status -json "$(alloc_id greedy)" | grep -E '"oom_killed": "true"'
+wait_for has_status java complete
+java_logs() { nomadctl alloc logs "$(alloc_id java)"; nomadctl alloc logs -stderr "$(alloc_id java)"; }
+java_logs | tee /dev/stderr | grep "Key and Certificate Management Tool"

@@ -1,3 +1,3 @@
-# 400: what is to be there again after a reboot is noted
-id_of web >/var/web
-rm -f /var/said
+# 400: the state that must survive the reboot is recorded
+alloc_id web >/var/web-alloc-id
+rm -f /var/shutdown.log

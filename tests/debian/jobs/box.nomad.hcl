@@ -1,6 +1,6 @@
 job "box" {
   group "g" {
-    # The archive comes to where the task's image is loaded from.
+    # Copies the image archive to the directory that task "t" loads it from.
     task "fetch" {
       driver = "raw_exec"
       lifecycle {

@@ -2,15 +2,15 @@
 # PID 1 of a booted host until it executes systemd. Sets up this machine's root with a tmpfs overlay, and the host's
 # own file systems. Arguments: the host's directory, its name, the directory of binaries.
 set -e
-folder=$1 name=$2 binaries=$3
-root=$folder/root
+directory=$1 name=$2 binaries=$3
+root=$directory/root
 mount --make-rprivate /
-mount -t tmpfs -o mode=755 tmpfs "$folder/disk"
-mkdir "$folder/disk/upper" "$folder/disk/work"
-mount -t overlay overlay -o "lowerdir=/,upperdir=$folder/disk/upper,workdir=$folder/disk/work" "$root"
+mount -t tmpfs -o mode=755 tmpfs "$directory/disk"
+mkdir "$directory/disk/upper" "$directory/disk/work"
+mount -t overlay overlay -o "lowerdir=/,upperdir=$directory/disk/upper,workdir=$directory/disk/work" "$root"
 hostname "$name"
 ip link set lo up
-# As systemd sets it on every host that is no container: so much may wait for the journal.
+# The queue length for journal datagrams that systemd sets on every host that is not a container.
 echo 512 >/proc/sys/net/unix/max_dgram_qlen
 
 mount -t proc proc "$root/proc"
@@ -48,7 +48,7 @@ for stream in 0:stdin 1:stdout 2:stderr; do ln -s "/proc/self/fd/${stream%:*}" "
 
 mkdir -p "$root/lab/bin" "$root/lab/own"
 mount --bind "$binaries" "$root/lab/bin"
-mount --bind "$folder/own" "$root/lab/own"
+mount --bind "$directory/own" "$root/lab/own"
 tr -d - </proc/sys/kernel/random/uuid >"$root/etc/machine-id"
 # None of this machine's own services may start here.
 ln -sfn /dev/null "$root/etc/systemd/system/timers.target"

@@ -1,5 +1,5 @@
 // An OIDC provider on a loopback port, whose one user signs in and consents without a form.
-// /callback stands for the relying party's page, and answers its query as JSON.
+// /callback stands in for the relying party's page, and returns its query parameters as JSON.
 
 import { createServer } from "node:http";
 import Provider from "oidc-provider";
