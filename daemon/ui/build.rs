@@ -10,9 +10,9 @@ use std::{env, fs};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-/// With this variable set to 1, a build without the bundle fails.
+/// If this variable is 1, the build fails when it cannot bundle the UI.
 const REQUIRE: &str = "NOMADD_REQUIRE_UI";
-/// What npm reads. The lock file is last: its copy marks a complete installation.
+/// The files that npm reads. The lock file is last: its copy marks a complete installation.
 const MANIFESTS: [&str; 3] = [".npmrc", "package.json", "package-lock.json"];
 const PAGE: &str = "index.html";
 const PAGE_WITHOUT_UI: &str = "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>nomadd</title>\
@@ -42,7 +42,7 @@ fn build() -> io::Result<()> {
     fs::create_dir_all(&dist)?;
     match install(&packages) {
         Ok(()) => {
-            // Node.js looks for esbuild beside the script.
+            // Node.js resolves esbuild relative to the script.
             fs::write(packages.join("bundle.mjs"), fs::read("bundle.mjs")?)?;
             run(Command::new("node").arg(packages.join("bundle.mjs")).arg(env::current_dir()?).arg(&dist))?;
         }
@@ -60,7 +60,7 @@ fn build() -> io::Result<()> {
     fs::write(out.join("assets.rs"), compress(&dist)?)
 }
 
-/// Installs the locked packages, unless this lock file's are there already.
+/// Installs the locked packages, unless they were already installed from the same lock file.
 fn install(packages: &Path) -> io::Result<()> {
     run(Command::new("node").args(["-e", "process.exit(parseInt(process.versions.node) >= 18 ? 0 : 1)"]))?;
     let (lock, installed) = (fs::read("package-lock.json")?, packages.join("node_modules/installed-lock.json"));

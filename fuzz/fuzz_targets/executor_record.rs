@@ -1,4 +1,4 @@
-//! Gives libFuzzer's bytes to `nomadd_fuzz::executor_record`.
+//! The libFuzzer entry point for `nomadd_fuzz::executor_record`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

@@ -1,4 +1,4 @@
-//! Gives libFuzzer's bytes to `nomadd_fuzz::filter`.
+//! The libFuzzer entry point for `nomadd_fuzz::filter`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

@@ -1,4 +1,4 @@
-//! Gives libFuzzer's bytes to `nomadd_fuzz::gossip_packet`.
+//! The libFuzzer entry point for `nomadd_fuzz::gossip_packet`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

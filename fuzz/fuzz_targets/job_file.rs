@@ -1,4 +1,4 @@
-//! Gives libFuzzer's bytes to `nomadd_fuzz::job_file`.
+//! The libFuzzer entry point for `nomadd_fuzz::job_file`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

@@ -1,4 +1,4 @@
-//! Gives libFuzzer's bytes to `nomadd_fuzz::log_segment`.
+//! The libFuzzer entry point for `nomadd_fuzz::log_segment`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

@@ -1,4 +1,4 @@
-//! Gives libFuzzer's bytes to `nomadd_fuzz::rpc_frame`.
+//! The libFuzzer entry point for `nomadd_fuzz::rpc_frame`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

@@ -1,9 +1,9 @@
 //! Black-box benchmarks of the real agent binary: start-up, memory, latency, throughput. `cargo bench -p nomadd-tests`.
 //!
-//! Prints one JSON object per line: {name, unit, better, samples, value, goal, command, load}. Each measurement has its
-//! own agent; `cargo bench -p nomadd-tests -- WORD` runs those with WORD in their name.
+//! Prints one JSON object per line: {name, unit, better, samples, value, goal, command, load}. Each benchmark has its
+//! own agent; `cargo bench -p nomadd-tests -- FILTER` runs those with FILTER in their name.
 
-#![expect(clippy::expect_used, reason = "a measurement that cannot go on ends")]
+#![expect(clippy::expect_used, reason = "a benchmark panics if it cannot continue")]
 
 mod agent {
     pub mod acl;
@@ -27,7 +27,7 @@ mod agent {
 use std::pin::Pin;
 
 type Measured = Pin<Box<dyn Future<Output = ()>>>;
-/// A measurement's name and entry point.
+/// A benchmark's name and entry point.
 type Measurement = (&'static str, fn() -> Measured);
 
 fn main() {

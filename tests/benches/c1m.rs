@@ -1,7 +1,7 @@
 //! `make bench-c1m`: a million allocations on three local servers, with simulated nodes. NODES, JOBS, COUNT and LIMIT
 //! (seconds per phase) in the environment change its size. The last line of output is machine-readable.
 
-#![expect(clippy::expect_used, reason = "a measurement that cannot go on ends")]
+#![expect(clippy::expect_used, reason = "a benchmark panics if it cannot continue")]
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn main() {
     let reactor = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("threads");
     println!("c1m: {} nodes, {} jobs of {} allocations, three durable servers", scale.nodes, scale.jobs, scale.count);
     if scale.allocations() < full_scale.allocations() {
-        println!("c1m: smaller than the whole, which is {} allocations", full_scale.allocations());
+        println!("c1m: smaller than the full scale of {} allocations", full_scale.allocations());
     }
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     println!("c1m: load of this machine at the start (1, 5, 15 minutes): {}", load.trim());

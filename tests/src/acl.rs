@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use crate::load::http::{Connection, Reply, request_as};
 use crate::{Agent, until};
 
-/// The agent configuration that switches ACLs on.
+/// The agent configuration that enables ACLs.
 pub const ENABLED: &str = "acl {\n  enabled = true\n}\n";
 
 /// A token; the default is no token.
@@ -31,16 +31,16 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Reads to the end, which must come within a minute.
+    /// Reads the rest of the body, with a timeout of one minute.
     pub async fn rest(&mut self) -> String {
         let mut bytes = Vec::new();
         let read = tokio::time::timeout(Duration::from_secs(60), self.socket.read_to_end(&mut bytes)).await;
-        // A reset is an end too.
+        // A connection reset also ends the body.
         drop(read.expect("the response ends"));
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Reads until the text has come, and returns all up to there.
+    /// Reads until `text` appears, and returns everything read so far.
     pub async fn until(&mut self, text: &str) -> String {
         let mut read = String::new();
         while !read.contains(text) {
@@ -66,7 +66,7 @@ impl Token {
         Self { secret: text("SecretID"), accessor: text("AccessorID") }
     }
 
-    /// Stores each of the rules as a policy `NAME-N`, and makes a token that has them all.
+    /// Stores each rule set as a policy `NAME-N`, and creates a token with all of them.
     pub async fn create(&self, agent: &Agent, name: &str, policies: &[&str]) -> Self {
         let mut names = Vec::new();
         for (number, rules) in policies.iter().enumerate() {
@@ -77,7 +77,7 @@ impl Token {
         Self::from_json(&self.put(agent, "/v1/acl/token", &json!({"Type": "client", "Policies": names})).await)
     }
 
-    /// Sends one request; a body of `Null` is none.
+    /// Sends one request; a `Null` body sends no body.
     pub async fn send(&self, agent: &Agent, method: &str, path: &str, body: &Value) -> Reply {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let mut connection = Connection::open_at(&agent.host, agent.port).await.expect("a connection");

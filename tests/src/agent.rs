@@ -56,7 +56,7 @@ pub fn binary(name: &str) -> PathBuf {
 /// between the check and the bind.
 const PORTS: std::ops::Range<u16> = 10_000..19_000;
 
-/// Reserves a free loopback port until this process exits, so it survives agent restarts. A locked file tells other
+/// Reserves a free loopback port until this process exits, so it survives agent restarts. A lock file excludes other
 /// test processes.
 pub fn free_port() -> u16 {
     static HELD: Mutex<Vec<File>> = Mutex::new(Vec::new());
@@ -103,7 +103,7 @@ impl Agent {
         Self::prepare_at("127.0.0.1", flags, configuration)
     }
 
-    /// The same on another address of this host.
+    /// Like [`Self::prepare`], on another address of this host.
     pub fn prepare_at(host: &str, flags: &[&str], configuration: &str) -> Self {
         let directory = tempfile::Builder::new().prefix("nomadd-test-").tempdir().expect("a temporary directory");
         let (port, rpc, serf) = (free_port(), free_port(), free_port());
@@ -157,7 +157,7 @@ impl Agent {
         let child = command
             .args(&self.arguments)
             .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("the log is shared"))
+            .stdout(log.try_clone().expect("the log handle is cloned"))
             .stderr(log)
             .spawn()
             .expect("nomadd starts");
@@ -168,8 +168,8 @@ impl Agent {
     pub async fn restart(&mut self) {
         self.spawn();
         let pid = self.pid();
-        until("the API answers", || async {
-            assert!(crate::process::runs(pid), "the agent ended; log: {}", self.log());
+        until("the API responds", || async {
+            assert!(crate::process::runs(pid), "the agent exited; log: {}", self.log());
             let response = self.api().call::<Value>(Request::get("/v1/agent/self")).await;
             match response {
                 // With ACLs enabled, a 403 also shows that the API is up.
@@ -186,7 +186,7 @@ impl Agent {
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().expect("the child process is killed");
-            child.wait().expect("it is reaped");
+            child.wait().expect("the process is reaped");
         }
     }
 
@@ -195,12 +195,12 @@ impl Agent {
         let mut child = self.child.take()?;
         let status = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
         assert!(status.expect("kill runs").success());
-        child.wait().expect("it is reaped").code()
+        child.wait().expect("the process is reaped").code()
     }
 
     /// Makes the process reload its configuration.
     pub fn reload(&self) {
-        let id = self.child.as_ref().expect("it runs").id().to_string();
+        let id = self.child.as_ref().expect("the agent is running").id().to_string();
         assert!(Command::new("kill").args(["-HUP", &id]).status().expect("kill runs").success());
     }
 
@@ -238,7 +238,7 @@ impl Agent {
     }
     /// The id of the process.
     pub fn pid(&self) -> u32 {
-        self.child.as_ref().expect("it runs").id()
+        self.child.as_ref().expect("the agent is running").id()
     }
     /// A client of its API.
     pub fn api(&self) -> Client {

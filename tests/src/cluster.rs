@@ -8,16 +8,16 @@ use serde_json::Value;
 use crate::agent::Agent;
 use crate::wait::until;
 
-/// Addresses are not used twice by the tests of one process.
+/// A counter, so that the tests of one process never reuse an address.
 static LAST: AtomicU16 = AtomicU16::new(0);
 
-/// An address of loopback that no other test of this process uses.
+/// A loopback address that no other test of this process uses.
 pub fn address() -> String {
     let number = LAST.fetch_add(1, Ordering::Relaxed);
     format!("127.{}.{}.{}", 10 + std::process::id() % 200, number / 200, 1 + number % 200)
 }
 
-/// Servers and agents that are only clients.
+/// Server agents and client-only agents.
 pub struct Cluster {
     /// The servers.
     pub servers: Vec<Agent>,
@@ -73,14 +73,14 @@ impl Cluster {
         Self::form_with(servers, clients, &ExtraConfig::default()).await
     }
 
-    /// The same with more configuration.
+    /// Like [`Self::form`], with extra configuration.
     pub async fn form_with(servers: usize, clients: usize, extra: &ExtraConfig) -> Self {
         let mut all: Vec<Agent> =
             (1..=servers).map(|number| server(&format!("s{number}"), servers, &extra.server)).collect();
         let join: Vec<String> = all.iter().map(|server| format!("\"{}\"", server.serf_address())).collect();
         for server in &mut all {
             let file = server.path().join("agent.hcl");
-            let text = std::fs::read_to_string(&file).expect("the configuration is there");
+            let text = std::fs::read_to_string(&file).expect("the configuration is readable");
             let block = format!(
                 "  server_join {{\n    retry_join = [{}]\n    retry_interval = \"1s\"\n  }}\n}}\n",
                 join.join(", ")
@@ -94,7 +94,7 @@ impl Cluster {
         for number in 1..=clients {
             let mut client = client(&format!("c{number}"), &cluster.servers);
             let file = client.path().join("agent.hcl");
-            let text = std::fs::read_to_string(&file).expect("the configuration is there");
+            let text = std::fs::read_to_string(&file).expect("the configuration is readable");
             std::fs::write(&file, extra.client_preamble.clone() + &text).expect("the configuration is written");
             client.restart().await;
             cluster.clients.push(client);

@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt as _;
 use crate::agent::binary;
 use crate::wait::until;
 
-/// A finished command.
+/// The exit code and output of a finished command.
 #[derive(Clone, Debug)]
 pub struct Finished {
     /// The exit code.
@@ -54,12 +54,12 @@ impl Finished {
     }
 }
 
-/// Runs nomadctl with an agent's address, without the environment's own settings.
+/// Runs nomadctl against an agent's address, ignoring the caller's `NOMAD_*` variables.
 pub async fn ctl(address: &str, arguments: &[&str], directory: &Path) -> Finished {
     with_input(address, arguments, directory, "").await
 }
 
-/// The same with text on standard input.
+/// Like [`ctl`], with text on standard input.
 pub async fn with_input(address: &str, arguments: &[&str], directory: &Path, input: &str) -> Finished {
     let mut command = tokio::process::Command::new(binary("nomadctl"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("NOMAD_")) {
@@ -76,9 +76,9 @@ pub async fn with_input(address: &str, arguments: &[&str], directory: &Path, inp
         .spawn()
         .expect("nomadctl starts");
     let mut stdin = child.stdin.take().expect("a pipe");
-    stdin.write_all(input.as_bytes()).await.expect("it reads");
+    stdin.write_all(input.as_bytes()).await.expect("the input is written");
     drop(stdin);
-    let output = child.wait_with_output().await.expect("it ends");
+    let output = child.wait_with_output().await.expect("nomadctl exits");
     output.into()
 }
 
@@ -107,7 +107,7 @@ impl BackgroundCommand {
     pub fn printed(&self) -> String {
         std::fs::read_to_string(&self.out).unwrap_or_default()
     }
-    /// Waits until it has printed a text.
+    /// Waits until standard output contains `text`.
     pub async fn wait_for_output(&self, text: &str) {
         until(&format!("{text:?} is printed"), || async {
             let printed = self.printed();
@@ -123,7 +123,7 @@ impl BackgroundCommand {
     /// Waits for the command to exit.
     pub async fn wait_for_exit(&mut self) -> ExitStatus {
         loop {
-            if let Some(status) = self.child.try_wait().expect("it is our child") {
+            if let Some(status) = self.child.try_wait().expect("the child can be waited for") {
                 return status;
             }
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
@@ -138,7 +138,8 @@ impl Drop for BackgroundCommand {
     }
 }
 
-/// The rows of a table as Nomad prints them: columns are separated by two spaces or more; the header is the line that begins with `head`.
+/// Parses a table as Nomad prints it: columns are separated by two or more spaces, and the header is the first line
+/// with the given prefix.
 #[track_caller]
 pub fn table(text: &str, head: &str) -> Vec<std::collections::BTreeMap<String, String>> {
     let mut lines = text.lines().skip_while(|line| !line.starts_with(head));

@@ -5,7 +5,7 @@
 use std::process::Command;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Networks are not used twice by the tests of one process.
+/// A counter, so that the tests of one process never reuse a network.
 static LAST: AtomicU16 = AtomicU16::new(0);
 
 /// A network of hosts, removed when dropped.

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::agent::free_port;
 use crate::wait::until;
 
-/// Debian's registry on a port of the loopback device, with the images that tests push.
+/// Debian's `docker-registry` on a loopback port, serving the images that tests push.
 pub struct Registry {
     child: Child,
     /// `HOST:PORT`.
@@ -43,7 +43,7 @@ impl Registry {
         let child = command.spawn().expect("docker-registry (packaging/install-deps) starts");
         let registry = Self { child, address, directory, network };
         let url = format!("http://{}/v2/", registry.address);
-        until("the registry answers", || async { registry.run("curl", &["-sSf", &url]) }).await;
+        until("the registry responds", || async { registry.run("curl", &["-sSf", &url]) }).await;
         registry
     }
 
@@ -58,7 +58,7 @@ impl Registry {
         self.push_as_docker(name, script, config, &Value::Null)
     }
 
-    /// The same with Docker's extensions to the OCI configuration, such as `{"Healthcheck": …}`.
+    /// Like [`Self::push`], with Docker's extensions to the OCI configuration, such as `{"Healthcheck": …}`.
     pub fn push_as_docker(&self, name: &str, script: &str, config: &[&str], extensions: &Value) -> String {
         let layout = self.layout(name, script, config);
         if let Value::Object(extensions) = extensions {
@@ -77,13 +77,13 @@ impl Registry {
         let storage = self.directory.path().join("registry/docker/registry/v2");
         let layers = std::fs::read_dir(storage.join("repositories").join(name).join("_layers/sha256"));
         // The blobs include the image configuration.
-        let blobs = layers.expect("it was pushed").flatten().map(|entry| {
+        let blobs = layers.expect("the image was pushed").flatten().map(|entry| {
             let digest = entry.file_name().to_string_lossy().into_owned();
             storage.join("blobs/sha256").join(&digest[..2]).join(digest).join("data")
         });
         let largest = blobs.max_by_key(|path| path.metadata().map_or(0, |metadata| metadata.len()));
-        let path = largest.expect("it has a layer");
-        let mut layer = std::fs::read(&path).expect("the registry has it");
+        let path = largest.expect("the image has a layer");
+        let mut layer = std::fs::read(&path).expect("the layer is readable");
         change(&mut layer);
         std::fs::write(path, layer).expect("the layer is writable");
     }
@@ -134,15 +134,15 @@ impl Drop for Registry {
 /// Adds keys to the container configuration of a layout's only image.
 fn extend(layout: &Path, extensions: &serde_json::Map<String, Value>) {
     let read = |path: &Path| -> Value {
-        let text = std::fs::read(path).expect("the layout has it");
-        serde_json::from_slice(&text).expect("it is JSON")
+        let text = std::fs::read(path).expect("the layout file is readable");
+        serde_json::from_slice(&text).expect("valid JSON")
     };
     let blob = |descriptor: &Value| {
         let digest = descriptor["digest"].as_str().and_then(|digest| digest.strip_prefix("sha256:"));
         layout.join("blobs/sha256").join(digest.expect("a digest"))
     };
     let write = |descriptor: &mut Value, value: &Value| {
-        let text = serde_json::to_vec(value).expect("it is JSON");
+        let text = serde_json::to_vec(value).expect("valid JSON");
         let new = layout.join("blobs/sha256/new");
         std::fs::write(&new, &text).expect("the layout is writable");
         let sum = Command::new("sha256sum").arg(&new).output().expect("sha256sum runs");
@@ -169,7 +169,7 @@ fn command(program: &str, network: Option<&Path>) -> Command {
 }
 
 fn run(program: &str, arguments: &[&str]) {
-    run_command(Command::new(program).args(arguments)).expect("packaging/install-deps has it, and it works");
+    run_command(Command::new(program).args(arguments)).expect("the tool (installed by packaging/install-deps) succeeds");
 }
 
 fn run_command(command: &mut Command) -> Result<(), String> {

@@ -45,7 +45,7 @@ pub fn on_hosts<F: Future<Output = ()>>(test: impl FnOnce(Lab) -> F + Send + 'st
     let outcome = std::thread::spawn(move || {
         // The namespace is the thread's; all threads and processes that it starts inherit it.
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET)
-            .expect("tests on hosts make network namespaces: run them as root");
+            .expect("lab tests create network namespaces: run them as root");
         let lab = Lab::new();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         runtime.expect("a runtime").block_on(test(lab));
@@ -90,7 +90,7 @@ impl Lab {
     }
     /// Identifies this lab in the environment of tasks.
     pub fn token(&self) -> String {
-        self.directory.path().file_name().expect("it has a name").to_string_lossy().into_owned()
+        self.directory.path().file_name().expect("the directory has a name").to_string_lossy().into_owned()
     }
     /// Disconnects or reconnects a host at the bridge; its own interface keeps its address.
     pub fn link(&self, host: &Host, up: bool) {
@@ -146,7 +146,7 @@ fn remove_cgroups(shared: &Path) {
     }
 }
 
-/// Removes the cgroups with this prefix: those of a booted host or a whole lab. Their processes have exited or are
+/// Removes the cgroups with this prefix: those of a systemd host or a whole lab. Their processes have exited or are
 /// exiting.
 fn remove_own_cgroups(prefix: &str) {
     let Ok(entries) = std::fs::read_dir("/sys/fs/cgroup") else { return };

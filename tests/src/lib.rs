@@ -1,6 +1,6 @@
 //! The harness: agents of the real binaries on free ports, nomadctl, and waiting for conditions.
 
-#![expect(clippy::expect_used, reason = "a harness that cannot go on fails its test")]
+#![expect(clippy::expect_used, reason = "a harness error fails the test")]
 
 pub mod acl;
 pub mod agent;

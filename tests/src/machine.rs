@@ -1,8 +1,7 @@
-//! Virtual machines: QEMU with Debian's cloud kernel, in software emulation, so neither KVM nor root is needed. Disks
-//! can lose power (`machine/disk.rs`). The init process comes from an initramfs (`machine/initrd.rs`) or a root file
-//! system.
+//! Virtual machines: QEMU with Debian's cloud kernel, in software emulation, so neither KVM nor root is needed. A
+//! [`Disk`] can lose power. The init process comes from an initramfs ([`Initrd`]) or a root file system.
 //!
-//! A machine is killed when the thread that booted it exits. x86-64 only; `make deps` installs what it needs.
+//! A VM is killed when the thread that booted it exits. x86-64 only; `make deps` installs what it needs.
 
 mod debian;
 mod disk;
@@ -26,7 +25,7 @@ const QEMU: &str = "qemu-system-x86_64";
 /// How many lines of the console a failing test prints.
 const CONSOLE_TAIL_LINES: usize = 60;
 
-/// Whether machines can be emulated here. If not, the calling test is reported as skipped.
+/// Whether VMs can be emulated here. If not, the calling test is reported as skipped.
 ///
 /// # Panics
 /// In CI, if they cannot.
@@ -55,7 +54,7 @@ impl Kernel {
         if !directory.exists() {
             let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/fetch-kernel");
             let fetched = Command::new(script).arg(&directory).status().expect("the packaging script runs");
-            assert!(fetched.success(), "there is no kernel for machines; `make deps` downloads it");
+            assert!(fetched.success(), "there is no kernel for VMs; `make deps` downloads it");
         }
         Self(directory)
     }
@@ -110,7 +109,7 @@ pub struct Hardware {
     pub forwards: Vec<(u16, u16)>,
 }
 
-/// The effect of a reboot on a machine.
+/// The effect of a guest reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reboot {
     /// It powers off.
@@ -119,7 +118,7 @@ pub enum Reboot {
     Boots,
 }
 
-/// A machine that runs; its power is cut when this is dropped.
+/// A running VM. Dropping it cuts its power.
 pub struct Machine {
     qemu: Child,
     console: PathBuf,
@@ -171,7 +170,7 @@ impl Machine {
         let log = std::fs::File::options().create(true).append(true).open(console).expect("the console's file opens");
         let child = qemu
             .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("the file is shared"))
+            .stdout(log.try_clone().expect("the log handle is cloned"))
             .stderr(log)
             .spawn()
             .expect("setpriv starts: install util-linux");
@@ -181,7 +180,7 @@ impl Machine {
     /// Kills the emulator with SIGKILL, and with it everything that was in the machine's memory.
     pub fn kill(&mut self) {
         self.qemu.kill().expect("the child process is killed");
-        self.qemu.wait().expect("it is reaped");
+        self.qemu.wait().expect("the process is reaped");
     }
     /// Whether the emulator runs.
     pub fn runs(&mut self) -> bool {
@@ -203,7 +202,7 @@ impl Machine {
     }
 }
 
-/// A client of the HTTP API that a port of loopback leads to.
+/// A client of the HTTP API behind a forwarded loopback port.
 pub fn api(port: u16) -> Client {
     Client::new(format!("http://127.0.0.1:{port}").parse().expect("a valid address"))
 }
@@ -211,7 +210,7 @@ pub fn api(port: u16) -> Client {
 impl Drop for Machine {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            println!("--- the end of the console of a machine:\n{}", self.console_tail());
+            println!("--- the end of the VM's console:\n{}", self.console_tail());
         }
         let _gone = self.qemu.kill();
         let _ended = self.qemu.wait();

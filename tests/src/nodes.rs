@@ -36,17 +36,17 @@ pub struct Counts {
     pub registered: AtomicU64,
     /// Nodes that have seen all of their allocations at least once.
     pub subscribed: AtomicU64,
-    /// Allocations that nodes were given and have not lost again.
+    /// Allocations that are currently assigned to the nodes.
     pub assigned: AtomicU64,
     /// Allocations whose task runs, as a server has acknowledged.
     pub running: AtomicU64,
     /// Allocations that were stopped.
     pub stopped: AtomicU64,
-    /// Batches of status that servers have acknowledged.
+    /// Status update batches that servers have acknowledged.
     pub batches: AtomicU64,
     /// Messages that servers have pushed.
     pub messages: AtomicU64,
-    /// Bytes of those.
+    /// The total size of the pushed messages.
     pub bytes: AtomicU64,
     /// Calls and streams that failed and were retried.
     pub failures: AtomicU64,

@@ -11,7 +11,7 @@ pub fn runs(pid: u32) -> bool {
 
 /// The ids of all processes.
 pub fn all() -> Vec<u32> {
-    let entries = std::fs::read_dir("/proc").expect("/proc is there").flatten();
+    let entries = std::fs::read_dir("/proc").expect("/proc is readable").flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 

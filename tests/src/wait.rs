@@ -16,7 +16,7 @@ pub async fn until<T, E: Debug, F: Future<Output = Result<T, E>>>(what: &str, co
     until_within(DEADLINE, what, condition).await
 }
 
-/// The same with a custom timeout, for slow operations.
+/// Like [`until`], with a custom timeout for slow operations.
 pub async fn until_within<T, E: Debug, F: Future<Output = Result<T, E>>>(
     limit: Duration,
     what: &str,

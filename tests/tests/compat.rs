@@ -1,6 +1,6 @@
-//! Other programs' view of the API: Nomad's own Go client (`compat/go`) and python-nomad (`compat/python`) drive a real agent.
+//! API compatibility: Nomad's own Go client (`compat/go`) and python-nomad (`compat/python`) run against a real agent.
 //!
-//! Where Go is absent or too old the test says that it was skipped; with `CI=true` it is required.
+//! If Go is absent or too old the test is reported as skipped; with `CI=true` it is required.
 
 use std::path::Path;
 use std::process::Command;
@@ -20,7 +20,7 @@ fn go_version() -> Option<(u32, u32)> {
     Some((parts.next()?.parse().ok()?, parts.next()?.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()?))
 }
 
-/// Runs the Go tests that `which` selects, or reports a skip without a suitable Go. `log` is printed when they fail.
+/// Runs the selected Go tests, or reports a skip without a suitable Go. `log` is printed when they fail.
 async fn drive(which: [&str; 2], variables: &[(&str, String)], log: impl Fn() -> String) {
     match go_version() {
         Some(found) if found >= GO => {}

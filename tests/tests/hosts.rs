@@ -1,6 +1,6 @@
-//! Clusters on hosts of their own (see `nomadd_tests::lab`), while processes die, links are cut and disks are full.
+//! Clusters on isolated lab hosts (see `nomadd_tests::lab`), under process crashes, network partitions and full disks.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail their test")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod hosts {
     pub mod adopted;

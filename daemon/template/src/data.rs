@@ -47,7 +47,7 @@ pub(crate) static FUNCTIONS: &[Function] = &[
     between("pkiCert", 1, usize::MAX, vault::pki_cert),
 ];
 
-/// The behaviour of a listing while nothing matches.
+/// Whether a list function returns an empty list or blocks when nothing matches.
 #[derive(Clone, Copy, PartialEq)]
 enum WhenEmpty {
     Return,

@@ -50,7 +50,7 @@ pub struct TemplateError {
 }
 
 impl TemplateError {
-    /// An error of the template as a whole.
+    /// Creates an error without a position.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self { kind, position: None, message: message.into() }
     }
@@ -59,7 +59,7 @@ impl TemplateError {
         Self { kind, position: Some(Position::at(text, offset)), message: message.into() }
     }
 
-    /// Names an invisible or typographic character in an action on the line of a syntax error.
+    /// Appends a hint if an action on the line of a syntax error contains an invisible or typographic character.
     pub(crate) fn with_invisible_cause(mut self, text: &str, left: &str, right: &str) -> Self {
         let position = self.position.filter(|_| self.kind == ErrorKind::Syntax);
         let line = position.and_then(|position| text.lines().nth(position.line.saturating_sub(1))).unwrap_or_default();
@@ -70,7 +70,8 @@ impl TemplateError {
         self
     }
 
-    /// Cuts a long message. Secrets must be redacted first, because a part of one would no longer be recognised.
+    /// Truncates a long message. Secrets must be redacted first, because a partial secret would no longer be
+    /// recognised.
     pub(crate) fn truncated(mut self) -> Self {
         if let Some((end, _)) = self.message.char_indices().nth(MAX_MESSAGE_CHARS) {
             self.message.replace_range(end.., "...");

@@ -1,4 +1,4 @@
-//! The table of all functions, and the access to their arguments.
+//! The table of all template functions, and typed access to their arguments.
 
 mod builtin;
 mod collections;
@@ -21,7 +21,7 @@ use crate::limits::MAX_GENERATED_ITEMS;
 use crate::pass::Pass;
 use crate::value::{Map, Value};
 
-/// A function of templates. A piped value is its last argument.
+/// A template function. A piped value is its last argument.
 pub(crate) struct Function {
     name: &'static str,
     min_arguments: usize,
@@ -60,7 +60,7 @@ pub(crate) fn find(name: &str) -> Option<&'static Function> {
     ALL.get(name).copied()
 }
 
-/// Why a function of consul-template does not exist here, as the rest of a sentence that starts with its name.
+/// The reason a consul-template function is unavailable, worded to follow the function's name in an error message.
 pub(crate) fn why_unavailable(name: &str) -> Option<&'static str> {
     Some(match name {
         "connect" | "caRoots" | "caLeaf" | "peerings" | "partitions" | "exportedServices" | "importedServices" => {
@@ -81,7 +81,7 @@ pub(crate) fn why_unavailable(name: &str) -> Option<&'static str> {
     })
 }
 
-/// The function that was probably meant.
+/// The closest function name, for a "did you mean" hint.
 pub(crate) fn similar(name: &str) -> Option<&'static str> {
     if name.len() > 40 {
         return None;
@@ -160,7 +160,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// An integer that says how many of something to take or to make.
+    /// A non-negative count argument, at most `MAX_GENERATED_ITEMS`.
     pub fn count(&self, index: usize) -> CallResult<usize> {
         let count = usize::try_from(self.int(index)?).ok().filter(|count| *count <= MAX_GENERATED_ITEMS);
         count.ok_or_else(|| CallError(format!("argument {} must be between 0 and {MAX_GENERATED_ITEMS}", index + 1)))

@@ -1,8 +1,8 @@
-//! Templates in Go syntax and tera: template and data to output.
+//! Renders templates in Go or tera syntax.
 //!
-//! Rendering is a pure function of a [`Request`] and its [`Inputs`]. One call is one pass: it reports which data it read, and has
-//! no output while any of that is missing. The caller fetches the data and calls again. Nothing here can bound memory, or the
-//! time of a tera template, so the agent renders in a process of its own (see [`worker`]).
+//! Rendering is a pure function of a [`Request`] and its [`Inputs`]. One call is one pass: it reports which data it
+//! read, and has no output while any of that is missing. The caller fetches the data and calls again. Nothing here can
+//! bound memory, or the run time of a tera template, so the agent renders in a separate process (see [`worker`]).
 
 mod data;
 mod env_file;
@@ -72,7 +72,7 @@ fn check_size<'a>(text: &str, left: &'a str, right: &'a str) -> Result<(&'a str,
     Err(TemplateError::new(ErrorKind::Limit, message))
 }
 
-/// Runs recursive work on a stack that holds what the limits allow, and turns a panic of a parser into an error.
+/// Runs recursive work on a stack that is large enough for the limits, and turns a parser panic into an error.
 fn on_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, TemplateError> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("template".to_owned()).stack_size(STACK_BYTES);

@@ -1,4 +1,4 @@
-//! The state of one pass: its inputs, and the record of what the template asked for.
+//! The state of one render pass: its inputs, and the dependencies that the template read.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -42,7 +42,7 @@ impl Pass {
         self.reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The value of a key. If it has not arrived, the pass waits for `name`.
+    /// Returns the value of a key. If it has not been fetched yet, `name` is recorded as missing.
     pub fn read(&self, key: DataKey, name: &str) -> Option<&DataValue> {
         let value = self.inputs.data.get(&key);
         let mut reads = self.reads();
@@ -56,7 +56,7 @@ impl Pass {
         value.map(|value| &**value)
     }
 
-    /// Vault's response to a request. If it has not arrived, the pass waits for it.
+    /// Returns Vault's response to a request. If it has not been fetched yet, the request is recorded as missing.
     pub fn read_secret(&self, query: SecretQuery) -> Option<&str> {
         let response = self.inputs.secrets.get(&query);
         let mut reads = self.reads();
@@ -70,7 +70,7 @@ impl Pass {
         response.map(|response| &**response)
     }
 
-    /// Discards the pass, because the data that has arrived lacks `name`.
+    /// Records `name` as missing from the fetched data, so that the pass produces no output.
     pub fn wait_for(&self, name: &str) {
         self.reads().missing.insert(name.to_owned());
     }
@@ -129,7 +129,7 @@ impl Pass {
     }
 }
 
-/// Matches a name against a pattern in which `*` stands for any text.
+/// Matches a name against a pattern in which `*` matches any text.
 fn matches_glob(glob: &str, name: &str) -> bool {
     match glob.split_once('*') {
         None => glob == name,

@@ -4,7 +4,8 @@ const REDACTED: &str = "[redacted]";
 /// A shorter value would match inside ordinary words. It is still removed wherever it is quoted.
 const MIN_UNQUOTED_BYTES: usize = 4;
 
-/// Replaces each secret, and each quotation that is not from the template: it may be a part of a secret or computed from one.
+/// Replaces each secret, and each quoted string that is not from the template: it may be part of a secret or derived
+/// from one.
 pub(crate) fn redact(message: &str, template: &str, mut secrets: Vec<&str>) -> String {
     secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     let long_enough = secrets.into_iter().filter(|secret| secret.len() >= MIN_UNQUOTED_BYTES);

@@ -69,7 +69,7 @@ pub struct Request {
     pub node: String,
     /// Whether the task has a Vault token.
     pub has_vault: bool,
-    /// Whether a real Consul answers for the catalog and the key-value store.
+    /// Whether a real Consul serves the catalog and the key-value store.
     pub has_consul: bool,
 }
 
@@ -107,7 +107,7 @@ impl std::fmt::Display for SecretQuery {
     }
 }
 
-/// The data that has arrived so far.
+/// The data that has been fetched so far.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Inputs {
     /// Services, nodes and variables.

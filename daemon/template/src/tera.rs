@@ -17,7 +17,8 @@ const NAME: &str = "template";
 const MAX_TEMPLATE_BYTES: usize = 256 << 10;
 /// tera's parser recurses once for each `elif`.
 const MAX_ELIFS: usize = 500;
-/// For each unknown name tera copies the template and keeps a report with its line. These bound the two products.
+/// For each unknown name tera copies the template and stores a report with its line. These limits bound the total size
+/// of the copies and of the reports.
 const MAX_COPIED_BYTES: usize = 1 << 28;
 const MAX_REPORTED_BYTES: usize = 1 << 24;
 
@@ -80,7 +81,7 @@ fn convert(error: &tera::Error, kind: ErrorKind) -> TemplateError {
         }
         tera::ErrorKind::Io(_) => output_too_large(),
         other => {
-            // Unknown names arrive as finished reports: `error: MESSAGE`, then ` --> NAME:LINE:COLUMN`.
+            // Unknown names arrive as preformatted reports: `error: MESSAGE`, then ` --> NAME:LINE:COLUMN`.
             let report = other.to_string();
             let mut lines = report.lines();
             let message = lines.next().unwrap_or_default().trim_start_matches("error: ").to_owned();

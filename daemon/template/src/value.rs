@@ -51,7 +51,7 @@ pub(crate) struct Record {
     pub text: Option<Rc<str>>,
 }
 
-/// The type of an item of a variable, which stands for its value wherever a string is wanted.
+/// The Go type of a variable's item, which coerces to its value wherever a string is expected.
 pub(crate) const ITEM: &str = "NomadVarItem";
 
 impl PartialEq for Map {
@@ -118,7 +118,7 @@ impl Value {
         Self::Record(Rc::new(Record { type_name, fields, text: None }))
     }
 
-    /// A record that prints as `text`.
+    /// A record that implements Go's `Stringer` and prints as `text`.
     pub fn stringer(type_name: &'static str, text: &str, fields: Vec<(&'static str, Value)>) -> Self {
         Self::Record(Rc::new(Record { type_name, fields, text: Some(text.into()) }))
     }

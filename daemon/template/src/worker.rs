@@ -26,12 +26,12 @@ const MAX_MEMORY_BYTES: u64 = 512 << 20;
 
 static IS_AVAILABLE: AtomicBool = AtomicBool::new(false);
 
-/// Declares that the running program calls [`main`] when it is started as [`PROGRAM_NAME`].
+/// Declares that this binary calls [`main`] when it is started as [`PROGRAM_NAME`].
 pub fn declare_available() {
     IS_AVAILABLE.store(true, Ordering::Relaxed);
 }
 
-/// Whether the running program can be started as a worker. A program that only links the client, such as a test, cannot.
+/// Whether this binary can be started as a worker. One that only links the client, such as a test, cannot.
 pub fn is_available() -> bool {
     IS_AVAILABLE.load(Ordering::Relaxed)
 }
@@ -69,7 +69,8 @@ pub fn main(sockaddr: Sockaddr) -> ExitCode {
 }
 
 fn serve(sockaddr: Sockaddr) -> io::Result<()> {
-    // The agent is protected from the OOM killer, and the worker must not inherit that. Without /proc it keeps what it has.
+    // The agent is protected from the OOM killer, and the worker must not inherit that. Without /proc the score stays
+    // unchanged.
     drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
     // A core dump would hold the values of variables.
     rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)?;

@@ -1,8 +1,8 @@
-//! Names characters that cause syntax errors although they are invisible or look like ASCII.
+//! Detects characters that cause syntax errors although they are invisible or look like ASCII.
 
 /// Explains a likely cause of the syntax error at byte `offset` of `source`, if its line has such a character.
 ///
-/// The character at the error is preferred. Otherwise the first one outside a complete string is named.
+/// The character at the error is preferred. Otherwise the first one outside a complete string is reported.
 pub fn lookalike_hint(source: &str, offset: usize) -> Option<String> {
     let (before, after) = source.split_at_checked(offset)?;
     let start = before.rfind('\n').map_or(0, |newline| newline + 1);
@@ -10,7 +10,8 @@ pub fn lookalike_hint(source: &str, offset: usize) -> Option<String> {
     let at_error = after.lines().next().and_then(|rest| rest.trim_start_matches([' ', '\t']).chars().next());
     at_error.and_then(describe).or_else(|| {
         let parts: Vec<&str> = line.split('"').collect();
-        // The last part is either outside all strings or in one that is never closed, perhaps for a curly quote.
+        // The last part is either outside all strings or in an unclosed one, perhaps because its closing quote is
+        // curly.
         let outside = parts.iter().step_by(2).chain(parts.last());
         outside.flat_map(|part| part.chars()).take_while(|c| *c != '#').find_map(describe)
     })

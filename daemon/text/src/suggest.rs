@@ -1,4 +1,4 @@
-//! Finds the name that a misspelt one probably means.
+//! Suggests the intended name for a misspelt one.
 
 /// Longer words are not compared, because the edit distance takes quadratic time.
 const MAX_WORD_BYTES: usize = 64;

@@ -1,7 +1,7 @@
 //! The web UI's bundle, embedded in the agent.
 //!
-//! The build script bundles the TypeScript in `web/` and compresses each file. In a build without Node.js the bundle is one
-//! page that says so.
+//! The build script bundles the TypeScript in `web/` and compresses each file. In a build without Node.js the bundle is
+//! a single placeholder page.
 
 /// One file of the bundle.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub fn asset(path: &str) -> Option<&'static Asset> {
     ASSETS.iter().chain([&INDEX]).find(|asset| asset.path == path)
 }
 
-/// The page that answers every path below `/ui/` that is not a file.
+/// The index page, which is served for every path below `/ui/` that is not an asset.
 pub fn index() -> &'static Asset {
     &INDEX
 }
@@ -50,7 +50,7 @@ mod tests {
         text
     }
 
-    /// The files that the page loads at once.
+    /// The assets that the index page loads immediately.
     fn first_load() -> Vec<&'static Asset> {
         let page = text(index());
         let paths = page.split('"').filter_map(|part| part.strip_prefix("/ui/"));

@@ -49,7 +49,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// For `map_err`: names the action that failed and its path.
+    /// For `map_err`: attaches the failed action and its path.
     pub fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
         let path = path.to_owned();
         move |source| Self::Io { action, path, source }
@@ -74,7 +74,7 @@ impl From<Error> for VolumeError {
     }
 }
 
-/// Runs file work off the reactor.
+/// Runs file I/O on the blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

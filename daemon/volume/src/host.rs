@@ -1,4 +1,5 @@
-//! Dynamic host volumes: created by a plugin or registered, and recorded so that they come back at each start.
+//! Dynamic host volumes: created by a plugin or registered, and persisted so that they are restored at each agent
+//! start.
 
 mod external;
 mod mkdir;
@@ -12,13 +13,13 @@ use crate::error::{Error, blocking};
 use crate::lock::KeyedLock;
 use crate::records::{Records, create_private};
 
-/// The plugin of a volume that names none.
+/// The plugin of a volume that specifies none.
 pub const DEFAULT_PLUGIN: &str = mkdir::ID;
 
-/// Where host volumes and their plugins are, and what plugins are told about the node.
+/// The directories of host volumes and their plugins, and the node details that are passed to plugins.
 #[derive(Clone, Debug)]
 pub struct HostSettings {
-    /// Where the agent keeps its records.
+    /// Where the agent stores its volume records.
     pub records_dir: PathBuf,
     /// Where plugins create volumes.
     pub volumes_dir: PathBuf,
@@ -44,14 +45,14 @@ impl HostVolumes {
         Self { records: Records(settings.records_dir.clone()), settings, names: KeyedLock::default() }
     }
 
-    /// The versions of the plugins that work, by ID. The others are logged.
+    /// The versions of the working plugins, by ID. Failing ones are logged.
     pub async fn fingerprint(&self) -> BTreeMap<String, String> {
         let mut plugins = external::fingerprint_all(&self.settings).await;
         plugins.insert(mkdir::ID.to_owned(), mkdir::VERSION.to_owned());
         plugins
     }
 
-    /// The volumes that this node has been given, whether or not they are available.
+    /// The persisted volumes of this node, whether or not they are available.
     pub async fn recorded(&self) -> Result<Vec<HostVolume>, Error> {
         self.records.load().await
     }
@@ -67,14 +68,14 @@ impl HostVolumes {
         self.provision(volume).await
     }
 
-    /// Makes a recorded volume available again, as after a reboot. Returns nothing if it was deleted meanwhile.
+    /// Makes a persisted volume available again, as after a reboot. Returns `None` if it was deleted meanwhile.
     pub async fn restore(&self, volume: &HostVolume) -> Result<Option<HostVolume>, Error> {
         let _guard = self.names.lock(&volume.name).await;
         let Some(volume) = self.records.get(&volume.id).await? else { return Ok(None) };
         self.provision(volume).await.map(Some)
     }
 
-    /// Deletes a volume and its data. Of a registered volume only the record is removed.
+    /// Deletes a volume and its data. For a registered volume only the record is removed.
     pub async fn delete(&self, volume: HostVolume) -> Result<(), Error> {
         let _guard = self.names.lock(&volume.name).await;
         let volume = self.records.get(&volume.id).await?.unwrap_or(volume);
@@ -119,7 +120,7 @@ impl HostVolumes {
     }
 }
 
-/// Refuses a path whose file system is not mounted yet: a database would start afresh in the empty directory.
+/// Rejects a path whose file system is not mounted yet: a database would initialise itself in the empty directory.
 fn require_mounted(path: &Path) -> Result<(), Error> {
     nomadd_runtime::mounts::missing(path).map_or(Ok(()), |reason| Err(Error::Invalid(reason)))
 }

@@ -1,6 +1,6 @@
 //! Volumes on a node: the CSI client, host volume plugins and mounts.
 //!
-//! Nothing here talks to servers. The client claims a volume, and then has [`csi::Publisher`] mount it.
+//! This crate makes no RPCs to servers. The client claims a volume, and then mounts it with [`csi::Publisher`].
 
 pub mod csi;
 mod error;

@@ -1,4 +1,4 @@
-//! Bind mounts, and what the kernel says about mount points.
+//! Bind mounts, and queries of the kernel's mount table.
 
 use std::ffi::OsString;
 use std::io;
@@ -18,18 +18,19 @@ struct MountInfo {
     is_shared: bool,
 }
 
-/// Whether something is mounted at `path`, which contains no links. The mounted file system is not touched, so it may hang.
+/// Whether `path`, which must contain no symlinks, is a mount point. The mounted file system is not accessed, so a hung
+/// one does not block this.
 pub fn is_mount_point(path: &Path) -> io::Result<bool> {
     Ok(table()?.iter().any(|mount| mount.point == path))
 }
 
-/// The mount points strictly below `directory`, which contains no links.
+/// The mount points strictly below `directory`, which must contain no symlinks.
 pub fn mounts_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let points = table()?.into_iter().map(|mount| mount.point);
     Ok(points.filter(|point| point.starts_with(directory) && point != directory).collect())
 }
 
-/// Mounts `source` at `target`. Neither path may contain a link.
+/// Bind-mounts `source` at `target`. Neither path may contain a symlink.
 pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
     let (source, target) = (resolve(source)?, resolve(target)?);
     let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
@@ -47,11 +48,11 @@ pub fn unmount(target: &Path) -> io::Result<()> {
     Ok(nix::mount::umount2(target, MntFlags::UMOUNT_NOFOLLOW)?)
 }
 
-/// Makes sure that what a container mounts below `directory` propagates to the host. Where the host's mounts are not shared,
-/// the directory becomes a shared mount of its own.
+/// Ensures that a container's mounts below `directory` propagate to the host. If the enclosing mount is not shared, the
+/// directory becomes a separate shared mount.
 pub fn make_shared(directory: &Path) -> io::Result<()> {
     let table = table()?;
-    // Of mounts at the same place the last one is on top, and `max_by_key` returns the last maximum.
+    // Of mounts at the same path the last one is on top, and `max_by_key` returns the last maximum.
     let above = table.iter().filter(|mount| directory.starts_with(&mount.point));
     match above.max_by_key(|mount| mount.point.as_os_str().len()) {
         Some(mount) if mount.is_shared => return Ok(()),
@@ -92,7 +93,7 @@ fn table() -> io::Result<Vec<MountInfo>> {
 
 fn parse(line: &[u8]) -> Option<MountInfo> {
     let mut fields = line.split(|byte| *byte == b' ');
-    // Blanks and backslashes in a path are written as three octal digits.
+    // Whitespace and backslashes in a path are escaped as three octal digits.
     let mut parts = fields.nth(4)?.split(|byte| *byte == b'\\');
     let mut point = parts.next()?.to_vec();
     for part in parts {

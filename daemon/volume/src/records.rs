@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{Error, blocking};
 
-/// The longest name that is used whole; file systems allow 255 bytes.
+/// Longer names are truncated and get a hash suffix; file systems allow 255 bytes.
 const MAX_COMPONENT: usize = 200;
 
 /// Turns any text into one path component. Ordinary IDs stay as they are.
@@ -35,17 +35,17 @@ pub fn path_component(text: &str) -> String {
     name
 }
 
-/// Creates a directory and its parents for the agent's user alone.
+/// Creates a directory and its parents, accessible only to the agent's user.
 pub(crate) fn create_private(path: &Path) -> Result<(), Error> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::io("create", path))
 }
 
-/// The directory, which is created with its first record.
+/// A directory of records. It is created with the first record.
 #[derive(Clone, Debug)]
 pub(crate) struct Records(pub(crate) PathBuf);
 
 impl Records {
-    /// Reads all records. A damaged one is an error: without it a mounted volume would be reported as released.
+    /// Reads all records. A corrupt one is an error: without it a mounted volume would be reported as released.
     pub(crate) async fn load<T: DeserializeOwned + Send + 'static>(&self) -> Result<Vec<T>, Error> {
         let directory = self.0.clone();
         blocking(move || {

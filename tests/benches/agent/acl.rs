@@ -53,7 +53,7 @@ async fn rates(agent: &Agent, token: &str, round: usize) -> (f64, f64) {
     (read(connections, "/v1/job/r0-7", token).await.0, writes)
 }
 
-/// From the deletion of a token on a server to the end of a stream that it has open on a client.
+/// The time from deleting a token on a server until a stream that it authorised on a client is closed.
 pub async fn revocation() {
     let mut servers = [server("s1", 1, "")];
     let mut node = client("c1", &servers);

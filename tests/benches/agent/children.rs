@@ -1,4 +1,4 @@
-//! Dispatched and periodic jobs: throughput, lateness, and the memory that stays when the children are gone.
+//! Dispatched and periodic jobs: throughput, launch delay, and memory use after the children are garbage collected.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,11 +27,11 @@ pub async fn dispatches() {
         send(server, requests).await;
         samples.push(COUNT as f64 / started.elapsed().as_secs_f64());
     }
-    let load = "16 kept connections, one durable server that places the children on 100 simulated nodes";
+    let load = "16 keep-alive connections, one durable server that places the children on 100 simulated nodes";
     row("durable dispatches over HTTP", "dispatches/s", Better::Higher, &samples, 5_000.0, load);
 }
 
-/// From the planned second until a client of the API sees the last of 1,000 children.
+/// The time from the scheduled launch until an API client sees the last of 1,000 children.
 pub async fn launches() {
     const JOBS: usize = 1_000;
     const PERIOD: u64 = 4;
@@ -87,7 +87,7 @@ pub async fn collected() {
         assert!(nodes.until_count("stopped", wave * WAVE, LIMIT).await, "{}", nodes.counts());
         send(server, vec![request("PUT", "/v1/system/gc", b"")]).await;
     }
-    nomadd_tests::until("only the parent is left", || async {
+    nomadd_tests::until("only the parent job remains", || async {
         send(server, vec![request("PUT", "/v1/system/gc", b"")]).await;
         let left = server.get("/v1/jobs").await.as_array().map(Vec::len);
         if left == Some(1) { Ok(()) } else { Err(left) }

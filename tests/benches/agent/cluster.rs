@@ -25,7 +25,7 @@ use super::rows::{Better, percentile, row};
 use super::size::{cpu_nanoseconds, resident};
 
 const ROUNDS: usize = 20;
-/// Timeout of each step of a measurement.
+/// The timeout of each benchmark step.
 const LIMIT: Duration = Duration::from_secs(60);
 const NODES: usize = 5000;
 
@@ -61,7 +61,7 @@ pub async fn failover() {
     let mut number = 0;
     for (signal, name, median_goal, max_goal) in [
         ("-KILL", "leader killed with -9 → a write through a follower", 700.0, 1500.0),
-        ("-INT", "leader stopped in order → a write through a follower", 200.0, 200.0),
+        ("-INT", "leader stopped gracefully → a write through a follower", 200.0, 200.0),
     ] {
         let mut samples = Vec::new();
         for _ in 0..ROUNDS {
@@ -86,7 +86,7 @@ pub async fn failover() {
             cluster.servers[leader].kill();
             cluster.servers[leader].restart().await;
         }
-        let load = "3 servers on this host; the longest time between two writes of a caller that writes all the time";
+        let load = "3 servers on this host; the longest gap between two writes of a client that writes continuously";
         row(&format!("{name}, p50"), "ms", Better::Lower, &samples, median_goal, load);
         row(&format!("{name}, max"), "ms", Better::Lower, &[percentile(&samples, 1.0)], max_goal, load);
     }

@@ -18,7 +18,7 @@ const WARM: usize = 10;
 /// How many containers run while memory is measured.
 const RUNNING: usize = 20;
 
-/// PUT /v1/jobs → the container's program runs; then the PSS of each container's executor.
+/// Latency from PUT /v1/jobs until the container's process runs; then the PSS of each container's executor.
 pub async fn start_and_memory() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let volume = format!("client {{\n  host_volume \"pipes\" {{\n    path = {:?}\n  }}\n}}\n", directory.path());
@@ -50,14 +50,14 @@ pub async fn start_and_memory() {
     }
     let load = format!("{} jobs one after the other; image present, host network, one volume", JOBS - WARM);
     latency("PUT /v1/jobs to the container running", &samples, 80.0, &load);
-    let executors = until("only the containers that stay are left", || async {
+    let executors = until("the purged containers have exited", || async {
         let children = process::children(agent.pid());
         if children.len() == RUNNING { Ok(children) } else { Err(children) }
     })
     .await;
     let sizes: Vec<f64> = executors.into_iter().map(pss_megabytes).collect();
     let load = format!("{RUNNING} containers; the executor, since the launcher has exited");
-    row("memory that stays beside each container (PSS)", "MB", Better::Lower, &sizes, 1.0, &load);
+    row("memory overhead per container (PSS)", "MB", Better::Lower, &sizes, 1.0, &load);
 }
 
 fn container_job(name: &str, image: &str) -> Value {

@@ -14,7 +14,7 @@ use super::rows::{Better, latency, row};
 use super::tasks::job;
 
 async fn put(agent: &Agent, path: &str, body: &Value) {
-    agent.api().send(Request::put(path).json(body).expect("it is JSON")).await.expect("it is accepted");
+    agent.api().send(Request::put(path).json(body).expect("the body serialises")).await.expect("the request succeeds");
 }
 
 async fn start(more: &str) -> Agent {
@@ -27,7 +27,7 @@ async fn start(more: &str) -> Agent {
 async fn run(agent: &Agent, job: &Value, count: usize) -> Vec<Value> {
     put(agent, "/v1/jobs", job).await;
     let running = |all: &[Value]| all.iter().filter(|one| one["ClientStatus"] == "running").count() == count;
-    agent.allocations_until(job["Job"]["ID"].as_str().expect("an ID"), "all run", running).await
+    agent.allocations_until(job["Job"]["ID"].as_str().expect("an ID"), "all allocations are running", running).await
 }
 
 fn template() -> Value {
@@ -37,7 +37,7 @@ fn template() -> Value {
     }])
 }
 
-/// A variable changes → the file of one task, and of 200, is rewritten.
+/// Latency from a variable change until the template is re-rendered, for one task and for 200.
 pub async fn renders() {
     for (count, rounds, goal) in [(1, 100, 5.0), (200, 10, 200.0)] {
         let agent = start("").await;
@@ -47,7 +47,7 @@ pub async fn renders() {
         let mut job = job("reader", "service", count, &script);
         job["Job"]["TaskGroups"][0]["Tasks"][0]["Templates"] = template();
         run(&agent, &job, count).await;
-        let files: Vec<PathBuf> = until("every task has named its file", || async {
+        let files: Vec<PathBuf> = until("every task has reported its file path", || async {
             let text = std::fs::read_to_string(&paths).unwrap_or_default();
             if text.lines().count() == count { Ok(text.lines().map(PathBuf::from).collect()) } else { Err(text) }
         })
@@ -69,7 +69,7 @@ pub async fn renders() {
     }
 }
 
-/// PUT /v1/jobs → the process of a task with a service and a template runs.
+/// Latency from PUT /v1/jobs until the process of a task with a service and a template runs.
 pub async fn starts() {
     let agent = start("").await;
     put(&agent, "/v1/var/bench", &json!({"Items": {"value": "first"}})).await;
@@ -110,7 +110,7 @@ pub async fn dns() {
         let (start, mut answers) = (Instant::now(), 0u32);
         while start.elapsed() < Duration::from_secs(1) {
             for _ in 0..WINDOW {
-                socket.send(query).await.expect("it is sent");
+                socket.send(query).await.expect("the query is sent");
             }
             for _ in 0..WINDOW {
                 let received = tokio::time::timeout(Duration::from_secs(1), socket.recv(&mut packet)).await;
@@ -124,7 +124,7 @@ pub async fn dns() {
     row("DNS answers for a service of 10 instances", "/s", Better::Higher, &samples, 50_000.0, "UDP, 32 in flight");
 }
 
-/// What 2,000 http checks cost while none changes.
+/// The CPU use and Raft writes of 2,000 HTTP checks whose status does not change.
 pub async fn checks() {
     let agent = start("").await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

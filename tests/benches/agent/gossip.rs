@@ -1,5 +1,5 @@
-//! The host pool: time until a vanished host is down when its HTTP port is closed to the servers, and idle gossip
-//! traffic.
+//! The gossip pool: time until an unreachable host is marked down when its HTTP port is closed to the servers, and idle
+//! gossip traffic.
 
 use std::time::{Duration, Instant};
 
@@ -10,13 +10,14 @@ use nomadd_tests::until;
 use super::rows::{Better, percentile, row};
 
 const HOSTS: usize = 50;
-/// Time for join broadcasts to die down; the next constant is the window in which traffic is counted.
+/// The time for join broadcasts to finish. Traffic is then counted for `SAMPLE_WINDOW`.
 const SETTLE: Duration = Duration::from_secs(10);
 const SAMPLE_WINDOW: Duration = Duration::from_secs(9);
-/// How long each kind of bad network lasts.
+/// How long each network fault lasts.
 const FAULT_DURATION: Duration = Duration::from_secs(10);
 
-/// One server and its clients, all ready. `prepare` sees each client's host before its agent starts.
+/// Starts one server and its clients, and waits until all are ready. `prepare` is called on each client's host before
+/// its agent starts.
 async fn form(lab: &Lab, clients: usize, prepare: impl Fn(usize, &Host, &Host)) -> (Host, Vec<Host>) {
     let server = lab.host("s1");
     server.file("agent.hcl", &server_text("s1", 1, "", ""));
@@ -33,7 +34,7 @@ async fn form(lab: &Lab, clients: usize, prepare: impl Fn(usize, &Host, &Host)) 
     }
     until("all nodes are ready", || async {
         let ready = with_status(&server, "ready").await?.len();
-        if ready == clients { Ok(()) } else { Err(format!("{ready} are")) }
+        if ready == clients { Ok(()) } else { Err(format!("{ready} are ready")) }
     })
     .await;
     (server, hosts)
@@ -45,7 +46,8 @@ async fn with_status(server: &Host, status: &str) -> Result<Vec<String>, String>
     Ok(matching.map(|node| node["Name"].as_str().unwrap_or_default().to_owned()).collect())
 }
 
-/// A host vanishes → `down`. Every second host drops everything from the server but its own RPC, so it needs other nodes as witnesses.
+/// Time from cutting a host's link until its node is `down`. Every second host drops everything from the server but its
+/// own RPC, so other nodes must probe it as witnesses.
 pub async fn vanished() {
     on_hosts(|lab| async move {
         let (server, clients) = form(&lab, 12, |number, host, server| {
@@ -53,7 +55,7 @@ pub async fn vanished() {
             host.drop_in(&format!("ip saddr {} tcp dport {ports}", server.address()));
         })
         .await;
-        // The server looks for witnesses again after three seconds, when all of them have subscribed.
+        // The server selects witnesses again after three seconds, when all of them have subscribed.
         tokio::time::sleep(Duration::from_secs(5)).await;
         let mut samples = Vec::new();
         for client in &clients[..6] {
@@ -61,7 +63,7 @@ pub async fn vanished() {
             lab.link(client, false);
             while !with_status(&server, "down")
                 .await
-                .expect("the server answers")
+                .expect("the server responds")
                 .iter()
                 .any(|name| name == client.name())
             {
@@ -77,7 +79,7 @@ pub async fn vanished() {
     });
 }
 
-/// Nodes that are marked down although their hosts run.
+/// Counts the nodes that are falsely marked down under packet loss.
 pub async fn lossy() {
     on_hosts(|lab| async move {
         let (server, clients) = form(&lab, 8, |_, host, _| host.drop_in("tcp dport 4646")).await;
@@ -138,7 +140,7 @@ pub async fn traffic() {
             "sent and received, with IP headers",
         );
     });
-    let rate = idle_bytes_per_second(5000).expect("the member keeps all others as alive") / 1e3;
+    let rate = idle_bytes_per_second(5000).expect("the member sees all others as alive") / 1e3;
     let load = "one real member among 4,999 scripted ones, encrypted, for 10 simulated minutes";
     row("gossip of an idle client among 5,000 in simulated time", "KB/s", Better::Lower, &[rate], 5.0, load);
 }

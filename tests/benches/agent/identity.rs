@@ -1,4 +1,4 @@
-//! The start of a task that has a workload identity and reads a secret from a real Vault.
+//! Start latency of a task that has a workload identity and reads a secret from a real Vault.
 
 #[path = "../../tests/scenario/vault/server.rs"]
 mod server;
@@ -13,9 +13,9 @@ use self::server::Vault;
 use super::rows::latency;
 use super::tasks::job;
 
-/// PUT /v1/jobs → the process runs, with an identity and one Vault secret.
+/// Latency from PUT /v1/jobs until the process runs, with an identity and one Vault secret.
 pub async fn starts() {
-    let Some(vault) = Vault::start(&[]).await else { return eprintln!("vault is not installed; its row is left out") };
+    let Some(vault) = Vault::start(&[]).await else { return eprintln!("vault is not installed; skipping its benchmark") };
     let agent = Agent::start(&["-dev"], &vault.block()).await;
     agent.node_ready().await;
     vault.trust(&agent, "1h").await;
@@ -34,7 +34,7 @@ pub async fn starts() {
             "EmbeddedTmpl": "VALUE={{ (secret \"secret/data/bench\").Data.data.value }}", "DestPath": "secrets/env", "Envvars": true,
         }]);
         let start = Instant::now();
-        agent.api().send(Request::put("/v1/jobs").json(&job).expect("it is JSON")).await.expect("it is accepted");
+        agent.api().send(Request::put("/v1/jobs").json(&job).expect("the job serialises")).await.expect("the job is registered");
         while !marker.exists() {
             assert!(start.elapsed() < Duration::from_secs(60), "{name} does not start");
             std::thread::sleep(Duration::from_micros(200));

@@ -33,12 +33,12 @@ pub async fn reads() {
             connections = kept;
             samples.push(rate);
         }
-        let load = "64 kept connections, generator on the same cores";
+        let load = "64 keep-alive connections, generator on the same cores";
         row(&format!("{name}, 64 connections"), "requests/s", Better::Higher, &samples, goal, load);
     }
 }
 
-/// Requests per second for one round, and the connections.
+/// Reads for one round. Returns the requests per second, and the connections for reuse.
 pub async fn read(connections: Vec<Connection>, path: &str, token: &str) -> (f64, Vec<Connection>) {
     let bytes: Arc<[u8]> = request_as(token, "GET", path, b"").into();
     let started = Instant::now();
@@ -82,11 +82,11 @@ pub async fn registrations() {
         Better::Higher,
         &samples,
         10_000.0,
-        "16 kept connections, count 0 each",
+        "16 keep-alive connections, count 0 each",
     );
 }
 
-/// Registers `count` jobs `PREFIX-N` of count 0 over some connections.
+/// Registers `count` jobs `PREFIX-N` of count 0 over `connections` connections.
 pub async fn register(port: u16, connections: usize, count: usize, prefix: &str) {
     send(port, connections, registrations_of(count, prefix, "")).await;
 }
@@ -103,7 +103,7 @@ pub fn registrations_of(count: usize, prefix: &str, token: &str) -> Vec<Vec<u8>>
     (0..count).map(one).collect()
 }
 
-/// Sends each request once, over some connections.
+/// Sends each request once, spread over `connections` connections.
 pub async fn send(port: u16, connections: usize, requests: Vec<Vec<u8>>) {
     let (next, requests) = (Arc::new(AtomicUsize::new(0)), Arc::new(requests));
     let mut all = Vec::new();

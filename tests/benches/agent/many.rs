@@ -38,7 +38,7 @@ pub async fn started_and_adopted() {
         starts.push(TASKS as f64 / started_at.elapsed().as_secs_f64());
         let running =
             |all: &[serde_json::Value]| all.iter().filter(|one| one["ClientStatus"] == "running").count() == TASKS;
-        let allocations = agent.allocations_until(&name, "all are running", running).await;
+        let allocations = agent.allocations_until(&name, "all allocations are running", running).await;
         let ids: Vec<&str> = allocations.iter().filter_map(|one| one["ID"].as_str()).collect();
 
         let sleeping = || process::with_environment(&directory);
@@ -63,10 +63,10 @@ pub async fn started_and_adopted() {
             }
         }
         adoptions.push(started_at.elapsed().as_secs_f64() * 1000.0);
-        assert!(sleeping() == before, "a task was disturbed");
+        assert!(sleeping() == before, "a task was restarted or killed");
         agent.node_ready().await;
         agent.ctl(&["job", "stop", "-purge", "-detach", &name]).await.ok();
-        nomadd_tests::until("all have ended", || async {
+        nomadd_tests::until("all task processes have exited", || async {
             let left = process::with_environment(&directory).len();
             if left == 0 { Ok(()) } else { Err(left) }
         })
@@ -74,6 +74,6 @@ pub async fn started_and_adopted() {
     }
     let load = format!("one job of {TASKS} shells in raw_exec, median of {ROUNDS}");
     row("200 tasks started by the agent itself, PUT to the last process", "1/s", Better::Higher, &starts, 300.0, &load);
-    let load = format!("{TASKS} tasks, each asked for its figures, median of {ROUNDS}");
-    row("kill -9 with 200 running tasks, restart to all taken back", "ms", Better::Lower, &adoptions, 1000.0, &load);
+    let load = format!("{TASKS} tasks, each queried for its statistics, median of {ROUNDS}");
+    row("kill -9 with 200 running tasks, restart to all adopted", "ms", Better::Lower, &adoptions, 1000.0, &load);
 }

@@ -1,4 +1,5 @@
-//! A rolling update on simulated nodes, whose allocations are healthy at once: what is measured is the control loop.
+//! A rolling update on simulated nodes, whose allocations are healthy immediately, so only the control loop is
+//! measured.
 
 use std::time::{Duration, Instant};
 
@@ -42,7 +43,7 @@ pub async fn rolling_update() {
                 assert_eq!(deployment["TaskGroups"]["g"]["HealthyAllocs"], ALLOCATIONS);
                 break;
             }
-            assert!(started_at.elapsed() < LIMIT, "the deployment does not end: {deployment}");
+            assert!(started_at.elapsed() < LIMIT, "the deployment does not finish: {deployment}");
             index = reply.index;
         }
         // The first version replaces nothing.

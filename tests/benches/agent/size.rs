@@ -13,7 +13,7 @@ use nomadd_tests::load::http::{Connection, request};
 const MANY: usize = 10_000;
 const TASKS: usize = 50;
 
-/// Resident memory and CPU of an agent that does nothing, and its memory after many jobs came and went.
+/// Resident memory and CPU of an idle agent, and its memory after many jobs were registered and purged.
 pub async fn idle() {
     let agent = Agent::start(&["-dev", "-log-level=info"], "").await;
     agent.node_ready().await;
@@ -38,7 +38,7 @@ pub async fn idle() {
         assert!(reply.is_ok_and(|reply| reply.status == 200), "the job is purged");
     }
     connection.send(&request("PUT", "/v1/system/gc", b"")).await.expect("a response");
-    until("everything is collected", || async {
+    until("all evaluations are garbage collected", || async {
         let mut connection = Connection::open(agent.port).await.map_err(|error| error.to_string())?;
         let evaluations = connection.get("/v1/evaluations").await.json();
         match evaluations.as_array() {
@@ -103,7 +103,7 @@ fn status(pid: u32, file: &str, key: &str) -> Option<f64> {
 pub fn resident(pid: u32) -> f64 {
     status(pid, "status", "VmRSS:").unwrap_or(f64::NAN) * 1024.0 / 1e6
 }
-/// Memory with shared pages counted by their share, in MB.
+/// The proportional set size in MB.
 fn proportional(pid: u32) -> f64 {
     status(pid, "smaps_rollup", "Pss:").unwrap_or(f64::NAN) * 1024.0 / 1e6
 }

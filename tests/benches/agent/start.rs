@@ -9,7 +9,7 @@ use super::load::register;
 use super::rows::{Better, row};
 use nomadd_tests::load::http::Connection;
 
-/// Timeout of each step of a measurement.
+/// The timeout of each benchmark step.
 const LIMIT: Duration = Duration::from_secs(60);
 /// The polling interval during a start.
 const STEP: Duration = Duration::from_millis(1);
@@ -67,7 +67,7 @@ pub async fn command() {
     row("nomadctl job status as a process", "ms", Better::Lower, &samples, 8.0, "10 jobs, median of 40");
 }
 
-/// Polls until `accepts` is satisfied with the response.
+/// Polls `path` until `accepts` returns true for the response.
 async fn serving(port: u16, path: &str, accepts: impl Fn(&serde_json::Value) -> bool) {
     let started = Instant::now();
     while started.elapsed() < LIMIT {

@@ -19,7 +19,7 @@ pub async fn latency() {
     let load = format!("{} jobs one after the other, each a shell in raw_exec; blocking query", JOBS - WARM);
     let (process, api) = measure_driver("raw_exec").await;
     print_latency("PUT /v1/jobs to the task's process running", &process, 15.0, &load);
-    print_latency("PUT /v1/jobs to the API saying running", &api, 40.0, &load);
+    print_latency("PUT /v1/jobs to the API reporting running", &api, 40.0, &load);
 }
 
 /// The same for the exec driver.
@@ -96,7 +96,7 @@ pub async fn batch() {
     row("one batch job, count 200, /bin/true: all complete", "s", Better::Lower, &samples, 1.0, "median of 5 jobs");
 }
 
-/// Repeats a blocking query until `accepts` is satisfied with the response.
+/// Repeats a blocking query until `accepts` returns true for the response.
 async fn wait(connection: &mut Connection, path: &str, accepts: impl Fn(&Value) -> bool) {
     let mut index = 0;
     for _ in 0..10_000 {
@@ -106,7 +106,7 @@ async fn wait(connection: &mut Connection, path: &str, accepts: impl Fn(&Value) 
         }
         index = reply.index;
     }
-    panic!("{path}: never");
+    panic!("{path}: the expected state was not reached");
 }
 
 pub fn job(name: &str, kind: &str, count: usize, script: &str) -> Value {

@@ -23,7 +23,7 @@ const SETUP_LIMIT: Duration = Duration::from_secs(120);
 async fn measure(agent: &Agent, name: &str) -> BTreeMap<String, Vec<f64>> {
     let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../daemon/ui/run"));
     command.args(["bench", name]).env("NOMAD_ADDR", agent.address()).stdout(Stdio::piped());
-    let output = command.spawn().expect("the script starts").wait_with_output().await.expect("the script ends");
+    let output = command.spawn().expect("the script starts").wait_with_output().await.expect("the script exits");
     assert!(output.status.success(), "the measurement {name} failed");
     serde_json::from_slice(&output.stdout).expect("the script prints its samples")
 }
@@ -53,7 +53,7 @@ pub async fn job_list() {
     row("UI: first load, compressed", "KB", Better::Lower, &small["kilobytes"], 150.0, "the job list");
     row("UI: cold load to job list, 10 jobs", "s", Better::Lower, &small["seconds"], 0.5, "Chromium, empty cache");
 
-    // Only simulated nodes take the rest, so that no processes compete with the browser.
+    // The remaining jobs run on simulated nodes only, so that no processes compete with the browser.
     agent.ctl_with_retry(&["node", "eligibility", "-disable", "-self"]).await;
     let nodes = Simulated::start(NODES, &[agent.rpc_address()]);
     assert!(nodes.until_count("subscribed", NODES as u64, SETUP_LIMIT).await, "{}", nodes.counts());

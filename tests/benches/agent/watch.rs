@@ -49,7 +49,7 @@ pub async fn distinct() {
         baseline = after;
     }
     let load = "10,000 connections, each a blocking query on its own job; 20,000 durable registrations over 16 others";
-    row("write rate beside 10,000 blocking queries", "% of without", Better::Higher, &ratios, 95.0, load);
+    row("write rate with 10,000 blocking queries", "% of without", Better::Higher, &ratios, 95.0, load);
     row("a blocking query: resident memory of the agent", "KiB", Better::Lower, &[cost], 8.0, load);
 }
 
@@ -72,8 +72,8 @@ pub async fn one_list() {
         costs.push((cpu_nanoseconds(agent.pid()) - cpu) as f64 / 1e3 / WATCHERS as f64);
     }
     let load = "10,000 connections wait for /v1/jobs with 100 jobs, one job is registered";
-    row("10,000 watchers of one list: change to last answer", "ms", Better::Lower, &times, 2000.0, load);
-    row("10,000 watchers of one list: CPU of the agent per answer", "µs", Better::Lower, &costs, 100.0, load);
+    row("10,000 watchers of one list: change to last response", "ms", Better::Lower, &times, 2000.0, load);
+    row("10,000 watchers of one list: CPU of the agent per response", "µs", Better::Lower, &costs, 100.0, load);
 }
 
 async fn rate(port: u16, prefix: &str) -> f64 {
@@ -89,7 +89,7 @@ async fn wait_for_all(port: u16, path: impl Fn(usize) -> String) -> Vec<TcpStrea
     for number in 0..WATCHERS {
         let mut socket = TcpStream::connect(("127.0.0.1", port)).await.expect("a connection");
         let request = format!("GET {}?index={index}&wait=280s HTTP/1.1\r\nHost: localhost\r\n\r\n", path(number));
-        socket.write_all(request.as_bytes()).await.expect("it is sent");
+        socket.write_all(request.as_bytes()).await.expect("the request is sent");
         sockets.push(socket);
     }
     tokio::time::sleep(Duration::from_secs(1)).await;

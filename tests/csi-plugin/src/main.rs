@@ -1,4 +1,4 @@
-//! The test plugin as a program.
+//! The test plugin's binary.
 
 use nomadd_csi_plugin::{Options, serve};
 

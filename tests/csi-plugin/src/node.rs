@@ -1,4 +1,4 @@
-//! The node service. It refuses calls that come out of order, so that tests notice them.
+//! The node service. It rejects out-of-order calls, so that tests detect them.
 
 use std::fs;
 use std::io::ErrorKind;

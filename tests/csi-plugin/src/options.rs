@@ -12,7 +12,7 @@ const USAGE: &str = "usage: nomadd-csi-plugin --root DIR [--endpoint unix://PATH
 /// How one instance of the plugin behaves.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The directory that stands for the storage provider.
+    /// The directory that simulates the storage provider.
     pub root: PathBuf,
     /// Where the plugin listens.
     pub socket: PathBuf,
@@ -22,9 +22,9 @@ pub struct Options {
     pub mode: u32,
     /// The segments of this node, and of volumes that are created without a requirement.
     pub topology: Map,
-    /// The secrets that every call which can carry some must carry.
+    /// The secrets that every call with a `secrets` field must include.
     pub secrets: Map,
-    /// Whether an unknown volume ID names an empty volume, as if somebody had created it before.
+    /// Whether an unknown volume ID is treated as an existing, empty volume.
     pub create_unknown: bool,
     /// Whether the controller attaches volumes to nodes.
     pub attach: bool,

@@ -20,7 +20,7 @@ use crate::{Options, controller, node};
 
 type Handler<Q, A> = fn(&mut Store<'_>, Q) -> Result<A, Status>;
 
-/// Answers calls until the listener fails.
+/// Serves calls until the listener fails.
 pub async fn serve(mut options: Options) -> anyhow::Result<()> {
     fs::create_dir_all(&options.root).with_context(|| format!("cannot create {}", options.root.display()))?;
     options.root = fs::canonicalize(&options.root)?;

@@ -36,7 +36,7 @@ pub struct Snapshot {
     pub created: i64,
 }
 
-/// The provider while this instance holds its lock.
+/// The provider's state, locked by this instance.
 pub struct Store<'a> {
     pub options: &'a Options,
     pub state: State,
@@ -83,7 +83,7 @@ impl<'a> Store<'a> {
     }
 }
 
-/// Refuses a request in which one of the named fields is missing.
+/// Rejects a request in which one of the named fields is missing.
 pub fn require(fields: &[(&str, bool)]) -> Result<(), Status> {
     match fields.iter().find(|(_, is_missing)| *is_missing) {
         Some((name, _)) => Err(Status::invalid_argument(format!("{name} is required"))),

@@ -1,6 +1,6 @@
-//! The node's CSI code against the plugin as a process, with real mounts; and the plugin against csi-sanity.
+//! Tests the node's CSI code against the plugin process, with real mounts, and the plugin against csi-sanity.
 
-#![expect(clippy::unwrap_used, reason = "the helpers of tests")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 use std::fs;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use nomadd_volume::mount;
 const A: AllocationId = AllocationId::from_random([1; 16]);
 const B: AllocationId = AllocationId::from_random([2; 16]);
 
-/// A node with the plugin. The test's thread, and all that it starts, has a mount namespace of its own.
+/// A node with the plugin. The test's thread and its child processes run in a private mount namespace.
 struct Node {
     root: tempfile::TempDir,
     plugins: Arc<Registry>,
@@ -65,7 +65,7 @@ impl Node {
         }
     }
 
-    /// What a newly started agent has.
+    /// Opens a new publisher, as an agent restart does.
     async fn publisher(&self) -> Arc<Publisher> {
         Publisher::open(self.path("csi"), Arc::clone(&self.plugins), Tasks::new()).await.unwrap()
     }
@@ -233,8 +233,8 @@ async fn the_controller_snapshots_clones_expands_and_deletes() {
     let larger = CSIVolume { requested_capacity_min: 5 << 30, ..source.clone() };
     assert_eq!(controller::expand(plugins, &larger).await.unwrap().capacity, 5 << 30);
     node.grant(A, &source).await;
-    assert!(controller::delete(plugins, &source).await.is_err(), "it is attached");
-    assert!(controller::detach(plugins, &source, String::new()).await.is_err(), "that would mean every node");
+    assert!(controller::delete(plugins, &source).await.is_err(), "an attached volume cannot be deleted");
+    assert!(controller::detach(plugins, &source, String::new()).await.is_err(), "an empty node ID would detach from every node");
     controller::detach(plugins, &source, "node".into()).await.unwrap();
     controller::delete(plugins, &source).await.unwrap();
     let left = controller::list_volumes(plugins, "p", 0, String::new()).await.unwrap().volumes;

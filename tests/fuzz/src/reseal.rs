@@ -14,7 +14,7 @@ fn put(bytes: &mut [u8], at: usize, value: u32) {
     }
 }
 
-/// A segment of the log: header, batches, records.
+/// Repairs a log segment: header, batches, records.
 pub fn segment(bytes: &mut [u8]) {
     let Some(salt) = number(bytes, 48).filter(|_| bytes.len() >= 64) else { return };
     let salt = salt as u32;
@@ -37,7 +37,7 @@ pub fn segment(bytes: &mut [u8]) {
     }
 }
 
-/// The state's stream: frames of format, type, length, checksum.
+/// Repairs a snapshot's state stream: frames of format, type, length, checksum.
 pub fn frames(bytes: &mut [u8]) {
     let mut at = 0;
     while let Some(length) = number(bytes, at + 2) {
@@ -51,7 +51,7 @@ pub fn frames(bytes: &mut [u8]) {
     }
 }
 
-/// A snapshot's file: header, chunks, trailer.
+/// Repairs a snapshot file: header, chunks, trailer.
 pub fn archive(bytes: &mut [u8]) {
     let Some(length) = number(bytes, 8).filter(|length| 16 + length <= bytes.len()) else { return };
     put(bytes, 12, crc32c(&bytes[16..16 + length]));

@@ -1,6 +1,6 @@
 //! Targets for stored data: the Raft log, its commands, snapshots and executor records.
 //!
-//! Each input is tried as it is and again with repaired checksums (`reseal`), since few mutations would get past them.
+//! Each input is tried as it is and again with repaired checksums, since few mutations would get past them.
 
 use nomadd_executor::record::Record;
 use nomadd_model::Time;
@@ -19,10 +19,10 @@ pub fn log_segment(data: &[u8]) -> bool {
 /// A stored command must survive a round trip and apply to any state.
 pub fn command(data: &[u8]) -> bool {
     let Ok(command) = Command::decode(data) else { return false };
-    let again = command.encode().unwrap_or_else(|error| panic!("a command that was read cannot be written: {error}"));
-    let again = Command::decode(&again).unwrap_or_else(|error| panic!("what was written cannot be read: {error}"));
+    let again = command.encode().unwrap_or_else(|error| panic!("cannot encode a decoded command: {error}"));
+    let again = Command::decode(&again).unwrap_or_else(|error| panic!("cannot decode an encoded command: {error}"));
     // Compared by their debug output, because NaN is not equal to itself.
-    assert_eq!(format!("{again:?}"), format!("{command:?}"), "a command is the same after a round");
+    assert_eq!(format!("{again:?}"), format!("{command:?}"), "a command survives a round trip");
     let mut state = State::new();
     let _refused = state.apply(1, Time(1), command.clone());
     let _again = state.apply(2, Time(2), command);
@@ -37,7 +37,7 @@ pub fn snapshot(data: &[u8]) -> bool {
     let Ok(state) = stored::read(sealed.as_slice()) else { return false };
     let first = written(&state);
     let again = stored::read(first.as_slice());
-    let again = again.unwrap_or_else(|error| panic!("a snapshot that was written cannot be read: {error}"));
+    let again = again.unwrap_or_else(|error| panic!("cannot read a written snapshot: {error}"));
     assert_eq!(first, written(&again), "restore(snapshot(s)) = s");
     true
 }
@@ -54,7 +54,7 @@ pub fn archive(data: &[u8]) -> bool {
     let mut sealed = data.to_vec();
     reseal::archive(&mut sealed);
     let Ok(found) = nomadd_raft::archive::inspect(sealed.as_slice()) else { return false };
-    assert!(found.size <= sealed.len() as u64, "no more than there is");
+    assert!(found.size <= sealed.len() as u64, "the reported size does not exceed the input");
     true
 }
 
@@ -62,14 +62,14 @@ pub fn archive(data: &[u8]) -> bool {
 pub fn executor_record(data: &[u8]) -> bool {
     let decoded = Record::decode(data);
     if let Ok(record) = &decoded {
-        assert_eq!(record.encode(), data, "a record is its bytes");
+        assert_eq!(record.encode(), data, "a record encodes to the bytes it was decoded from");
         let _version = record.check_version();
     }
     let mut buffer = data.to_vec();
     while let Ok(Some(_)) = Record::take_frame(&mut buffer) {}
     let mut whole = Record::new("fuzz");
     whole.push_bytes("data", data);
-    let back = Record::decode(&whole.encode()).unwrap_or_else(|error| panic!("any bytes are a value: {error}"));
+    let back = Record::decode(&whole.encode()).unwrap_or_else(|error| panic!("a record can hold arbitrary bytes: {error}"));
     assert_eq!(back.bytes("data"), Some(data));
     decoded.is_ok()
 }

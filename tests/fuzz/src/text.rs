@@ -5,7 +5,7 @@ use nomadd_http::filter::Filter;
 use nomadd_jobspec::{Dialect, Options, Source};
 use serde_json::json;
 
-/// A job file in HCL2, or in JSON by its first brace.
+/// A job file in HCL2, or in JSON if it starts with a brace.
 pub fn job_file(data: &[u8]) -> bool {
     job(data, Dialect::Auto)
 }
@@ -23,11 +23,11 @@ fn job(data: &[u8], dialect: Dialect) -> bool {
             parsed.job.fill_defaults();
             let once = json(&parsed.job);
             parsed.job.fill_defaults();
-            assert_eq!(once, json(&parsed.job), "defaults are filled in once");
+            assert_eq!(once, json(&parsed.job), "filling in defaults is idempotent");
             true
         }
         Err(errors) => {
-            assert!(!errors.0.is_empty(), "a refusal says why");
+            assert!(!errors.0.is_empty(), "a rejection has a reason");
             let lines = text.lines().count() + 1;
             for error in &errors.0 {
                 assert!(error.line <= lines, "line {} of {lines}: {error}", error.line);
@@ -45,13 +45,13 @@ pub fn job_json(data: &[u8]) -> bool {
     job.fill_defaults();
     let written = json(&job);
     let again = nomadd_jobspec::parse_json_job(&written);
-    let again = again.unwrap_or_else(|error| panic!("what was written cannot be read: {error}\n{written}"));
+    let again = again.unwrap_or_else(|error| panic!("cannot parse a serialised job: {error}\n{written}"));
     assert_eq!(written, json(&again));
     true
 }
 
 fn json(job: &nomadd_model::spec::Job) -> String {
-    serde_json::to_string(job).unwrap_or_else(|error| panic!("a job has no JSON: {error}"))
+    serde_json::to_string(job).unwrap_or_else(|error| panic!("cannot serialise a job: {error}"))
 }
 
 fn interfaces() -> Interfaces {
@@ -70,7 +70,7 @@ fn interfaces() -> Interfaces {
     ])
 }
 
-/// An agent's configuration, as a file of either language.
+/// An agent's configuration file, as HCL and as JSON.
 pub fn agent_config(data: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(data) else { return false };
     let mut understood = false;
@@ -82,7 +82,7 @@ pub fn agent_config(data: &[u8]) -> bool {
                     drop(loaded.warnings.iter().map(ToString::to_string).collect::<Vec<_>>());
                     understood = true;
                 }
-                Err(problems) => assert!(!problems.to_string().is_empty(), "a refusal says why"),
+                Err(problems) => assert!(!problems.to_string().is_empty(), "a rejection has a reason"),
             }
         }
     }
@@ -94,8 +94,8 @@ pub fn address(data: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(data) else { return false };
     let resolved = nomadd_config::address::resolve(text, &interfaces());
     match &resolved {
-        Ok(addresses) => assert!(!addresses.is_empty(), "an address is an address"),
-        Err(error) => assert!(!error.is_empty(), "a refusal says why"),
+        Ok(addresses) => assert!(!addresses.is_empty(), "a resolved address list is not empty"),
+        Err(error) => assert!(!error.is_empty(), "a rejection has a reason"),
     }
     resolved.is_ok()
 }
@@ -109,6 +109,6 @@ pub fn filter(data: &[u8]) -> bool {
     });
     let Ok(filter) = Filter::parse(text) else { return false };
     let first = filter.matches(&object).map_err(|error| error.to_string());
-    assert_eq!(first, filter.matches(&object).map_err(|error| error.to_string()), "the same answer again");
+    assert_eq!(first, filter.matches(&object).map_err(|error| error.to_string()), "evaluation is deterministic");
     true
 }

@@ -16,7 +16,7 @@ pub fn gossip_message(data: &[u8]) -> bool {
     nomadd_gossip::check_message(data)
 }
 
-/// A message of raft.
+/// A Raft message.
 pub fn raft_message(data: &[u8]) -> bool {
     nomadd_raft::check_message(data)
 }
@@ -24,9 +24,9 @@ pub fn raft_message(data: &[u8]) -> bool {
 /// Asserts that a decoded value survives a round trip.
 fn same<T: serde::Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(data: &[u8]) -> bool {
     let Ok(message) = decode::<T>(data) else { return false };
-    let again = encode(&message).unwrap_or_else(|error| panic!("a message that was read cannot be written: {error}"));
-    let again: T = decode(&again).unwrap_or_else(|error| panic!("what was written cannot be read: {error}"));
-    assert_eq!(format!("{again:?}"), format!("{message:?}"), "a message is the same after a round");
+    let again = encode(&message).unwrap_or_else(|error| panic!("cannot encode a decoded message: {error}"));
+    let again: T = decode(&again).unwrap_or_else(|error| panic!("cannot decode an encoded message: {error}"));
+    assert_eq!(format!("{again:?}"), format!("{message:?}"), "a message survives a round trip");
     true
 }
 

@@ -137,7 +137,7 @@ fn check(name: &str) {
         understood += u64::from(run(name, *target, &input));
     }
     // Mutations that always fail the first check, or never break the input, would test nothing.
-    assert!((rounds / 1000..rounds).contains(&understood), "{understood} of {rounds} changed inputs were understood");
+    assert!((rounds / 1000..rounds).contains(&understood), "{understood} of {rounds} mutated inputs parsed");
 }
 
 macro_rules! targets {

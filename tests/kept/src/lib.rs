@@ -1,10 +1,10 @@
-//! Format fixtures for tests. The bytes that each release wrote are stored in the crate that reads them, as
+//! Golden files for tests. The bytes that each release wrote are stored in the crate that reads them, as
 //! `tests/kept/RELEASE/NAME`: a list of length-prefixed samples.
 //!
-//! A crate's test supplies the expected values; this crate checks that today's code decodes exactly those from every
-//! release's bytes. `make kept` appends the samples that the current release lacks, and never overwrites one.
+//! A crate's test supplies the expected values; this crate checks that the current code decodes exactly those from
+//! every release's bytes. `make kept` appends the samples that the current release lacks, and never overwrites one.
 
-#![expect(clippy::expect_used, clippy::unwrap_used, reason = "a test that cannot read what is kept has failed")]
+#![expect(clippy::expect_used, clippy::unwrap_used, reason = "a test that cannot read its golden files has failed")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 /// Set by `make kept`.
 const KEEP: &str = "NOMADD_KEEP";
 
-/// The fixtures of one crate.
+/// The golden files of one crate.
 #[derive(Debug)]
 pub struct Kept {
     directory: PathBuf,
@@ -30,7 +30,7 @@ impl Kept {
         Self { directory: Path::new(manifest).join("tests/kept"), release, checked: BTreeSet::new() }
     }
 
-    /// Reads the samples of `name` from every release and compares them. Samples are only ever added, at the end.
+    /// Decodes every release's samples of `name` and compares them with `samples`. Samples may only be appended.
     pub fn check<T: PartialEq + Debug>(
         &mut self,
         name: &str,
@@ -45,7 +45,7 @@ impl Kept {
         for (release, names) in self.releases() {
             let Some(path) = names.get(name) else { continue };
             let frames = frames(path);
-            assert!(frames.len() <= samples.len(), "{} holds more samples than are known", path.display());
+            assert!(frames.len() <= samples.len(), "{} has more samples than the test defines", path.display());
             for (place, (frame, sample)) in frames.iter().zip(samples).enumerate() {
                 assert_eq!(read(frame), *sample, "sample {place} of {name}, as {release} wrote it");
             }
@@ -53,16 +53,16 @@ impl Kept {
                 newest = frames.len();
             }
         }
-        let have = format!("{newest} of {} samples of {name} are kept for release {}", samples.len(), self.release);
+        let have = format!("{newest} of {} samples of {name} are stored for release {}", samples.len(), self.release);
         assert_eq!(newest, samples.len(), "{have}: run `make kept` and commit what it adds");
         self.checked.insert(name.to_owned());
     }
 
-    /// Asserts that every fixture file was checked.
+    /// Asserts that every golden file was checked.
     pub fn finish(self) {
         for (release, names) in self.releases() {
             for name in names.keys() {
-                assert!(self.checked.contains(name), "nobody reads {name} of release {release} any more");
+                assert!(self.checked.contains(name), "no test reads golden file {name} of release {release}");
             }
         }
     }
@@ -71,14 +71,14 @@ impl Kept {
         let entries = |directory: &Path| -> Vec<PathBuf> {
             fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path()).collect()
         };
-        let named = |path: PathBuf| (path.file_name().unwrap().to_str().expect("a plain name").to_owned(), path);
+        let named = |path: PathBuf| (path.file_name().unwrap().to_str().expect("a UTF-8 file name").to_owned(), path);
         let folders = entries(&self.directory).into_iter().filter(|path| path.is_dir()).map(named);
         folders.map(|(release, path)| (release, entries(&path).into_iter().map(named).collect())).collect()
     }
 
     fn keep(&self, name: &str, samples: impl Iterator<Item = Vec<u8>>) {
         let directory = self.directory.join(&self.release);
-        fs::create_dir_all(&directory).expect("a directory to keep samples in");
+        fs::create_dir_all(&directory).expect("the golden file directory is created");
         let path = directory.join(name);
         let mut bytes = fs::read(&path).unwrap_or_default();
         let have = if bytes.is_empty() { 0 } else { frames(&path).len() };
@@ -91,14 +91,14 @@ impl Kept {
 }
 
 fn frames(path: &Path) -> Vec<Vec<u8>> {
-    let bytes = fs::read(path).expect("samples that were kept");
+    let bytes = fs::read(path).expect("the golden file is readable");
     let (mut rest, mut frames) = (bytes.as_slice(), Vec::new());
     while let Some((length, after)) = rest.split_first_chunk::<4>() {
-        let (frame, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize).expect("a whole sample");
+        let (frame, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize).expect("a complete sample");
         frames.push(frame.to_vec());
         rest = after;
     }
-    assert!(rest.is_empty(), "{} ends within a sample", path.display());
+    assert!(rest.is_empty(), "{} is truncated", path.display());
     frames
 }
 

@@ -17,14 +17,14 @@ const CONNECTIONS: usize = 16;
 
 fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let nodes = arguments.next().context("how many nodes?")?.parse().context("the first argument is a number")?;
+    let nodes = arguments.next().context("the first argument, the number of nodes, is missing")?.parse().context("the first argument must be a number")?;
     let servers: Vec<String> = arguments.collect();
-    anyhow::ensure!(!servers.is_empty(), "name the servers, HOST:PORT of their RPC");
+    anyhow::ensure!(!servers.is_empty(), "pass the servers' RPC addresses as HOST:PORT");
     let reactor = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     reactor.block_on(async {
         let settings = Settings { servers, nodes, connections: CONNECTIONS, first: 0, tls: None };
         let counts = start(&settings, &Runtime::real(1))?;
-        println!("{nodes} simulated nodes over {CONNECTIONS} connections per server; they take no part in gossip");
+        println!("{nodes} simulated nodes over {CONNECTIONS} connections per server; they do not gossip");
         loop {
             println!("{}", counts.line());
             tokio::time::sleep(Duration::from_millis(200)).await;

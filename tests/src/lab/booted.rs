@@ -41,7 +41,7 @@ read -r _ || true
 kill -KILL $!
 wait"#;
 
-/// A booted host; its power is cut when this is dropped.
+/// A host that runs systemd. Dropping it powers it off.
 pub struct Booted {
     number: u8,
     directory: PathBuf,
@@ -83,7 +83,7 @@ impl Booted {
     }
 
     async fn power_on(number: u8, directory: PathBuf, cgroup: String) -> Self {
-        let name = directory.file_name().expect("it has a name").to_owned();
+        let name = directory.file_name().expect("the directory has a name").to_owned();
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/lab/boot.sh");
         let binaries = binary("nomadd");
         let mut outer_shell = Command::new("bash")
@@ -101,7 +101,7 @@ impl Booted {
             .expect("bash starts");
         let mut line = String::new();
         let mut stdout = std::io::BufReader::new(outer_shell.stdout.take().expect("a pipe"));
-        std::io::BufRead::read_line(&mut stdout, &mut line).expect("bash answers");
+        std::io::BufRead::read_line(&mut stdout, &mut line).expect("bash prints the PID");
         let unshare: u32 = line.trim().parse().expect("a process id");
         let boot_log = directory.join("own/boot.log");
         let boot_log = || std::fs::read_to_string(&boot_log).unwrap_or_default();
@@ -153,10 +153,10 @@ impl Booted {
             .output();
         output.await.expect("nsenter runs").into()
     }
-    /// Runs a line of shell on the host and returns what it printed.
+    /// Runs a shell command on the host and returns its output.
     ///
     /// # Panics
-    /// When it fails.
+    /// If the command fails.
     pub async fn sh(&self, line: &str) -> String {
         self.run(&["sh", "-c", line]).await.ok()
     }
@@ -164,7 +164,7 @@ impl Booted {
     pub async fn property(&self, unit: &str, property: &str) -> String {
         self.run(&["systemctl", "show", "--value", "-p", property, unit]).await.out.trim().to_owned()
     }
-    /// The services of tasks, by name.
+    /// The sorted names of the tasks' service units.
     pub async fn units(&self) -> Vec<String> {
         let printed = self.sh("systemctl list-units --all --plain --no-legend '*.*.*.*.*.service'").await;
         let mut units: Vec<_> = printed.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect();
@@ -187,7 +187,7 @@ impl Booted {
     pub async fn kill_agent(&self) {
         let before = self.property("nomadd", "MainPID").await;
         self.sh("systemctl kill -s KILL --kill-whom=main nomadd").await;
-        until("the agent is started again", || async {
+        until("the agent is restarted", || async {
             let (state, pid) = (self.property("nomadd", "ActiveState").await, self.property("nomadd", "MainPID").await);
             if state == "active" && pid != before && pid != "0" { Ok(()) } else { Err((state, pid)) }
         })
@@ -203,7 +203,7 @@ impl Booted {
         let client = Client::new(format!("http://{}:4646", self.address()).parse().expect("a valid address"));
         let response = tokio::time::timeout(super::host::REQUEST_TIMEOUT, client.call::<T>(request)).await;
         response
-            .map_err(|_| "no answer".to_owned())?
+            .map_err(|_| "no response".to_owned())?
             .map(|response| response.value)
             .map_err(|error| format!("{error:?}"))
     }
@@ -223,7 +223,7 @@ impl Drop for Booted {
                 println!("--- the end of the journal:\n{}", String::from_utf8_lossy(&journal.stdout));
             }
         }
-        // `unshare --kill-child` kills PID 1, which ends the whole host.
+        // `unshare --kill-child` kills PID 1, which terminates the whole host.
         drop(self.outer_shell.stdin.take());
         let _gone = Command::new("kill").args(["-KILL", &self.init_pid.to_string()]).stderr(Stdio::null()).status();
         let _ended = self.outer_shell.wait();

@@ -47,7 +47,7 @@ impl Starts {
     pub fn count_for(&self, job: &str) -> usize {
         self.hosts(job).len()
     }
-    /// Where tasks of a job were started, in order of time.
+    /// The hosts on which a job's tasks were started, in chronological order.
     pub fn hosts(&self, job: &str) -> Vec<&str> {
         let prefix = format!("{job}.");
         self.0.iter().filter(|(_, name, _)| name.starts_with(&prefix)).map(|(.., host)| host.as_str()).collect()

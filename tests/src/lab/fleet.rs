@@ -14,19 +14,19 @@ const ARGUMENTS: &str = "-config=/tmp/agent.hcl";
 /// A client's configuration, except for its name and its servers.
 pub const CLIENT: &str = "data_dir = \"/tmp/data\"\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
 
-/// The configuration of a server with `bootstrap_expect = expect`. `extra` goes into its `server` block, `top` at the
-/// top level.
+/// The configuration of a server with `bootstrap_expect = expect`. `extra` goes into its `server` block, the last
+/// argument at the top level.
 pub fn server_text(name: &str, expect: usize, extra: &str, top: &str) -> String {
     format!(
         "name = \"{name}\"\ndata_dir = \"/tmp/data\"\n{top}server {{\n  enabled = true\n  num_schedulers = 1\n  bootstrap_expect = {expect}\n{extra}}}\n"
     )
 }
 
-/// Servers and clients on hosts of their own.
+/// Servers and clients, each on its own host.
 pub struct LabCluster {
     /// The servers.
     pub servers: Vec<Host>,
-    /// The agents that are only clients.
+    /// The client-only agents.
     pub clients: Vec<Host>,
     /// The lab, which outlives the hosts.
     pub lab: Lab,
@@ -71,7 +71,7 @@ impl LabCluster {
     pub fn start(host: &Host) {
         host.start(AGENT, ARGUMENTS);
     }
-    /// The same with additional environment variables.
+    /// Like [`Self::start`], with additional environment variables.
     pub fn start_with(host: &Host, environment: &str) {
         host.start_with(environment, AGENT, ARGUMENTS);
     }
@@ -123,7 +123,7 @@ impl LabCluster {
     /// Waits until there are `count` voters, all alive.
     pub async fn voters(&self, count: usize) {
         for server in self.up() {
-            until("the servers vote", || async {
+            until("the expected number of servers are voters", || async {
                 let found = server.get("/v1/operator/raft/configuration").await?;
                 let voters =
                     found["Servers"].as_array().into_iter().flatten().filter(|one| one["Voter"] == true).count();
@@ -171,7 +171,7 @@ impl LabCluster {
     pub async fn runs(&self, name: &str, count: usize) {
         let token = self.lab.token();
         for server in self.up() {
-            until(&format!("{count} of {name} run"), || async {
+            until(&format!("{count} allocations of {name} are running"), || async {
                 let stubs = server.get(&format!("/v1/job/{name}/allocations")).await?;
                 let stubs = stubs.as_array().into_iter().flatten();
                 let reported = stubs.filter(|stub| stub["ClientStatus"] == "running" && stub["DesiredStatus"] == "run");

@@ -43,7 +43,7 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many lines of each log a failing test prints.
 const LOG_TAIL_LINES: usize = 60;
 
-/// A host; its power is cut when this is dropped.
+/// A lab host. Dropping it powers it off.
 pub struct Host {
     name: String,
     number: u8,
@@ -108,27 +108,27 @@ impl Host {
         self.number
     }
 
-    /// Runs a line in the host's init shell and returns what it printed.
+    /// Runs a command in the host's init shell and returns its output.
     ///
     /// # Panics
-    /// When it fails.
+    /// If the command fails.
     #[track_caller]
     pub fn sh(&self, line: &str) -> String {
-        self.shell.lock().expect("the shell works").0.write_all(format!("{line}\n").as_bytes()).expect("init reads");
+        self.shell.lock().expect("the lock is not poisoned").0.write_all(format!("{line}\n").as_bytes()).expect("the command is written to init");
         self.reply(line)
     }
     #[track_caller]
     fn reply(&self, line: &str) -> String {
         let mut printed = String::new();
-        let shell = &mut self.shell.lock().expect("the shell works").1;
+        let shell = &mut self.shell.lock().expect("the lock is not poisoned").1;
         loop {
             let mut next = String::new();
-            let read = shell.read_line(&mut next).expect("init answers");
+            let read = shell.read_line(&mut next).expect("init's output is readable");
             let init_log = || std::fs::read_to_string(self.directory.join("init.log")).unwrap_or_default();
-            assert!(read > 0, "host {} ended at {line:?}: {}", self.name, init_log());
+            assert!(read > 0, "host {} exited during {line:?}: {}", self.name, init_log());
             match next.strip_prefix("@end ") {
                 Some(code) => {
-                    assert!(code.trim() == "0", "{line:?} on host {} ended with {code}: {}", self.name, init_log());
+                    assert!(code.trim() == "0", "{line:?} on host {} exited with {code}: {}", self.name, init_log());
                     return printed;
                 }
                 None => printed.push_str(&next),
@@ -136,7 +136,7 @@ impl Host {
         }
     }
 
-    /// Writes a file into the host's `/tmp`; the path as the host sees it.
+    /// Writes a file into the host's `/tmp`, and returns its path as the host sees it.
     pub fn file(&self, name: &str, text: &str) -> String {
         std::fs::write(self.directory.join("tmp").join(name), text).expect("the file is written");
         format!("/tmp/{name}")
@@ -178,30 +178,30 @@ impl Host {
     pub fn start(&self, agent: &str, arguments: &str) {
         self.start_with("", agent, arguments);
     }
-    /// The same with additional environment variables, each `NAME=value`.
+    /// Like [`Self::start`], with additional environment variables, each `NAME=value`.
     pub fn start_with(&self, environment: &str, agent: &str, arguments: &str) {
         let line =
             format!("setsid env {environment} nomadd agent {arguments} </dev/null >>/tmp/{agent}.log 2>&1 & echo $!");
         let pid = self.sh(&line).trim().parse().expect("a process id");
-        let before = self.agents.lock().expect("agents").insert(agent.to_owned(), pid);
+        let before = self.agents.lock().expect("the lock is not poisoned").insert(agent.to_owned(), pid);
         assert!(before.is_none(), "{agent} runs on {} already", self.name);
     }
     /// Sends a signal to an agent.
     pub fn signal(&self, agent: &str, signal: &str) {
-        let pid = self.agents.lock().expect("agents").get(agent).copied().expect("the agent runs");
+        let pid = self.agents.lock().expect("the lock is not poisoned").get(agent).copied().expect("the agent runs");
         self.sh(&format!("kill -{signal} {pid}"));
     }
     /// Kills an agent with SIGKILL; its tasks keep running.
     pub fn kill(&self, agent: &str) {
         self.signal(agent, "KILL");
-        let pid = self.agents.lock().expect("agents").remove(agent).expect("the agent ran");
+        let pid = self.agents.lock().expect("the lock is not poisoned").remove(agent).expect("the agent ran");
         self.sh(&format!("wait {pid}; true"));
     }
     /// Stops an agent with a signal and returns its exit code.
     pub async fn stop(&self, agent: &str, signal: &str) -> i32 {
         self.signal(agent, signal);
-        let pid = self.agents.lock().expect("agents").remove(agent).expect("the agent ran");
-        until(&format!("{agent} on {} ends", self.name), || async {
+        let pid = self.agents.lock().expect("the lock is not poisoned").remove(agent).expect("the agent ran");
+        until(&format!("{agent} on {} exits", self.name), || async {
             let gone = self.sh(&format!("kill -0 {pid} 2>/dev/null && echo runs; true")).is_empty();
             if gone { Ok(()) } else { Err(self.log(agent)) }
         })
@@ -210,7 +210,7 @@ impl Host {
     }
     /// Runs `server join`, retrying on timeouts, and returns its output.
     pub async fn join_with_retry(&self, address: &str) -> String {
-        until("it joins", || async {
+        until("the join succeeds", || async {
             let output = self.ctl(&["server", "join", address]).await;
             if output.code == 0 { Ok(output.out) } else { Err(output) }
         })
@@ -226,7 +226,7 @@ impl Host {
     }
     /// Whether an agent was started and neither killed nor stopped.
     pub fn is_up(&self, agent: &str) -> bool {
-        self.agents.lock().expect("agents").contains_key(agent)
+        self.agents.lock().expect("the lock is not poisoned").contains_key(agent)
     }
 
     /// A client of the API on this port.
@@ -238,7 +238,7 @@ impl Host {
         match tokio::time::timeout(REQUEST_TIMEOUT, self.api_at(4646).call::<T>(request)).await {
             Ok(Ok(response)) => Ok(response.value),
             Ok(Err(error)) => Err(format!("{}: {error:?}", self.name)),
-            Err(_) => Err(format!("{}: no answer within {REQUEST_TIMEOUT:?}", self.name)),
+            Err(_) => Err(format!("{}: no response within {REQUEST_TIMEOUT:?}", self.name)),
         }
     }
     /// The JSON response to a GET, or the error.
@@ -260,12 +260,12 @@ impl Host {
         self.sh(&format!("nft 'add chain inet cut {direction} {{ type filter hook {hook} priority 0; }}'"));
         self.sh(&format!("nft 'add rule inet cut {direction} {link} eth0 {packets} drop'"));
     }
-    /// Lets all packets pass again.
+    /// Removes all packet filter rules.
     pub fn heal(&self) {
         self.sh("nft flush ruleset");
     }
 
-    /// Mounts a small disk at a directory of the host. Start agents that use it afterwards.
+    /// Mounts a small tmpfs at a directory of the host. Call it before starting agents that use the directory.
     pub fn disk(&self, directory: &str, megabytes: u32) {
         self.sh(&format!("mkdir -p {directory} && mount -t tmpfs -o size={megabytes}m tmpfs {directory}"));
     }
@@ -301,7 +301,7 @@ impl Drop for Host {
         if std::thread::panicking() {
             self.print_logs();
         }
-        // `unshare --kill-child` kills PID 1, which ends the whole host.
+        // `unshare --kill-child` kills PID 1, which terminates the whole host.
         let _gone = Command::new("kill").args(["-KILL", &self.init_pid.to_string()]).status();
         let _gone = self.init.kill();
         let _ended = self.init.wait();

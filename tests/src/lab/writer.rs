@@ -86,7 +86,7 @@ impl Writer {
                         .push(format!("{number} at s{}: {error}", server_index % servers.len() + 1)),
                     Err(_) => acknowledged
                         .failures
-                        .push(format!("{number} at s{}: no answer", server_index % servers.len() + 1)),
+                        .push(format!("{number} at s{}: no response", server_index % servers.len() + 1)),
                 }
             }
             server_index += 1;
@@ -183,7 +183,7 @@ fn write(token: &str, number: u64, worker: usize) -> (Kind, Request) {
         let request = put("/v1/jobs", &job(token, &name, "batch", 1, "exit 0"));
         return (Kind::Job(name), request);
     }
-    // Only one lane overwrites, so that the newest value is known.
+    // Only one worker overwrites, so that the newest value is known.
     if worker == 0 && number.is_multiple_of(2) {
         return (Kind::Newest, namespace("newest"));
     }

@@ -13,12 +13,12 @@ use super::simulated::Simulated;
 use crate::agent::Agent;
 use crate::cluster::{Cluster, try_get};
 
-/// How large the test is.
+/// The size of the test.
 #[derive(Clone, Copy, Debug)]
 pub struct Scale {
     /// Simulated nodes.
     pub nodes: usize,
-    /// Jobs, services and batch jobs in turn.
+    /// The number of jobs, alternately service and batch.
     pub jobs: usize,
     /// Allocations of each job.
     pub count: usize,
@@ -54,7 +54,7 @@ impl Scale {
 pub struct Outcome {
     /// Running allocations at the end of the run.
     pub allocations: usize,
-    /// From the first registration to the last running allocation that every server knows of.
+    /// From the first registration until the last allocation is running.
     pub seconds: f64,
     /// From the first registration to the last placement.
     pub placed_seconds: f64,
@@ -95,7 +95,7 @@ pub async fn run(scale: Scale, report: impl Fn(&str)) -> Outcome {
     let subscribed = nodes.until_count("subscribed", scale.nodes as u64, scale.limit).await;
     assert!(subscribed, "the nodes are not registered in time: {}", nodes.counts());
     report(&format!(
-        "{} simulated nodes registered and subscribed in {:.1} s; they share connections and take no part in gossip",
+        "{} simulated nodes registered and subscribed in {:.1} s; they share connections and do not gossip",
         scale.nodes,
         started_at.elapsed().as_secs_f64()
     ));
@@ -185,7 +185,7 @@ pub async fn run(scale: Scale, report: impl Fn(&str)) -> Outcome {
     ));
     let waited = Instant::now();
     until_idle(&nodes, &pids_of(&cluster), scale.limit).await;
-    report(&format!("the nodes have all they shall run again {:.1} s after that", waited.elapsed().as_secs_f64()));
+    report(&format!("the nodes have resynchronised their allocations {:.1} s after that", waited.elapsed().as_secs_f64()));
     let leader = cluster.leader().await;
     restart_one(&mut cluster.servers[(leader + 1) % 3], &report).await;
     until_idle(&nodes, &pids_of(&cluster), scale.limit).await;
@@ -227,7 +227,7 @@ async fn restart_one(server: &mut Agent, report: impl Fn(&str)) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     report(&format!(
-        "one server, killed and started again, has all {previous} after {:.1} s",
+        "one server, killed and restarted, has all {previous} after {:.1} s",
         started_at.elapsed().as_secs_f64()
     ));
 }
@@ -252,7 +252,7 @@ async fn snapshot(server: &Agent, report: impl Fn(&str)) {
     }
 }
 
-/// Reads until it fails.
+/// Reads in a loop and records the longest latency, until a read fails.
 async fn keep_reading(host: String, port: u16) -> Option<()> {
     let mut connection = Connection::open_at(&host, port).await.ok()?;
     let bytes = request("GET", "/v1/job/c1m-0?stale=true", b"");
@@ -324,7 +324,7 @@ async fn counts(server: &Agent) -> Result<(usize, usize), String> {
     Ok((placed, running))
 }
 
-/// Polls each server's running allocations until all have the wanted number or the timeout expires.
+/// Polls each server's running allocations until all have the expected number or the timeout expires.
 async fn count_all(cluster: &Cluster, wanted: usize, limit: Duration) -> Vec<usize> {
     let started_at = Instant::now();
     let mut found = vec![0; cluster.servers.len()];

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 /// The resources that a process has used so far.
 #[derive(Clone, Debug, Default)]
 pub struct Cost {
-    /// CPU time in nanoseconds by stage, which is derived from the thread name.
+    /// CPU time in nanoseconds, by thread name without its trailing number.
     pub stages: BTreeMap<String, u64>,
     /// Resident memory in bytes.
     pub resident: u64,
@@ -34,7 +34,7 @@ impl Cost {
         Self { stages, resident: field(pid, "status", "VmRSS:") * 1024, written: field(pid, "io", "write_bytes:") }
     }
 
-    /// Processor time of all stages in nanoseconds.
+    /// The total CPU time in nanoseconds.
     pub fn cpu(&self) -> u64 {
         self.stages.values().sum()
     }
@@ -53,7 +53,8 @@ impl Cost {
         }
     }
 
-    /// The stages in microseconds per `each`, the largest first; those below a tenth are left out.
+    /// Formats the CPU time of each thread name, divided by the given count, in microseconds and largest first. Values
+    /// below 0.1 are omitted.
     pub fn per(&self, each: u64) -> String {
         let mut parts: Vec<(f64, &str)> =
             self.stages.iter().map(|(name, used)| (*used as f64 / 1e3 / each.max(1) as f64, name.as_str())).collect();

@@ -32,7 +32,7 @@ pub fn request(method: &str, path: &str, body: &[u8]) -> Vec<u8> {
     request_as("", method, path, body)
 }
 
-/// The same with an ACL token, unless that is empty.
+/// Like [`request`], with an ACL token unless it is empty.
 pub fn request_as(token: &str, method: &str, path: &str, body: &[u8]) -> Vec<u8> {
     let token = if token.is_empty() { String::new() } else { format!("X-Nomad-Token: {token}\r\n") };
     let mut bytes = format!(
@@ -45,12 +45,12 @@ pub fn request_as(token: &str, method: &str, path: &str, body: &[u8]) -> Vec<u8>
 }
 
 impl Connection {
-    /// Opens it to a port of 127.0.0.1.
+    /// Connects to a port of 127.0.0.1.
     pub async fn open(port: u16) -> std::io::Result<Self> {
         Self::open_at("127.0.0.1", port).await
     }
 
-    /// Opens it.
+    /// Connects to `host:port`.
     pub async fn open_at(host: &str, port: u16) -> std::io::Result<Self> {
         let socket = TcpStream::connect((host, port)).await?;
         socket.set_nodelay(true)?;

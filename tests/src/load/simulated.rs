@@ -53,7 +53,7 @@ impl Simulated {
 
     /// The id of the process.
     pub fn pid(&self) -> u32 {
-        self.child.id().expect("it runs")
+        self.child.id().expect("the process is running")
     }
 
     /// Waits until a counter reaches a value; returns `false` on timeout.

@@ -10,7 +10,7 @@ use crate::agent::binary;
 /// Modules that containers and systemd need, and that the guest cannot load on demand.
 const MODULES: &[&str] = &["overlay", "autofs4"];
 
-/// Mounts the disk, makes the service, and hands over to systemd.
+/// Mounts the root disk, installs the service, and execs systemd.
 const SCRIPT: &str = r#"for module in overlay autofs4; do insmod /modules/$module.ko; done
 mkdir -p /new
 mount -t ext4 /dev/vda /new || exit 1
@@ -35,7 +35,8 @@ exec switch_root /new /sbin/init"#;
 /// The memory, in MiB.
 const MEMORY: u32 = 1536;
 
-/// A machine whose second disk has the files of a directory. `work` receives the generated images.
+/// The configuration of a VM whose second disk holds the contents of `files`. Generated images go into the working
+/// directory.
 pub fn debian(files: &Path, work: &Path) -> Hardware {
     let kernel = Kernel::find();
     let root = binary("nomadd").ancestors().nth(2).expect("a directory of binaries").join("debian.img");
@@ -45,7 +46,7 @@ pub fn debian(files: &Path, work: &Path) -> Hardware {
     let (second, initrd) = (work.join("steps.img"), work.join("initrd"));
     let mut mkfs = Command::new("mke2fs");
     mkfs.args(["-q", "-t", "ext4", "-O", "^has_journal", "-d"]).arg(files).arg(&second).arg("1G");
-    assert!(mkfs.output().expect("mke2fs runs: install e2fsprogs").status.success(), "a disk is made");
+    assert!(mkfs.output().expect("mke2fs runs: install e2fsprogs").status.success(), "mke2fs succeeds");
     let mut archive = Initrd::new(&kernel, SCRIPT);
     for module in MODULES {
         archive.module(&kernel, module);

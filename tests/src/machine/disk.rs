@@ -1,8 +1,8 @@
 //! A virtual disk that can lose power. As in a real drive, writes stay in a volatile cache until the guest flushes it,
 //! and a power cut loses a random subset of the unflushed sectors.
 //!
-//! The disk is in the test's memory and served to the emulator (`machine/nbd.rs`). A host file would hide a missing
-//! flush: killing the emulator drops the guest's page cache, but unflushed writes would survive in the host's.
+//! The disk is in the test's memory and served to the emulator over NBD. A host file would hide a missing flush:
+//! killing the emulator drops the guest's page cache, but unflushed writes would survive in the host's.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -51,7 +51,7 @@ impl Disk {
     /// A disk of this size in MiB with an empty ext4, which `mkfs.ext4` creates in a directory.
     pub fn ext4(megabytes: u64, directory: &Path) -> Self {
         let image = directory.join("image");
-        File::create(&image).and_then(|file| file.set_len(megabytes << 20)).expect("an image is made");
+        File::create(&image).and_then(|file| file.set_len(megabytes << 20)).expect("the image is created");
         let status = Command::new("mkfs.ext4")
             .args(["-q", "-F", "-b", &SECTOR.to_string(), "-E", "lazy_itable_init=0,lazy_journal_init=0"])
             .arg(&image)
@@ -93,14 +93,14 @@ impl Disk {
         let listener = UnixListener::bind(&socket).expect("a socket for the disk");
         std::thread::spawn(move || {
             let (stream, _) = listener.accept().expect("the machine opens its disk");
-            // It ends when the machine does.
+            // The connection closes when the VM exits.
             let _ended = nbd::serve(stream, &storage, generation);
         });
         socket
     }
 
-    /// Cuts the power. Requests are no longer answered, and the seed decides whether none, about half or nearly all of
-    /// the unflushed sectors survive, and which.
+    /// Cuts the power. Requests no longer get a response, and the seed decides whether none, about half or nearly all
+    /// of the unflushed sectors survive, and which.
     pub fn cut(&self, seed: u64) {
         locked(&self.0).cut(seed);
     }
@@ -208,13 +208,13 @@ mod tests {
             seen.insert(cut.kept.div_ceil(50));
             let storage = locked(&disk.0);
             let found: Vec<u8> = (0..300).map(|number| storage.read(number..number + 1)[0]).collect();
-            assert!(found[..100].iter().all(|byte| *byte == 1), "what was flushed is there: {found:?}");
-            assert!(found[100..200].iter().all(|byte| [1, 2].contains(byte)), "the old or the new is there: {found:?}");
+            assert!(found[..100].iter().all(|byte| *byte == 1), "flushed sectors survive: {found:?}");
+            assert!(found[100..200].iter().all(|byte| [1, 2].contains(byte)), "overwritten sectors hold the old or the new data: {found:?}");
             assert_eq!(found.iter().filter(|byte| **byte == 2).count(), cut.kept);
         }
         assert!(
             seen.contains(&0) && seen.contains(&4) && seen.len() > 2,
-            "nothing, some and nearly all is kept: {seen:?}"
+            "none, some and nearly all sectors survive across seeds: {seen:?}"
         );
     }
 }

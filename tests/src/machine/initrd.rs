@@ -55,7 +55,7 @@ impl Initrd {
         for directory in ["dev", "proc", "sys", "tmp"] {
             initrd.directory(Path::new(directory));
         }
-        initrd.file("bin/busybox", &std::fs::read(BUSYBOX).expect("there is BusyBox: install busybox-static"));
+        initrd.file("bin/busybox", &std::fs::read(BUSYBOX).expect("BusyBox is readable: install busybox-static"));
         for name in MODULES {
             initrd.module(kernel, name);
         }
@@ -111,8 +111,8 @@ impl Initrd {
 
     fn entry(&mut self, path: &Path, mode: u32, content: &[u8]) {
         let name = path.to_str().expect("a UTF-8 name");
-        // Inode, mode, owner, group, links, time, size, device of the file (2) and in the file (2), length of the name, checksum.
-        // Inodes may be equal as long as nothing has two links.
+        // Inode, mode, uid, gid, link count, mtime, size, dev (major, minor), rdev (major, minor), name length,
+        // checksum. Inodes may be equal as long as nothing has two links.
         let fields = [0, mode as usize, 0, 0, 1, 0, content.len(), 0, 0, 0, 0, name.len() + 1, 0];
         let mut head = String::from("070701");
         for field in fields {

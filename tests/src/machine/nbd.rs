@@ -12,14 +12,14 @@ const OPTION_REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
 const REQUEST_MAGIC: u32 = 0x2560_9513;
 const REPLY_MAGIC: u32 = 0x6744_6698;
 
-/// Options, and what is replied to them.
+/// Option types and option reply types.
 const ABORT: u32 = 2;
 const GO: u32 = 7;
 const ACKNOWLEDGED: u32 = 1;
 const INFORMATION: u32 = 3;
 const UNSUPPORTED: u32 = (1 << 31) + 1;
 
-/// The disk can be flushed; without this flag the machine would believe that it has no cache.
+/// Advertises flush support; without it the guest would assume that the disk has no cache.
 const FLAGS: u16 = 1 | 1 << 2;
 
 /// Requests.
@@ -46,14 +46,14 @@ fn read_u32(stream: &mut impl Read) -> io::Result<u32> {
 
 fn read_vec(stream: &mut impl Read, length: u32) -> io::Result<Vec<u8>> {
     if length > MAX_REQUEST {
-        return Err(io::Error::other("a message that is too large"));
+        return Err(io::Error::other("the message is too large"));
     }
     let mut bytes = vec![0; length as usize];
     stream.read_exact(&mut bytes)?;
     Ok(bytes)
 }
 
-/// Serves a disk until the emulator disconnects. After a power cut, requests are neither executed nor answered.
+/// Serves a disk until the emulator disconnects. After a power cut, requests are ignored.
 pub fn serve(stream: UnixStream, storage: &Mutex<Storage>, generation: u64) -> io::Result<()> {
     let mut output = stream.try_clone()?;
     let mut input = BufReader::new(stream);

@@ -41,7 +41,7 @@ pub struct Node {
 
 #[derive(Default)]
 struct NodeState {
-    /// Every allocation here, with the status that its task has.
+    /// The node's allocations, with their client status.
     allocations: HashMap<AllocationId, KnownAllocation>,
     /// Updates that have yet to be sent.
     waiting: Vec<AllocationUpdate>,
@@ -49,7 +49,7 @@ struct NodeState {
 }
 
 impl Node {
-    /// The node of a number.
+    /// Creates the node with this number.
     pub fn new(number: usize, servers: Arc<dyn Connection>, counts: Arc<Counts>, runtime: Runtime) -> Arc<Self> {
         let mut id = [0; 16];
         // Spread evenly, as random IDs are.
@@ -133,7 +133,7 @@ impl Node {
                 Ok(response) => response.heartbeat_ttl.to_std(),
                 Err(error) => {
                     if !error.is_transient() && self.number == 0 {
-                        eprintln!("a server refuses a node: {error}");
+                        eprintln!("a server rejected a node: {error}");
                     }
                     self.back_off().await;
                     continue;
@@ -182,7 +182,7 @@ impl Node {
                     match nomadd_rpc::decode::<Pushed>(&bytes) {
                         Ok(pushed) => self.apply_push(pushed),
                         Err(error) => {
-                            eprintln!("a message of a server cannot be read: {error}");
+                            eprintln!("cannot decode a server's message: {error}");
                             break;
                         }
                     }

@@ -7,7 +7,7 @@ use nomadd_model::{AllocationId, ClientStatus, DesiredStatus, Text};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-/// As `nomadd_rpc::NodeAllocations`.
+/// A subset of `nomadd_rpc::NodeAllocations`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Pushed {
@@ -17,7 +17,7 @@ pub struct Pushed {
     pub same: Vec<AllocationId>,
 }
 
-/// As `nomadd_rpc::AssignedAllocation`, without the job.
+/// `nomadd_rpc::AssignedAllocation` without the job.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Assigned {
@@ -38,7 +38,7 @@ pub struct Assignment {
     pub allocated_resources: Resources,
 }
 
-/// Names the tasks.
+/// Only the task names are decoded.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Resources {

@@ -39,20 +39,20 @@ const ARCHIVE: &str = "import zipfile\nwith zipfile.ZipFile('/srv/waits.jar', 'w
 
 /// Runs a command in a task on a pseudo-terminal, shrinks the window, and stops the command with Ctrl-C.
 const TERMINAL: &str = r#"import fcntl, os, pty, struct, sys, termios
-def resize(of, rows, columns):
-    fcntl.ioctl(of, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
-def hear(word):
-    said = b""
-    while word not in said:
-        said += os.read(terminal, 1000)
+def resize(fd, rows, columns):
+    fcntl.ioctl(fd, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
+def wait_for(text):
+    output = b""
+    while text not in output:
+        output += os.read(terminal, 1000)
 child, terminal = pty.fork()
 if child == 0:
     resize(0, 7, 9)
     script = "trap 'exit 8' INT; while :; do stty size; sleep 0.1; done"
     os.execvp("nomadctl", ["nomadctl", "alloc", "exec", sys.argv[1], "/bin/sh", "-c", script])
-hear(b"7 9")
+wait_for(b"7 9")
 resize(terminal, 5, 6)
-hear(b"5 6")
+wait_for(b"5 6")
 os.write(terminal, b"\x03")
 try:
     while os.read(terminal, 1000): pass
@@ -74,7 +74,7 @@ fn driver_job(driver: &str, config: &Value, memory: u32) -> Value {
         task["VolumeMounts"] = json!([{ "Volume": "files", "Destination": "/files" }]);
     }
     if driver == "qemu" {
-        // As old job files have it: a port of the task, not of its group.
+        // Legacy syntax: the port belongs to the task, not to its group.
         task["Resources"]["Networks"] = json!([{ "MBits": 1, "DynamicPorts": [{ "Label": "in" }] }]);
     }
     body
@@ -93,7 +93,7 @@ async fn adopted(lab: Lab) {
     host.sh("mkfifo -m 666 /srv/never && truncate -s 1M /srv/disk.img").await;
     let shell = json!({ "command": "/bin/sh", "args": ["-c", MEMORY_HOG] });
     let container_config = json!({ "image": image, "command": "/bin/sh", "args": ["-c", MEMORY_HOG] });
-    // It waits for a certificate that never comes.
+    // keytool blocks forever reading a certificate from the FIFO.
     let java = json!({ "jar_path": "/files/waits.jar", "args": ["-printcert", "-file", "/files/never"] });
     // The signal that each task is sent, and what it then prints.
     let mut tasks = vec![
@@ -102,7 +102,7 @@ async fn adopted(lab: Lab) {
         ("docker", container_config, 32, "SIGUSR1", "signalled"),
         ("java", java, 300, "SIGQUIT", "Full thread dump"),
     ];
-    // Where its emulator is installed.
+    // The emulator is installed on x86-64 only.
     if cfg!(target_arch = "x86_64") {
         let disk = json!({
             "image_path": "/srv/disk.img", "accelerator": "tcg", "port_map": { "in": 22 }, "args": ["-display", "none"],

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 const AGENT: &str = "data_dir = \"/tmp/data\"\nserver {\n  enabled = true\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
 
-/// A task that sends a word to each connection. The client interpolates the address and port.
+/// A task that sends a fixed greeting to each connection. The client interpolates the address and port.
 fn greeter(address: &str, port: &str, word: &str) -> Value {
     let script = "import socket as s, sys\nl=s.socket(); l.setsockopt(s.SOL_SOCKET,s.SO_REUSEADDR,1)\n\
         l.bind((sys.argv[1], int(sys.argv[2]))); l.listen()\nwhile True:\n  c,_=l.accept(); c.recv(9999); c.sendall(sys.argv[3].encode()); c.close()";
@@ -41,7 +41,7 @@ async fn boot(lab: &Lab, client: &str) -> Host {
 async fn serve(host: &Host, client: &str) {
     host.file("agent.hcl", &format!("{AGENT}client {{\n  enabled = true\n{client}}}\n"));
     host.start("agent", "-config=/tmp/agent.hcl");
-    until("the node is ready and knows its plugins", || async {
+    until("the node is ready and has fingerprinted the CNI plugins", || async {
         let nodes = host.get("/v1/nodes").await?;
         let id = nodes[0]["ID"].as_str().ok_or("no node")?.to_owned();
         let node = host.get(&format!("/v1/node/{id}")).await?;
@@ -73,10 +73,10 @@ fn runs(allocation: &Value) -> bool {
     allocation["ClientStatus"] == "running"
 }
 
-/// Waits until a connection from outside the host to its port receives the word.
+/// Waits until a connection from outside the host to its port receives the greeting.
 async fn until_receives(host: &Host, port: u16, word: &str) {
     let url = format!("http://{}:{port}/", host.address());
-    until(&format!("{url} says {word}"), || async {
+    until(&format!("{url} returns {word}"), || async {
         let output =
             tokio::process::Command::new("curl").args(["-sS", "--http0.9", "--max-time", "5", &url]).output().await;
         let received = String::from_utf8_lossy(&output.unwrap().stdout).into_owned();
@@ -99,7 +99,7 @@ fn leftovers(host: &Host) -> String {
 }
 
 async fn until_clean(host: &Host) {
-    until("nothing is left", || async {
+    until("the networks are cleaned up", || async {
         let left = leftovers(host);
         if left.is_empty() { Ok(()) } else { Err(format!("{left}\n{}", host.log("agent"))) }
     })
@@ -151,10 +151,10 @@ async fn bridge_isolation(lab: Lab) {
     ] {
         assert!(environment.lines().any(|line| line == wanted), "no {wanted} in:\n{environment}");
     }
-    // Each has the port 80 of a loopback of its own.
+    // Each group has port 80 on its own loopback interface.
     for (allocation, word) in [(&first, "first"), (&third, "third")] {
         let ask = ["alloc", "exec", &id(allocation), "/usr/bin/curl", "-sS", "--http0.9", "http://127.0.0.1:80/"];
-        until("its program answers inside", || async {
+        until("the task responds on its own loopback", || async {
             let printed = host.ctl(&ask).await;
             if printed.out == word { Ok(()) } else { Err(printed) }
         })
@@ -179,7 +179,7 @@ async fn bridge_isolation(lab: Lab) {
     assert!(modes.contains(&json!("bridge")), "{modes:?}");
 
     stop(&host, "web").await;
-    until("it is stopped", || async {
+    until("the job's processes have exited", || async {
         let processes = running(&lab.token(), "web");
         if processes.is_empty() { Ok(()) } else { Err(processes) }
     })
@@ -215,7 +215,7 @@ async fn unit(lab: Lab) {
     assert!(seen.contains("172.26."), "{seen}");
     host.kill_agent().await;
     let _stopped: Value = host.ask(Request::delete("/v1/job/web")).await.unwrap();
-    until("nothing is left", || async {
+    until("the networks are cleaned up", || async {
         let left = "ip -o link show type veth | grep -v ' eth0'; iptables -t nat -S | grep -- --to-destination; \
             ls /lab/own/data/client/networks; true";
         let left = host.sh(left).await;
@@ -265,9 +265,9 @@ async fn named(lab: Lab) {
     until_clean(&host).await;
 }
 
-/// Waits until a connection from the host to one of its own addresses receives the word.
+/// Waits until a connection from the host to one of its own addresses receives the greeting.
 async fn until_receives_locally(host: &Host, address: &str, word: &str) {
-    until(&format!("{address} says {word}"), || async {
+    until(&format!("{address} returns {word}"), || async {
         let output = host.run(&["curl", "-sS", "--http0.9", "--max-time", "5", &format!("http://{address}/")]).await;
         if output.out == word { Ok(()) } else { Err(output) }
     })
@@ -362,7 +362,7 @@ async fn port_conflict(lab: Lab) {
                 let text = event["DisplayMessage"].as_str().unwrap_or_default();
                 let listens = format!("process {} (python3) listens on 0.0.0.0:{port}", pid.trim());
                 if protocol == "udp" {
-                    // A task that wants TCP can have it.
+                    // The port is still available for TCP.
                     return text.contains(&format!(
                         "port {port} (label \"http\") is available for TCP only: {listens} for UDP"
                     ));
@@ -372,9 +372,9 @@ async fn port_conflict(lab: Lab) {
                     && text.contains(&format!("{listens}{protocol}"))
             })
         };
-        until_status(&host, "web", group, "names the process that holds its port", is_reported).await;
+        until_status(&host, "web", group, "reports the process that holds its port", is_reported).await;
     }
-    // After the program exits, the next attempt gets the port.
+    // After the holder exits, the next attempt gets the port.
     host.sh(&format!("kill {}", pid.trim()));
     for (group, port) in [("tcp", 9090), ("udp", 9091)] {
         until_status(&host, "web", group, "runs", runs).await;

@@ -30,8 +30,8 @@ async fn jumps(lab: Lab) {
         LabCluster::start_with(host, &format!("{library} FAKETIME_TIMESTAMP_FILE=/tmp/{CLOCK} {options}"));
     }
     let writer = Writer::start(&fleet);
-    assert_undisturbed(&fleet, &writer, "the beginning").await;
-    for (what, seconds) in [("an hour ahead", 3600), ("right again", 0), ("an hour behind", -3600), ("right again", 0)]
+    assert_undisturbed(&fleet, &writer, "start-up").await;
+    for (what, seconds) in [("an hour ahead", 3600), ("correct again", 0), ("an hour behind", -3600), ("correct again", 0)]
     {
         let leader = fleet.leader().await;
         println!("== the leader's clock is {what}");
@@ -53,12 +53,12 @@ async fn jumps(lab: Lab) {
 
 /// Waits until the timestamp in an agent's metrics shows the offset.
 async fn until_offset_visible(host: &Host, seconds: i64) {
-    nomadd_tests::until("the agent has seen its clock", || async {
+    nomadd_tests::until("the agent's clock shows the offset", || async {
         let metrics = host.get("/v1/metrics").await?;
         let reported = metrics["Timestamp"].as_str().unwrap_or_default().split('.').next().unwrap_or_default();
         let offset = host.sh(&format!("echo $(($(date -u -d '{reported}' +%s) - $(date +%s)))"));
         let offset: i64 = offset.trim().parse().map_err(|error| format!("{reported:?} {offset:?}: {error}"))?;
-        if (offset - seconds).abs() < 120 { Ok(()) } else { Err(format!("it is {offset} s off")) }
+        if (offset - seconds).abs() < 120 { Ok(()) } else { Err(format!("the offset is {offset} s")) }
     })
     .await;
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 const AGENT: &str = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n  cpu_total_compute = 2000\n}\n";
 
-/// Prints what tasks have written.
+/// A shell command that prints the tasks' standard output.
 const LOGS: &str = "cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null";
 
 fn job(id: &str, config: &Value) -> Value {
@@ -45,14 +45,14 @@ async fn contained(lab: Lab) {
         "image": image, "command": "/bin/sh", "args": ["-c", script], "tty": true, "cpu_hard_limit": true,
     });
     register(&host, &job("web", &config)).await;
-    until("it has its terminal", || async {
+    until("the container has a terminal", || async {
         let output = host.sh(LOGS).await;
         if output.trim() == "/dev/console" { Ok(()) } else { Err((output, host.get("/v1/allocations").await)) }
     })
     .await;
     let unit = host.units().await.remove(0);
     let cores = std::thread::available_parallelism().unwrap().get();
-    // 200 of 2000 MHz on so many processors, in µs of each second.
+    // 200 of 2000 MHz, times the number of cores, in µs per second.
     let quota = cores * 100_000;
     let shown = host.property(&unit, "CPUQuotaPerSecUSec").await;
     assert_eq!(shown, format!("{}ms", quota / 1000), "{unit}");
@@ -64,14 +64,14 @@ async fn contained(lab: Lab) {
     host.kill_agent().await;
     assert_eq!(host.units().await, [&*unit]);
     host.sh(&format!("systemctl stop {unit}")).await;
-    until("its exit is reported", || async {
+    until("the container's exit is reported", || async {
         let all = host.get("/v1/job/web/allocations").await?;
         let events = all[0]["TaskStates"]["t"]["Events"].to_string();
         if events.contains("Exit Code: 3") { Ok(()) } else { Err(events) }
     })
     .await;
     assert!(host.sh(LOGS).await.contains("told by the image"));
-    until("nothing of it is left", || async {
+    until("the container is cleaned up", || async {
         let left = host.sh("ls /lab/own/data/images/roots; grep /images/roots/ /proc/mounts; true").await;
         if left.is_empty() && host.units().await.is_empty() { Ok(()) } else { Err(left) }
     })
@@ -94,7 +94,7 @@ async fn allowed(lab: Lab) {
     let config = json!({ "image": image, "command": "/bin/sh", "args": ["-c", script], "privileged": true,
         "network_mode": "host" });
     register(&host, &job("free", &config)).await;
-    until("it has mounted something", || async {
+    until("the privileged container has mounted a tmpfs", || async {
         let output = host.sh(LOGS).await;
         if output == "123\nmounted\n" { Ok(()) } else { Err((output, host.get("/v1/allocations").await)) }
     })

@@ -7,7 +7,7 @@ use nomadd_tests::until;
 
 use super::network::assert_stable_for;
 
-/// How many tasks of the service there are.
+/// The number of tasks of the service.
 const TASKS: usize = 10;
 /// Longer than the grace period of a missing node.
 const PAST_GRACE_PERIOD: Duration = Duration::from_secs(25);
@@ -17,7 +17,7 @@ pub async fn assert_undisturbed(fleet: &LabCluster, writer: &Writer, what: &str)
     assert_settled(fleet, writer, what, TASKS).await;
 }
 
-/// The same, given the total number of starts of the service's tasks.
+/// Like [`assert_undisturbed`], given the expected total number of starts of the service's tasks.
 pub async fn assert_settled(fleet: &LabCluster, writer: &Writer, what: &str, starts: usize) {
     println!("== {what}: checking");
     fleet.leader().await;
@@ -46,19 +46,19 @@ async fn deaths(lab: Lab) {
     let fleet = LabCluster::form(lab, 3, 5, |_| ()).await;
     fleet.service("web", TASKS).await;
     let writer = Writer::start(&fleet);
-    assert_undisturbed(&fleet, &writer, "the beginning").await;
+    assert_undisturbed(&fleet, &writer, "start-up").await;
 
     let leader = fleet.leader().await;
     LabCluster::kill(&fleet.servers[leader]);
     writer.until_acknowledged().await;
     LabCluster::start(&fleet.servers[leader]);
-    assert_undisturbed(&fleet, &writer, "the death of the leader").await;
+    assert_undisturbed(&fleet, &writer, "a leader crash").await;
 
     let follower = (fleet.leader().await + 1) % 3;
     LabCluster::kill(&fleet.servers[follower]);
     writer.until_acknowledged().await;
     LabCluster::start(&fleet.servers[follower]);
-    assert_undisturbed(&fleet, &writer, "the death of a follower").await;
+    assert_undisturbed(&fleet, &writer, "a follower crash").await;
 
     for host in fleet.all() {
         LabCluster::kill(host);
@@ -66,7 +66,7 @@ async fn deaths(lab: Lab) {
     for host in fleet.all() {
         LabCluster::start(host);
     }
-    assert_undisturbed(&fleet, &writer, "the death of all").await;
+    assert_undisturbed(&fleet, &writer, "a crash of all agents").await;
     fleet.voters(3).await;
 
     fleet.all().for_each(LabCluster::kill);
@@ -79,7 +79,7 @@ async fn deaths(lab: Lab) {
     for host in fleet.all() {
         LabCluster::stop(host).await;
         LabCluster::start(host);
-        until("it is back", || host.get("/v1/agent/self")).await;
+        until("the agent responds again", || host.get("/v1/agent/self")).await;
         fleet.leader().await;
         fleet.ready().await;
     }
@@ -106,13 +106,13 @@ async fn full_disk(lab: Lab) {
         let full = &fleet.servers[if role == "leader" { leader } else { (leader + 1) % 3 }];
         full.fill("/tmp/data");
         // It still serves reads.
-        until("the full server answers a read", || full.get("/v1/namespaces?stale")).await;
+        until("the server with the full disk serves a read", || full.get("/v1/namespaces?stale")).await;
         if role == "follower" {
             writer.until_acknowledged().await;
         } else {
             let failed = writer.failures().len();
             let acknowledged = writer.count();
-            until("writes are refused with a reason, or another leads", || async {
+            until("writes are rejected with a reason, or another server is leader", || async {
                 let new = writer.failures().split_off(failed);
                 let reported = new.iter().any(|failure| failure.contains("disk") || failure.contains("space"));
                 if reported || (fleet.leader().await != leader && writer.count() > acknowledged + 3) {
@@ -122,9 +122,9 @@ async fn full_disk(lab: Lab) {
                 }
             })
             .await;
-            until("the full server answers a read", || full.get("/v1/namespaces?stale")).await;
+            until("the server with the full disk serves a read", || full.get("/v1/namespaces?stale")).await;
         }
-        assert_eq!(full.sh("pgrep -c -x nomadd").trim(), "1", "it has ended: {}", full.log("agent"));
+        assert_eq!(full.sh("pgrep -c -x nomadd").trim(), "1", "the agent exited: {}", full.log("agent"));
         full.remove_filler("/tmp/data");
         writer.until_acknowledged().await;
         fleet.leader().await;

@@ -14,7 +14,7 @@ fn doctor_reports_problems_and_their_remedies() {
 
 async fn doctor(lab: Lab) {
     let host = lab.host("patient");
-    // Writes to it are quick, whatever else the machine writes.
+    // A tmpfs makes the fsync check fast, regardless of other load on the machine.
     host.disk("/tmp/data", 512);
     host.file("agent.hcl", AGENT);
     let output = host.ctl(&DOCTOR).await.code(0).out;
@@ -55,7 +55,7 @@ async fn doctor(lab: Lab) {
     .await;
 
     host.start("agent", "-config=/tmp/agent.hcl");
-    until("the agent answers", || host.get("/v1/agent/health")).await;
+    until("the agent responds", || host.get("/v1/agent/health")).await;
     let output = host.ctl(&DOCTOR).await.code(0).out;
     for port in ["http 0.0.0.0:4646: the agent, process ", "rpc 0.0.0.0:4647: the agent, process "] {
         assert!(output.contains(port), "no {port:?} in:\n{output}");

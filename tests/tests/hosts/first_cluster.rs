@@ -18,7 +18,7 @@ server {
 }
 "#;
 
-/// client1.hcl with the address of the first server; raw processes are allowed, as there is no docker here.
+/// client1.hcl with the address of the first server; raw_exec is enabled in place of docker.
 const CLIENT: &str = r#"log_level = "DEBUG"
 
 data_dir = "/tmp/client1"
@@ -88,7 +88,7 @@ async fn first_cluster(lab: Lab) {
         assert_eq!(server.join_with_retry("10.77.0.1").await.trim(), "Joined 1 servers successfully");
     }
     for server in &servers {
-        until("one of three leads", || async {
+        until("one of three servers is leader", || async {
             let output = server.ctl(&["server", "members"]).await;
             let members = output.rows("Name");
             let leaders = members.iter().filter(|row| row["Leader"] == "true").count();
@@ -169,7 +169,7 @@ async fn first_cluster(lab: Lab) {
     .await;
     placed(3, 1).await;
 
-    // Another client takes its place; the second is drained, and its tasks move there.
+    // A third client joins; the second is drained, and its tasks move to the third.
     let third = lab.host("client3");
     third.file("client1.hcl", &CLIENT.replace("client1", "client3"));
     third.start("agent", "-config=client1.hcl");
@@ -220,13 +220,13 @@ async fn first_cluster(lab: Lab) {
     leaving.start("agent", "-config=server.hcl");
     until_api_up(leaving, &[]).await;
     // A server can announce its leave only after it has rejoined the others.
-    until("it has met the others again", || async {
+    until("the server sees the others as alive again", || async {
         let rows = leaving.ctl(&["server", "members"]).await;
         if rows.out.matches(" alive ").count() == 3 { Ok(()) } else { Err(rows) }
     })
     .await;
     assert_eq!(leaving.stop("agent", "INT").await, 0);
-    until("it shows as left", || async {
+    until("the server's status is left", || async {
         let output = leader.ctl(&["server", "members"]).await;
         let members = output.rows("Name");
         let left = members.iter().any(|row| row["Name"].starts_with(leaving.name()) && row["Status"] == "left");
@@ -236,7 +236,7 @@ async fn first_cluster(lab: Lab) {
     leaving.start("agent", "-config=server.hcl");
     until_api_up(leaving, &[]).await;
     leaving.join_with_retry(&leader.address()).await;
-    until("three vote again", || async {
+    until("there are three voters again", || async {
         let output = leaving.ctl(&["operator", "raft", "list-peers"]).await;
         let peers = output.rows("Node");
         let voters = peers.iter().filter(|row| row["Voter"] == "true").count();
@@ -244,7 +244,7 @@ async fn first_cluster(lab: Lab) {
     })
     .await;
     servers[1].ctl(&["job", "stop", "example"]).await.ok();
-    until("nothing of it runs", || async {
+    until("the job's processes have exited", || async {
         let processes = running(&token, "example");
         if processes.is_empty() { Ok(()) } else { Err(processes) }
     })
@@ -253,7 +253,7 @@ async fn first_cluster(lab: Lab) {
 
 /// Waits until an agent's API responds on its host.
 async fn until_api_up(host: &Host, flags: &[&str]) {
-    until("the API answers", || async {
+    until("the API responds", || async {
         let mut command = vec!["agent-info"];
         command.extend(flags);
         let output = host.ctl(&command).await;

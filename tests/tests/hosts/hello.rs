@@ -6,7 +6,7 @@ use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Lab, on_hosts};
 use nomadd_tests::{shared, until};
 
-/// A stand-in that accepts the arguments of http-echo.
+/// Installs a fake http-echo that accepts the real one's arguments.
 const ECHO: &str = r#"mkdir www; cat > http-echo <<'END'
 #!/bin/sh
 while [ $# -gt 1 ]; do
@@ -56,7 +56,7 @@ async fn hello(lab: Lab) {
     let status_output = host.ctl(&["job", "status", "hello"]).await.ok();
     let rows = table(status_output.split("Allocations\n").last().unwrap(), "ID");
     let id = &rows.iter().find(|row| row["Status"] == "running").unwrap()["ID"];
-    let body = until("it answers", || async {
+    let body = until("the service responds", || async {
         let response = host.run(&["curl", "-sS", "http://10.77.0.1:5678/"]).await;
         if response.code == 0 { Ok(response.out) } else { Err(response.err) }
     })
@@ -85,7 +85,7 @@ async fn hello(lab: Lab) {
     let status_output = host.ctl(&["job", "status", "hello"]).await.ok();
     assert!(status_output.contains("dead (stopped)"), "{status_output}");
     for client in ["client1", "client2"] {
-        until("no root of a container is left", || async {
+        until("the container root file systems are removed", || async {
             let left = host.sh(&format!("ls /tmp/{client}/images/roots; grep /tmp/{client}/images /proc/mounts; true"));
             if left.is_empty() { Ok(()) } else { Err(left) }
         })

@@ -1,15 +1,15 @@
-//! A cluster whose hosts reach each other by IPv6 alone: gossip, consensus, nodes, their logs and the ports of jobs.
+//! A cluster whose hosts reach each other only over IPv6: gossip, Raft, nodes, allocation logs and job ports.
 
 use nomadd_tests::lab::{CLIENT, Host, Lab, LabCluster, on_hosts, server_text};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-/// Its address of IPv6.
+/// The host's IPv6 address.
 fn address(host: &Host) -> String {
     host.address().replace("10.77.0.", "fd77::")
 }
 
-/// A host that accepts IPv4 only from the test, and the start of its agent's configuration.
+/// Adds a host that accepts IPv4 only from the test, and returns it with its agent's `advertise` block.
 fn host(lab: &Lab, name: &str) -> (Host, String) {
     let host = lab.host(name);
     let ipv6 = address(&host);
@@ -43,7 +43,7 @@ async fn cluster(lab: Lab) {
     let clients = ["c1", "c2"].map(|name| host(&lab, name));
     let [first, second, third] = [0, 1, 2].map(|index| address(&servers[index].0));
     for (server, top) in &servers {
-        // All ways to write an address.
+        // Covers each address notation.
         let join = format!(
             "  server_join {{\n    retry_join = [\"{first}\", \"[{second}]\", \"[{third}]:4648\"]\n    retry_interval = \"1s\"\n  }}\n"
         );
@@ -74,10 +74,10 @@ async fn cluster(lab: Lab) {
 
     LabCluster::kill(&fleet.servers[leader(&fleet).await]);
     let server = &fleet.servers[leader(&fleet).await];
-    let stubs = until("the new leader answers", || server.get("/v1/job/web/allocations")).await;
+    let stubs = until("the new leader responds", || server.get("/v1/job/web/allocations")).await;
     for (client, other) in [(0, 1), (1, 0)].map(|(one, other)| (&fleet.clients[one], &fleet.clients[other])) {
         let stub = stubs.as_array().unwrap().iter().find(|stub| stub["NodeName"] == client.name()).unwrap();
-        until("its log is read at the other client, and names its port", || async {
+        until("the log, read through the other client, shows the task's address", || async {
             let logs = other.ctl(&["alloc", "logs", stub["ID"].as_str().unwrap()]).await;
             if logs.out == format!("[{}]:8080\n", address(client)) { Ok(()) } else { Err(logs) }
         })
@@ -85,7 +85,7 @@ async fn cluster(lab: Lab) {
     }
 
     fleet.lab.link(&fleet.clients[0], false);
-    until("the node that is cut off is down, and only that", || async {
+    until("only the disconnected node is down", || async {
         let nodes = server.get("/v1/nodes").await?;
         let is = |name: &str, status: &str| {
             nodes.as_array().unwrap().iter().any(|node: &Value| node["Name"] == name && node["Status"] == status)

@@ -98,7 +98,7 @@ async fn shares(lab: Lab) {
     host.sh(&format!("systemctl set-property --runtime {slice} CPUWeight=100")).await;
     let restart = Request::put(format!("/v1/client/allocation/{id}/restart")).json(&json!({ "TaskName": "one" }));
     let _: Value = host.ask(restart.unwrap()).await.unwrap();
-    until("it has the share that both tasks ask for", || async {
+    until("the slice has the combined weight of both tasks", || async {
         let weight = host.property(&slice, "CPUWeight").await;
         if weight == "9" { Ok(()) } else { Err(weight) }
     })
@@ -129,24 +129,24 @@ fn an_allocation_keeps_its_share_when_what_is_left_of_one_of_its_tasks_is_remove
 async fn kept_share(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     let (allocation, slice) = pair(&host).await;
-    // Where releases before 252 have it.
+    // Where systemd before 252 stores the weight.
     let drop_in_dir = format!("/run/systemd/system.control/{slice}.d");
     host.sh(&format!("mkdir -p {drop_in_dir} && printf '[Slice]\\nCPUWeight=9\\n' >{drop_in_dir}/50-CPUWeight.conf"))
         .await;
     let [one, other] = [unit_of(&host, &allocation, "one").await, unit_of(&host, &allocation, "other").await];
     host.sh(&format!("systemctl stop nomadd && systemctl kill -s KILL --kill-whom=main {one}")).await;
-    until("one task is gone", || async {
+    until("one task's unit is gone", || async {
         let units = host.units().await;
         if units == [other.clone()] { Ok(()) } else { Err(units) }
     })
     .await;
     host.sh("systemctl start nomadd").await;
-    // Its leftovers were removed first.
+    // The task runs again only after its leftovers were removed.
     unit_of(&host, &allocation, "one").await;
     host.run(&["ls", &drop_in_dir]).await.ok();
 
     let _: Value = host.ask(Request::delete("/v1/job/pair")).await.unwrap();
-    until("it goes with the allocation", || async {
+    until("the drop-in is removed with the allocation", || async {
         let _: Value = host.ask(Request::put("/v1/client/gc")).await?;
         let left = host.run(&["ls", &drop_in_dir]).await;
         if left.code == 0 { Err(left.out) } else { Ok(()) }
@@ -154,7 +154,7 @@ async fn kept_share(lab: Lab) {
     .await;
 }
 
-/// The version 1 hierarchy of a file.
+/// The cgroup v1 controller of an interface file.
 fn parent(file: &str) -> &str {
     file.split('.').next().unwrap_or_default()
 }

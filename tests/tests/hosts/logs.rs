@@ -1,4 +1,4 @@
-//! `job logs` by time, from the journals of the hosts that ran the tasks; and what becomes of output on a full disk.
+//! `job logs` by time, from the journals of the hosts that ran the tasks; and task output on a full disk.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Booted, Lab, on_hosts};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::units::{AGENT, boot, job, register, until_status};
 
-/// For tasks that wait until the test has made a file.
+/// A shell function that blocks until the test creates a file.
 const AWAIT: &str = "await() { until [ -e /lab/own/$1 ]; do sleep 0.1; done; }";
 
 #[test]
@@ -79,7 +79,7 @@ async fn by_time(lab: Lab) {
     let files = ctl(&["-grep", "LATE|(?i)BAD", "web"]).await.ok();
     assert!(files.ends_with(" t ! bad\n") && files.lines().count() == 1, "{files}");
 
-    // What comes later is followed until the job has ended.
+    // New lines are followed until the job finishes.
     let script = format!("{AWAIT}; echo one; await followed; echo two; await read");
     register(&first, &pin_to_second(job("goes-on", "batch", &[("t", &*script)]))).await;
     until_status(&first, "goes-on", "running").await;
@@ -143,7 +143,7 @@ async fn full(lab: Lab) {
     .await;
     let files = format!("/lab/full/{id}/alloc/logs");
     let left = host.sh(&format!("ls {files}")).await;
-    assert!(!left.contains("t.stdout.0\n"), "the oldest went first: {left}");
+    assert!(!left.contains("t.stdout.0\n"), "the oldest file is removed first: {left}");
     let data = format!("/lab/full/{id}/alloc/data");
     host.sh(&format!("touch {data}/enough")).await;
     until("logging resumes with a marker for the lost output", || async {

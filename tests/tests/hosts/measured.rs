@@ -1,6 +1,7 @@
-//! Cluster benchmarks for `make bench`: time until a vanished host is `down` and its task replaced, false positives,
-//! write downtime after the leader vanishes, and an idle client's traffic. Each takes minutes, so they are ignored by
-//! default: `cargo test --release -p nomadd-tests --test hosts -- --ignored --nocapture measured`.
+//! Cluster benchmarks for `make bench`: time until a disconnected host is `down` and its task replaced, false
+//! positives, write downtime after the leader is disconnected, and an idle client's traffic. Each takes minutes, so
+//! they are ignored by default and selected by their prefix: `cargo test --release -p nomadd-tests --test hosts --
+//! --ignored --nocapture measured_`.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +30,7 @@ fn measured_a_vanished_host_of_5000() {
 }
 
 async fn vanished(lab: Lab, simulated: usize) {
-    // Each node vanishes only once, since a flapping node is damped.
+    // Each node is disconnected only once, since a flapping node is damped.
     let fleet = LabCluster::form(lab, 3, ROUNDS, |_| ()).await;
     let _nodes = match simulated {
         0 => None,
@@ -93,7 +94,7 @@ async fn simulate(fleet: &LabCluster, count: usize) -> Simulated {
 }
 
 async fn until_node_status(server: &Host, path: &str, wanted: &str) {
-    until_within(LIMIT, "the node has the status", || async {
+    until_within(LIMIT, "the node has the expected status", || async {
         let node = server.get(path).await?;
         if node["Status"] == wanted { Ok(()) } else { Err(format!("{} is not {wanted}", node["Status"])) }
     })

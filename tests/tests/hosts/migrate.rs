@@ -6,7 +6,7 @@ use nomadd_tests::lab::{Host, Lab, LabCluster, on_hosts};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-/// Reads what the previous task left, leaves something for the next, and only then records its findings.
+/// Reads the previous task's data, appends its own for the next, and only then records what it read.
 const SCRIPT: &str = "kept=$NOMAD_ALLOC_DIR/data/kept; found=$(cat $kept local/mine 2>/dev/null | tr '\\n' ' '); \
     hostname >>$kept; echo mine-$(hostname) >>local/mine; echo \"$(hostname) finds $found\" >>/tmp/shared/found; \
     exec sleep 100000";
@@ -39,12 +39,12 @@ async fn migrate(lab: Lab) {
     until_found(&fleet, &format!("{second} finds {first} mine-{first}")).await;
     let data = host(&fleet, &second).sh(&format!("find /tmp/data -path '*{second_id}/alloc/data'"));
     let data = data.trim();
-    assert_eq!(host(&fleet, &second).sh(&format!("sha256sum <{data}/large")), sum, "the same bytes");
+    assert_eq!(host(&fleet, &second).sh(&format!("sha256sum <{data}/large")), sum, "the content is unchanged");
     assert_eq!(host(&fleet, &second).sh(&format!("readlink {data}/link")).trim(), "kept");
 
-    // On the same node they are moved, not copied.
+    // On the same node the files are moved, not copied.
     let inode = host(&fleet, &second).sh(&format!("stat -c %i {data}/large"));
-    until("it is replaced", || put(server, format!("/v1/allocation/{second_id}/stop"), json!({}))).await;
+    until("the allocation is stopped", || put(server, format!("/v1/allocation/{second_id}/stop"), json!({}))).await;
     let (third_id, third) = until_replaced(&fleet, &second_id).await;
     assert_eq!(third, second);
     until_found(&fleet, &format!("{second} finds {first} {second} mine-{first} mine-{second}")).await;
@@ -86,7 +86,7 @@ async fn runs_on(fleet: &LabCluster) -> (String, String) {
     until_replaced(fleet, "").await
 }
 
-/// Waits until another allocation than `old` runs, and `old` does not.
+/// Waits until an allocation other than `old` is running, and `old` is not.
 async fn until_replaced(fleet: &LabCluster, old: &str) -> (String, String) {
     until("the replacement runs", || async {
         let stubs = fleet.servers[0].get("/v1/job/keeps/allocations").await?;
@@ -100,7 +100,7 @@ async fn until_replaced(fleet: &LabCluster, old: &str) -> (String, String) {
     .await
 }
 
-/// Waits until a task has recorded this.
+/// Waits until a task has recorded this text.
 async fn until_found(fleet: &LabCluster, what: &str) {
     until("the task has recorded what it found", || async {
         let found = std::fs::read_to_string(fleet.lab.shared().join("found")).unwrap_or_default();

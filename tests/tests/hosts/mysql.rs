@@ -5,7 +5,8 @@ use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Host, Lab, on_hosts};
 use nomadd_tests::{shared, until};
 
-/// The host's server with what it needs, and an entrypoint that does what the official image's does at the first start.
+/// Copies the host's MariaDB server and its libraries, and adds an entrypoint that initialises the database as the
+/// official image does.
 const IMAGE: &str = r#"PATH=$PATH:/usr/sbin
 server=$(command -v mariadbd) || { echo "no mariadbd here (packaging/install-deps)" >&2; exit 1; }
 cp --parents -L $(ldd $server | grep -o '/[^ ]*') .
@@ -32,7 +33,7 @@ exec $run --socket=/tmp/mysql.sock
 END
 chmod +x entrypoint"#;
 
-/// The client's part is what `mysql.nomad` needs of it.
+/// The client has the host volume that `mysql.nomad` needs.
 const AGENT: &str = r#"data_dir = "/tmp/data"
 server {
   enabled = true
@@ -93,7 +94,7 @@ fn without(job: &str, block: &str) -> String {
 
 /// Runs a statement over the network once the server is up, and returns the result.
 async fn query(host: &Host, statement: &str) -> String {
-    until("the server answers", || async {
+    until("the database responds", || async {
         let client = ["mariadb", "--no-defaults", "-h10.77.0.1", "-uroot", "-prooooot", "-N", "-e", statement];
         let output = host.run(&client).await;
         // Retry only connection failures.
@@ -105,7 +106,7 @@ async fn query(host: &Host, statement: &str) -> String {
 
 async fn stop(host: &Host) {
     host.ctl(&["job", "stop", "mysql-5.7"]).await.ok();
-    until("it has ended, and its port is free", || async {
+    until("the allocations are complete and the port is free", || async {
         let all = host.get("/v1/job/mysql-5.7/allocations").await?;
         let all_complete = all.as_array().into_iter().flatten().all(|one| one["ClientStatus"] == "complete");
         if all_complete { Ok(()) } else { Err(all.to_string()) }

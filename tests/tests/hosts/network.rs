@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::deaths::{assert_settled, assert_undisturbed};
 
-/// How long the cluster must stay stable on a bad network; longer than a node may be silent.
+/// How long the cluster must stay stable on a bad network; longer than it takes to mark a node down.
 const STABLE_PERIOD: Duration = Duration::from_secs(15);
 
 fn others(fleet: &LabCluster, index: usize) -> Vec<&Host> {
@@ -31,7 +31,7 @@ async fn assert_stable(fleet: &LabCluster) {
     assert_stable_for(fleet, STABLE_PERIOD).await;
 }
 
-/// The same for a given duration.
+/// Like [`assert_stable`], for a given duration.
 pub async fn assert_stable_for(fleet: &LabCluster, duration: Duration) {
     let begin = Instant::now();
     let mut samples = 0;
@@ -69,7 +69,7 @@ async fn partitions(lab: Lab) {
     let fleet = LabCluster::form(lab, 3, 5, |_| ()).await;
     fleet.service("web", 10).await;
     let writer = Writer::start(&fleet);
-    assert_undisturbed(&fleet, &writer, "the beginning").await;
+    assert_undisturbed(&fleet, &writer, "start-up").await;
 
     println!("== the leader is cut off");
     let idle_loops = leader_loops(&fleet).await.unwrap()[0];
@@ -79,7 +79,7 @@ async fn partitions(lab: Lab) {
     fleet.lab.link(&fleet.servers[leader], true);
     assert_undisturbed(&fleet, &writer, "a full partition of the leader").await;
 
-    println!("== the leader hears no server");
+    println!("== the leader receives no packets from other servers");
     let leader = fleet.leader().await;
     for other in others(&fleet, leader) {
         fleet.servers[leader].drop_in(&format!("ip saddr {}", other.address()));
@@ -88,7 +88,7 @@ async fn partitions(lab: Lab) {
     fleet.servers[leader].heal();
     assert_undisturbed(&fleet, &writer, "a leader that receives no packets").await;
 
-    println!("== no server hears the leader");
+    println!("== the leader's packets to other servers are dropped");
     let leader = fleet.leader().await;
     for other in others(&fleet, leader) {
         fleet.servers[leader].drop_out(&format!("ip daddr {}", other.address()));
@@ -104,7 +104,7 @@ async fn partitions(lab: Lab) {
     LabCluster::signal(&fleet.servers[leader], "CONT");
     assert_undisturbed(&fleet, &writer, "a paused leader").await;
 
-    println!("== two servers do not hear each other, the third hears both");
+    println!("== two followers cannot reach each other, but both reach the leader");
     // Retry if the leader was starved for half a second, since an election is then correct.
     until("the leader stays, since it reaches all servers", || async {
         let index = fleet.leader().await;
@@ -134,7 +134,7 @@ fn no_node_is_lost_without_udp_or_with_lost_packets_and_a_cut_one_is_replaced_on
     on_hosts(lossy);
 }
 
-/// A service of one task on this client.
+/// Runs a service of one task that is constrained to this client.
 async fn pinned(fleet: &LabCluster, name: &str, client: &str, disconnect: &Value) {
     let mut job = fleet.job(name, "service", 1, "exec sleep 100000");
     let group = &mut job["Job"]["TaskGroups"][0];
@@ -154,7 +154,7 @@ async fn lossy(lab: Lab) {
     let cut = &fleet.clients[0];
     pinned(&fleet, "stops", "c1", &json!({ "StopOnClientAfter": 5_000_000_000_u64 })).await;
     fleet.lab.link(cut, false);
-    until("the cut node is down", || async {
+    until("the disconnected node is down", || async {
         let nodes = fleet.servers[0].get("/v1/nodes").await?;
         let down = nodes.as_array().unwrap().iter().any(|node| node["Name"] == "c1" && node["Status"] == "down");
         if down { Ok(()) } else { Err(nodes.to_string()) }
@@ -165,17 +165,17 @@ async fn lossy(lab: Lab) {
         if processes.len() == 12 { Ok(()) } else { Err(processes) }
     })
     .await;
-    until("the task that must not run alone has ended", || async {
+    until("the task with stop_on_client_after has exited", || async {
         let processes = running(&token, "stops");
         if processes.is_empty() { Ok(()) } else { Err(processes) }
     })
     .await;
     fleet.lab.link(cut, true);
     // Two were replaced, once each.
-    assert_settled(&fleet, &writer, "the cut of a client", 12).await;
+    assert_settled(&fleet, &writer, "a client partition", 12).await;
     fleet.runs("stops", 1).await;
 
-    println!("== a client is cut off whose task may outlast that");
+    println!("== a client is cut off whose task survives a disconnect");
     let disconnect = json!({ "LostAfter": 600_000_000_000_u64, "Replace": false, "Reconcile": "keep_original" });
     pinned(&fleet, "lasts", "c2", &disconnect).await;
     let before = running(&token, "lasts");
@@ -199,9 +199,9 @@ async fn lossy(lab: Lab) {
     })
     .await;
     fleet.lab.link(&fleet.clients[1], true);
-    assert_settled(&fleet, &writer, "the cut of another client", starts).await;
+    assert_settled(&fleet, &writer, "a second client partition", starts).await;
     fleet.runs("lasts", 1).await;
-    assert_eq!(running(&token, "lasts"), before, "it is the same one");
+    assert_eq!(running(&token, "lasts"), before, "the original allocation still runs");
 
     println!("== no UDP");
     for host in fleet.all() {
@@ -281,14 +281,14 @@ fn a_host_whose_address_comes_after_its_agent_gives_it_to_jobs() {
 async fn late(lab: Lab) {
     let host = lab.host("late");
     let address = host.address();
-    // A bridge such as Docker's has its address before DHCP has answered.
+    // A bridge such as Docker's has its address before the DHCP lease arrives.
     host.sh("ip addr flush dev eth0 && ip link add docker0 type bridge && ip link set docker0 up");
     host.sh("ip addr add 172.17.0.1/16 dev docker0");
     let advertised = ["http", "rpc", "serf"].map(|key| format!("  {key} = \"{address}\"\n")).concat();
     let roles = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n}\n";
     host.file("agent.hcl", &format!("data_dir = \"/tmp/data\"\nadvertise {{\n{advertised}}}\n{roles}"));
     host.start("agent", "-config=/tmp/agent.hcl");
-    until("the node is known", || async {
+    until("the node is registered", || async {
         let output = host.ctl(&["node", "status", "-self"]).await;
         if output.code == 0 { Ok(()) } else { Err(output) }
     })

@@ -1,7 +1,7 @@
 //! `service`, `services`, `node`, `nodes` and `datacenters`: the catalog of provider consul.
 //!
-//! The catalog is one for the region. `@dc` narrows a query to the nodes of that datacenter. With a real Consul it
-//! becomes part of the subscription instead.
+//! The built-in catalog is region-wide, and `@dc` narrows a query to the nodes of that datacenter. With a real Consul,
+//! `@dc` becomes part of the subscription instead.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -66,7 +66,7 @@ pub(super) fn nodes(call: &Call<'_>) -> CallResult {
 
 pub(super) fn node(call: &Call<'_>) -> CallResult {
     let (requested_name, datacenter) = cut(call.str_or(0, "")?, '@');
-    // A real Consul takes the empty name for the node of its own agent.
+    // A real Consul treats an empty name as the node of its own agent.
     let has_consul = call.pass.request.has_consul;
     let name = if requested_name.is_empty() && !has_consul { &call.pass.request.node } else { requested_name };
     if name.is_empty() && !has_consul {
@@ -99,7 +99,7 @@ pub(super) fn datacenters(call: &Call<'_>) -> CallResult {
     Ok(Value::list(nodes.map(|node| node.datacenter.as_str()).collect::<BTreeSet<_>>()))
 }
 
-/// The name to subscribe to: `NAME@DC` if a real Consul is asked about a datacenter.
+/// The name to subscribe to: `NAME@DC` if the query goes to a real Consul and names a datacenter.
 pub(super) fn in_datacenter(call: &Call<'_>, name: &str, datacenter: &str) -> Text {
     if call.pass.request.has_consul && !datacenter.is_empty() {
         format!("{name}@{datacenter}").into()

@@ -8,7 +8,7 @@ use crate::error::{CallResult, fail};
 use crate::functions::Call;
 use crate::value::Value;
 
-/// Which keys below a prefix a listing has.
+/// Which keys under a prefix a listing includes.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Depth {
     Children,

@@ -33,7 +33,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     exact("scratch", 0, |_| Ok(Value::Scratch)),
 ];
 
-/// What a merge does with a key that both maps have.
+/// How a merge resolves a key that is in both maps.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Conflict {
     Keep,
@@ -65,7 +65,7 @@ fn contains(haystack: &Value, needle: &Value) -> bool {
     }
 }
 
-/// How many of the needles in the first argument are in the second.
+/// Counts the needles in the first argument that occur in the second.
 fn count_contained(call: &Call<'_>) -> CallResult<usize> {
     Ok(call.list(0)?.iter().filter(|needle| contains(call.value(1), needle)).count())
 }

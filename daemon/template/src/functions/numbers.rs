@@ -28,7 +28,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
 ];
 
-/// The integers from `start` up or down to `end`, which is left out.
+/// The integers from `start` up or down to `end`, exclusive.
 pub(super) fn sequence(start: i64, end: i64, step: i64) -> CallResult<Vec<i64>> {
     let numbers = std::iter::successors(Some(start), |number| number.checked_add(step));
     let wanted = numbers.take_while(|number| (step > 0 && *number < end) || (step < 0 && *number > end));

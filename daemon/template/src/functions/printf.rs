@@ -49,7 +49,7 @@ fn format_one(directive: &str, value: &Value) -> CallResult<String> {
     }
 }
 
-/// gotmpl exposes its formatter only as a function of templates.
+/// gotmpl exposes its formatter only as a template function.
 fn delegate(layout: &str, arguments: &[Value]) -> CallResult<String> {
     let mut data = BTreeMap::from([(Arc::from("layout"), gotmpl::Value::String(layout.into()))]);
     let mut action = "{{printf .layout".to_owned();

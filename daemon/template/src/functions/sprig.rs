@@ -32,7 +32,7 @@ fn random_bytes() -> CallResult<[u8; 16]> {
         .map_err(|_| CallError::new("the random number generator failed"))
 }
 
-/// A random number below `end`, which is not 0.
+/// A random number in `0..end`. `end` must not be 0.
 fn random_below(end: u64) -> CallResult<u64> {
     Ok((u128::from_le_bytes(random_bytes()?) % u128::from(end)) as u64)
 }

@@ -1,4 +1,4 @@
-//! consul-template's functions on strings.
+//! consul-template's string functions.
 
 use std::cell::RefCell;
 
@@ -78,7 +78,7 @@ pub(super) fn regex_match(call: &Call<'_>) -> CallResult {
     Ok(regex(call.str(0)?)?.is_match(call.str(1)?).into())
 }
 
-/// Compiles a pattern. The last few are kept, because templates match inside loops.
+/// Compiles a pattern. The most recent ones are cached, because templates match inside loops.
 pub(super) fn regex(pattern: &str) -> CallResult<Regex> {
     thread_local!(static RECENT: RefCell<Vec<Regex>> = const { RefCell::new(Vec::new()) });
     RECENT.with_borrow_mut(|recent| {

@@ -95,7 +95,7 @@ pub(super) fn method(receiver: &Value, name: &str, call: &Call<'_>) -> Option<Ca
     }))
 }
 
-/// A time, or seconds since 1970.
+/// Converts a time record or a Unix timestamp in seconds.
 fn time(value: &Value) -> CallResult<Timestamp> {
     let (seconds, nanos) = match (value, value.field("Unix"), value.field("Nanosecond")) {
         (Value::Int(seconds), ..) => (*seconds, 0),
@@ -138,7 +138,7 @@ fn modify(call: &Call<'_>) -> CallResult {
     Ok(time_record(time(call.value(1))?.checked_add(duration(call.str(0)?)?).map_err(CallError::new)?))
 }
 
-/// Whole seconds as Go prints a duration.
+/// Formats a number of seconds as Go prints a duration.
 fn seconds_text(seconds: i64) -> Value {
     let (sign, total) = (if seconds < 0 { "-" } else { "" }, seconds.unsigned_abs());
     match (total / 3600, total / 60 % 60, total % 60) {

@@ -6,7 +6,7 @@
 use crate::error::{ErrorKind, TemplateError};
 use crate::limits::MAX_ACTION_BYTES;
 
-/// The most blocks and `else if` branches that may be open at once.
+/// The maximum number of blocks and `else if` branches that are open at once.
 const MAX_OPEN_BRANCHES: usize = 500;
 const MAX_NESTED_BLOCK_ACTIONS: usize = 4;
 

@@ -240,7 +240,7 @@ impl<'a> Evaluator<'a> {
         self.pass.check_enabled(name).map_err(|error| call_error(self, error))?;
         let Some(function) = functions::find(name) else { return self.execute_template(pos, &arguments) };
         let value = function.call(self.pass, &arguments).map_err(|error| call_error(self, error))?;
-        // A string can double in a variable without ever being written.
+        // The output limit is not enough: a string in a variable can keep doubling without ever being written.
         if value.as_bytes().is_some_and(|bytes| bytes.len() > MAX_OUTPUT_BYTES) {
             return Err(self.limit(pos, format!("the result of {name} is larger than {} MiB", MAX_OUTPUT_BYTES >> 20)));
         }

@@ -35,7 +35,7 @@ pub(super) fn select(receiver: &Value, name: &str, pass: &Pass, arguments: &[Val
     }
 }
 
-/// The methods of a variable's items, which hide items of the same name.
+/// The methods of a variable's items, which shadow items of the same name.
 fn items_method(map: &Map, name: &str) -> Option<Value> {
     let MapKind::Items(parent) = &map.kind else { return None };
     let items = map.entries();

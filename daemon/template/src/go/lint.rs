@@ -1,4 +1,5 @@
-//! Finds what Go rejects while it parses and gotmpl does not: unknown functions and variables, and `break` outside a loop.
+//! Checks what Go rejects at parse time and gotmpl does not: unknown functions and variables, and `break` outside a
+//! loop.
 
 use std::collections::HashMap;
 
@@ -20,7 +21,7 @@ pub(super) fn check(parsed: &Parsed<'_>) -> Checked {
 
 struct Lint<'a> {
     parsed: &'a Parsed<'a>,
-    /// The variables in scope, in the order of their declarations, and how often each name is among them.
+    /// The variables in scope, in declaration order. `counts` has the number of declarations of each name.
     declared: Vec<&'a str>,
     counts: HashMap<&'a str, usize>,
     loops: usize,

@@ -1,6 +1,6 @@
 //! gRPC calls to a CSI plugin over its Unix socket, with timeouts and retries.
 //!
-//! Each call has its own connection. Calls are rare, and a plugin that was restarted needs no special handling that way.
+//! Each call opens a new connection. Calls are rare, and a restarted plugin then needs no special handling.
 
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -21,13 +21,13 @@ use tonic_prost::ProstCodec;
 
 use crate::csi::wire::Map;
 
-/// How long one attempt at a volume operation may take.
+/// The timeout of one attempt at a volume operation.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a plugin may take to describe itself.
+/// The timeout of an identity or capability query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPTS: u32 = 3;
 const FIRST_BACKOFF: Duration = Duration::from_millis(200);
-/// How much of a plugin's error message is kept, in characters.
+/// A plugin's error message is truncated to this length.
 const MAX_MESSAGE: usize = 1024;
 
 /// A call that failed.
@@ -61,7 +61,7 @@ pub fn ignore_not_found<T>(result: Result<T, CallError>) -> Result<(), CallError
     }
 }
 
-/// The socket of a plugin.
+/// A gRPC client for one plugin socket.
 #[derive(Clone, Debug)]
 pub struct CsiClient {
     socket: PathBuf,
@@ -74,7 +74,7 @@ impl CsiClient {
         Self { socket, timeout: CALL_TIMEOUT }
     }
 
-    /// Sets how long one attempt at a volume operation may take.
+    /// Sets the timeout of one attempt at a volume operation.
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
@@ -121,7 +121,8 @@ impl CsiClient {
             request.set_timeout(timeout);
             match grpc.unary(request, PathAndQuery::from_static(path), ProstCodec::default()).await {
                 Ok(response) => Ok(response.into_inner()),
-                // Only a status that was made on this side has a source: the connection broke, as when the plugin crashes.
+                // Only a status that was created locally has a source: the connection broke, as when the plugin
+                // crashes.
                 Err(status) if std::error::Error::source(&status).is_some() => Err(self.unreachable(&status)),
                 Err(status) => Err(status),
             }
@@ -148,7 +149,7 @@ fn call_error(path: &'static str, status: &Status, secrets: &Map) -> CallError {
     CallError { call: path.rsplit('/').next().unwrap_or(path), code: status.code(), message }
 }
 
-/// The start of a plugin's message, without the values of `secrets`.
+/// Redacts the values of `secrets` from a plugin's message and truncates it.
 pub(super) fn redact(message: &str, secrets: &Map) -> String {
     // The longest first, because one secret may contain another.
     let mut values: Vec<_> = secrets.values().filter(|value| !value.is_empty()).collect();
@@ -157,7 +158,8 @@ pub(super) fn redact(message: &str, secrets: &Map) -> String {
     redacted.chars().take(MAX_MESSAGE).collect::<String>().replace('\0', "[REDACTED]")
 }
 
-/// Connects through a descriptor, so that the length of the path does not matter and a link left by the task is not followed.
+/// Connects through a file descriptor, so that the path length does not matter and a symlink planted by the task is not
+/// followed.
 async fn connect(socket: &Path) -> io::Result<UnixStream> {
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let file = std::fs::File::from(nix::fcntl::open(socket, flags, Mode::empty())?);

@@ -9,7 +9,7 @@ use crate::error::Error;
 
 type Outcome = Result<VolumeOutcome, Error>;
 
-/// Has the provider confirm that the volume exists and has the requested capabilities.
+/// Checks with the provider that the volume exists and has the requested capabilities.
 pub async fn validate(plugins: &Registry, volume: &CSIVolume) -> Outcome {
     let (client, _) = controller(plugins, &volume.plugin_id).await?;
     let requested = convert::requested_capabilities(volume)?;
@@ -23,7 +23,7 @@ pub async fn validate(plugins: &Registry, volume: &CSIVolume) -> Outcome {
     let path = "/csi.v1.Controller/ValidateVolumeCapabilities";
     let wire::ValidateResponse { confirmed, message } = client.call(path, request, &volume.secrets).await?;
     let modes = |it: &wire::VolumeCapability| (it.access_mode.clone(), it.block.is_some());
-    // Some plugins neither confirm nor object, which counts as confirmation.
+    // Some plugins return neither a confirmation nor a message, which counts as confirmation.
     let is_refused = confirmed.map_or(!message.is_empty(), |confirmed| {
         let confirmed: Vec<_> = confirmed.volume_capabilities.iter().map(modes).collect();
         !confirmed.is_empty() && !requested.iter().all(|it| confirmed.contains(&modes(it)))
@@ -81,7 +81,7 @@ pub async fn expand(plugins: &Registry, volume: &CSIVolume) -> Outcome {
     Ok(VolumeOutcome { capacity: capacity_bytes, node_expansion_required, ..VolumeOutcome::default() })
 }
 
-/// Attaches the volume to a node, if the plugin has that step.
+/// Attaches the volume to a node, if the plugin supports attaching.
 pub async fn attach(plugins: &Registry, volume: &CSIVolume, node_id: String, usage: &VolumeUsage) -> Outcome {
     let _guard = plugins.lock_controller(&volume.plugin_id).await;
     let (client, capabilities) = controller(plugins, &volume.plugin_id).await?;
@@ -101,7 +101,7 @@ pub async fn attach(plugins: &Registry, volume: &CSIVolume, node_id: String, usa
     Ok(VolumeOutcome { context: response.publish_context, ..VolumeOutcome::default() })
 }
 
-/// Detaches the volume from one node. Success fences that node, so a plugin without this step is an error.
+/// Detaches the volume from one node. Success fences that node, so a plugin that cannot detach is an error.
 pub async fn detach(plugins: &Registry, volume: &CSIVolume, node_id: String) -> Outcome {
     if node_id.is_empty() {
         // The plugin would detach the volume from every node.
@@ -142,7 +142,7 @@ pub async fn delete_snapshot(plugins: &Registry, snapshot: CSISnapshot) -> Outco
     Ok(VolumeOutcome::default())
 }
 
-/// A page of the provider's snapshots.
+/// Lists one page of the provider's snapshots.
 pub async fn list_snapshots(plugins: &Registry, id: &str, secrets: &Map, max_entries: i32, token: String) -> Outcome {
     let (client, capabilities) = controller(plugins, id).await?;
     require(capabilities.supports_list_snapshots, "listing snapshots")?;
@@ -154,7 +154,7 @@ pub async fn list_snapshots(plugins: &Registry, id: &str, secrets: &Map, max_ent
     Ok(VolumeOutcome { snapshots, next_token, ..VolumeOutcome::default() })
 }
 
-/// A page of the provider's volumes.
+/// Lists one page of the provider's volumes.
 pub async fn list_volumes(plugins: &Registry, id: &str, max_entries: i32, token: String) -> Outcome {
     let (client, capabilities) = controller(plugins, id).await?;
     require(capabilities.supports_list_volumes, "listing volumes")?;

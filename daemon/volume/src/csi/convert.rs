@@ -1,4 +1,4 @@
-//! Conversions between the model and CSI messages. Pure.
+//! Pure conversions between the model and CSI messages.
 
 use nomadd_model::spec::CSIMountOptions;
 use nomadd_model::{CSISnapshot, CSITopology, CSIVolume, CSIVolumeExternalStub, VolumeUsage};
@@ -44,7 +44,7 @@ pub(super) fn capacity_range(volume: &CSIVolume) -> Option<wire::CapacityRange> 
     (required_bytes > 0 || limit_bytes > 0).then_some(wire::CapacityRange { required_bytes, limit_bytes })
 }
 
-/// The provider's ID of a volume. One that was registered without it is known by its own.
+/// The provider's ID of a volume. Falls back to the volume's ID if it was registered without an external ID.
 pub(super) fn external_id(volume: &CSIVolume) -> String {
     if volume.external_id.is_empty() { volume.id.clone() } else { volume.external_id.clone() }
 }

@@ -29,9 +29,10 @@ impl PluginKind {
     }
 }
 
-/// Describes a healthy plugin. The caller fills in its ID, its allocation and the time.
+/// Fingerprints a healthy plugin. The caller fills in its ID, its allocation and the time.
 ///
-/// What the specification calls constant is taken from the `previous` result: `NodeGetInfo` may call the provider's API.
+/// Fields that the specification declares constant are copied from the `previous` result, because `NodeGetInfo` may
+/// call the provider's API.
 pub async fn fingerprint(client: &CsiClient, kind: PluginKind, previous: Option<&CSIInfo>) -> Result<CSIInfo, Error> {
     let probe: wire::ProbeResponse = client.query("/csi.v1.Identity/Probe").await?;
     if probe.ready == Some(false) {

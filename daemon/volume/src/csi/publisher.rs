@@ -1,7 +1,8 @@
 //! Stages and publishes CSI volumes for allocations, and undoes both.
 //!
-//! A record is on disk from before the first call to the plugin until after the last, and every call is idempotent, so any step
-//! resumes after a crash of the agent or the plugin. Directories are only ever removed with `rmdir`, which cannot touch data.
+//! A record is on disk from before the first call to the plugin until after the last, and every call is idempotent, so
+//! any step resumes after a crash of the agent or the plugin. Directories are only ever removed with `rmdir`, which
+//! cannot touch data.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,7 +22,7 @@ use crate::lock::KeyedLock;
 use crate::mount;
 use crate::records::{Records, create_private, path_component};
 
-/// A claim that servers have granted.
+/// A volume claim that the servers have granted.
 #[derive(Clone, Debug)]
 pub struct Grant {
     /// The allocation that holds the claim.
@@ -32,11 +33,11 @@ pub struct Grant {
     pub volume: CSIVolume,
     /// The access mode, attachment mode and mount options.
     pub usage: VolumeUsage,
-    /// What the controller returned when it attached the volume.
+    /// The context that the controller returned when it attached the volume.
     pub publish_context: Map,
 }
 
-/// All that is needed to undo a publication; it holds no secrets.
+/// Everything needed to unpublish a volume. It contains no secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
     allocation: AllocationId,
@@ -94,12 +95,12 @@ pub struct Publisher {
     disk: Records,
     records: watch::Sender<BTreeMap<String, Record>>,
     volumes: KeyedLock,
-    /// Held while directories that volumes have in common are created or removed.
+    /// Held while directories that several volumes share are created or removed.
     directories: tokio::sync::Mutex<()>,
 }
 
 impl Publisher {
-    /// Loads the records below `root`, which need not exist and must contain no links.
+    /// Loads the records under `root`, which need not exist and must contain no symlinks.
     pub async fn open(root: PathBuf, plugins: Arc<Registry>, tasks: Tasks) -> Result<Arc<Self>, Error> {
         let disk = Records(root.join("published"));
         let records = watch::Sender::new(disk.load::<Record>().await?.into_iter().map(|it| (it.key(), it)).collect());
@@ -107,12 +108,12 @@ impl Publisher {
         Ok(Arc::new(Self { root, plugins, tasks, disk, records, volumes, directories }))
     }
 
-    /// The host's side of a node plugin's base directory. It outlives the plugin's allocations.
+    /// The host path of a node plugin's base directory. It outlives the plugin's allocations.
     pub fn base_dir(&self, plugin_id: &str) -> PathBuf {
         self.root.join("node").join(path_component(plugin_id))
     }
 
-    /// Where the volume is mounted, if an earlier agent has published it and the mount is still there.
+    /// Returns the mount path if the volume was published before an agent restart and is still mounted.
     pub async fn restore(&self, allocation: AllocationId, label: &str) -> Result<Option<PathBuf>, Error> {
         let found = self.select(|it| it.allocation == allocation && it.label == label && it.published).pop();
         let Some(record) = found else { return Ok(None) };
@@ -122,7 +123,8 @@ impl Publisher {
 
     /// Stages and publishes a volume, and returns its path on the host.
     ///
-    /// If this is cancelled the work goes on, so that a later `unpublish` cannot overtake a mount that the plugin is still making.
+    /// The work continues if this future is dropped, so that a later `unpublish` cannot overtake a mount that is still
+    /// in progress.
     pub async fn publish(self: &Arc<Self>, grant: Grant) -> Result<PathBuf, Error> {
         let plugin = self.plugins.get(&grant.volume.plugin_id, Role::Node).await?;
         let record = Record::new(&grant, &plugin);
@@ -137,14 +139,14 @@ impl Publisher {
         work.await.ok().flatten().unwrap_or(Err(Error::ShuttingDown))
     }
 
-    /// Notes that the allocation's tasks are being stopped; see [`Self::wait_for_releases`].
+    /// Records that the allocation's tasks are being stopped; see [`Self::wait_for_releases`].
     pub fn expect_release(&self, allocation: AllocationId) {
         self.records.send_modify(|all| {
             all.values_mut().filter(|it| it.allocation == allocation).for_each(|it| it.releasing = true)
         });
     }
 
-    /// Unmounts all volumes of an allocation whose tasks have exited. One that fails does not hold up the others.
+    /// Unmounts all volumes of an allocation whose tasks have exited. A failure does not prevent the other unmounts.
     pub async fn unpublish(&self, allocation: AllocationId) -> Result<(), Error> {
         self.expect_release(allocation);
         let mut result = Ok(());
@@ -162,7 +164,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// Grows the file system of a published volume. A volume that is not published has nothing to grow.
+    /// Expands the file system of a published volume. Does nothing if the volume is not published.
     pub async fn expand(&self, allocation: AllocationId, volume: &CSIVolume, usage: &VolumeUsage) -> Result<(), Error> {
         let Some(record) = self.select(|it| it.is_of(allocation, volume)).pop() else { return Ok(()) };
         let plugin = self.plugins.get(&record.plugin_id, Role::Node).await?;
@@ -185,12 +187,13 @@ impl Publisher {
         Ok(())
     }
 
-    /// Whether any volume of the plugin is mounted, wholly or in part.
+    /// Whether any volume of the plugin is fully or partially mounted.
     pub fn has_volumes(&self, plugin_id: &str) -> bool {
         self.records.borrow().values().any(|it| it.plugin_id == plugin_id)
     }
 
-    /// Waits until the plugin has unmounted the volumes of all allocations that are stopping, other than its own.
+    /// Waits until the plugin has unmounted the volumes of all stopping allocations, except the one that runs the
+    /// plugin.
     pub async fn wait_for_releases(&self, plugin_id: &str, own: AllocationId) {
         let is_pending = |it: &Record| it.plugin_id == plugin_id && it.allocation != own && it.releasing;
         drop(self.records.subscribe().wait_for(|all| !all.values().any(is_pending)).await);
@@ -263,7 +266,7 @@ impl Publisher {
                 return Err(Error::StillMounted(on_host));
             }
             let _directories = self.directories.lock().await;
-            // The directory of another publication that is under way is empty too, and must stay.
+            // The directory of a concurrent publish is empty too, and must not be removed.
             let others = self.select(|other| other.key() != record.key());
             let needed = others.into_iter().flat_map(|other| [Some(other.target), other.staging]).flatten();
             let needed: Vec<_> = needed.collect();
@@ -297,12 +300,12 @@ impl Publisher {
     }
 }
 
-/// A path below the base directory as the plugin sees it; empty for none.
+/// A path under the base directory as the plugin sees it; empty for `None`.
 fn path_in_plugin(plugin: &Plugin, path: Option<&PathBuf>) -> String {
     path.map(|path| plugin.base_dir.join(path).to_string_lossy().into_owned()).unwrap_or_default()
 }
 
 async fn is_mounted(path: &Path) -> Result<bool, Error> {
     let path = path.to_owned();
-    blocking(move || mount::is_mount_point(&path).map_err(Error::io("look for a mount at", &path))).await
+    blocking(move || mount::is_mount_point(&path).map_err(Error::io("check for a mount at", &path))).await
 }

@@ -39,7 +39,7 @@ pub struct Plugin {
     pub info: CSIInfo,
     /// Its directory for staging and publishing, as it sees it.
     pub base_dir: PathBuf,
-    /// Orders the instances of one plugin, of which an update leaves two for a moment. The highest gets the calls.
+    /// Orders the instances of one plugin, which briefly overlap during an update. Calls go to the highest generation.
     pub generation: u64,
 }
 
@@ -49,7 +49,7 @@ impl Plugin {
     }
 }
 
-/// The instances, each under a key of the caller's choice.
+/// The running plugin instances, by a caller-chosen key.
 #[derive(Debug, Default)]
 pub struct Registry {
     instances: watch::Sender<BTreeMap<String, Arc<Plugin>>>,
@@ -67,7 +67,7 @@ impl Registry {
         self.instances.send_modify(|all| drop(all.remove(key)));
     }
 
-    /// What the node advertises for a role, by plugin ID: the instance that gets the calls.
+    /// The instances that the node advertises for a role, by plugin ID. They are the ones that receive calls.
     pub fn advertised(&self, role: Role) -> BTreeMap<String, CSIInfo> {
         let mut plugins: Vec<_> = self.instances.borrow().values().filter(|it| it.serves(role)).cloned().collect();
         plugins.sort_by_key(|it| (it.info.healthy, it.generation));
@@ -94,7 +94,7 @@ impl Registry {
         best(&self.instances.borrow()).ok_or_else(|| Error::NoPlugin { id: id.to_owned(), role })
     }
 
-    /// Serialises the calls to one controller that providers cannot run side by side.
+    /// Serialises those calls to a controller that providers cannot run concurrently.
     pub(super) async fn lock_controller(&self, id: &str) -> OwnedMutexGuard<()> {
         self.controllers.lock(id).await
     }

@@ -1,6 +1,7 @@
 //! The messages of the Container Storage Interface, package `csi.v1`, as far as nomadd uses them.
 //!
-//! Messages with the same encoding share one type, and a `oneof` is a set of optional fields, which is encoded alike.
+//! Messages with the same encoding share one type, and a `oneof` is declared as optional fields, which has the same
+//! encoding.
 
 use std::collections::BTreeMap;
 
@@ -66,11 +67,11 @@ messages! {
         2 max_volumes_per_node: i64 [int64],
         3 accessible_topology: Option<Topology> [message, optional],
     }
-    /// A place from which a volume can be reached.
+    /// A topological domain, such as a zone or rack, from which a volume is accessible.
     Topology {
         1 segments: Map [btree_map = "string, string"],
     }
-    /// Where a new volume must and should be reachable.
+    /// The required and preferred topologies of a new volume.
     TopologyRequirement {
         1 requisite: Vec<Topology> [message, repeated],
         2 preferred: Vec<Topology> [message, repeated],
@@ -91,7 +92,7 @@ messages! {
         1 fs_type: String [string],
         2 mount_flags: Vec<String> [string, repeated],
     }
-    /// What a new volume is filled from; exactly one field is set.
+    /// The source of a new volume's content; exactly one field is set.
     ContentSource {
         1 snapshot: Option<SourceId> [message, optional],
         2 volume: Option<SourceId> [message, optional],

@@ -1,4 +1,5 @@
-//! Host volume plugins that are executables: the operation is the argument, the input `DHV_` variables, the output JSON.
+//! External host volume plugins: executables that take the operation as argument and `DHV_` variables as input, and
+//! print JSON.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -18,13 +19,13 @@ const FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(5);
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long output is read after the plugin's exit. A daemon that it started may hold the pipes open.
 const OUTPUT_GRACE: Duration = Duration::from_millis(200);
-/// How many bytes of each output stream are kept.
+/// The maximum number of bytes captured from each output stream.
 const MAX_OUTPUT: u64 = 64 * 1024;
-/// How many characters of a plugin's error are shown.
+/// A plugin's error message is truncated to this length.
 const MAX_MESSAGE: usize = 1024;
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Everything that a plugin may print.
+/// The JSON output of a plugin, for all operations.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Output {
@@ -98,7 +99,7 @@ fn parse(id: &str, operation: &'static str, stdout: &[u8]) -> Result<Output, Err
     })
 }
 
-/// Kills a plugin and its children, unless it has exited by itself.
+/// Kills a plugin's process group on drop, unless the plugin has already exited.
 struct ProcessGroup(Option<Pid>);
 
 impl Drop for ProcessGroup {
@@ -107,7 +108,7 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// Returns the standard output of a plugin that has succeeded.
+/// Runs a plugin and returns its standard output if it succeeds.
 pub(super) async fn run(
     settings: &HostSettings,
     id: &str,
@@ -168,7 +169,8 @@ fn spawn_failure(program: &std::path::Path, error: &std::io::Error) -> String {
     }
 }
 
-/// Keeps the start of a stream and discards the rest, so that the plugin never blocks. A read error ends the stream.
+/// Captures the first bytes of a stream and discards the rest, so that the plugin never blocks. A read error ends the
+/// stream.
 async fn read_start(stream: Option<impl AsyncRead + Unpin>, start: &mut Vec<u8>) {
     let Some(mut stream) = stream else { return };
     drop((&mut stream).take(MAX_OUTPUT).read_to_end(start).await);

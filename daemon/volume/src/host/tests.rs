@@ -16,7 +16,8 @@ fn volume(plugin: &str, parameters: &[(&str, &str)]) -> HostVolume {
     HostVolume { id: "id-1".into(), name: "data".into(), plugin_id: plugin.into(), parameters, ..<_>::default() }
 }
 
-/// Another process writes the script: while this one had it open, a parallel test's fork would make it unexecutable.
+/// A child process writes the script: if this process had it open, a parallel test's fork would make executing it fail
+/// with `ETXTBSY`.
 fn install(root: &Path, id: &str, script: &str) {
     fs::create_dir_all(root.join("plugins")).unwrap();
     let mut writer = std::process::Command::new("sh");

@@ -42,7 +42,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// A segment with one batch: a vote and the commands as entries. `reseal` fills in the checksums.
+/// A segment with one batch: a vote and the commands as entries. The checksums are filled in last.
 fn segment() -> Vec<u8> {
     let mut bytes = vec![0; 64];
     bytes[..8].copy_from_slice(b"nomaddL\x01");
@@ -51,7 +51,7 @@ fn segment() -> Vec<u8> {
     bytes[48] = 5;
     let mut records: Vec<(u8, Vec<u8>)> = vec![(2, [&1_u64.to_le_bytes()[..], &[9; 16], &[1]].concat())];
     for (index, (_, command)) in commands().into_iter().enumerate() {
-        let stored = command.encode().expect("a command has a stored form");
+        let stored = command.encode().expect("the command encodes");
         let head = [(index as u64).to_le_bytes(), 1_u64.to_le_bytes()].concat();
         records.push((1, [&head[..], &[1], &1_700_000_000_000_000_000_i64.to_le_bytes(), &stored].concat()));
     }
@@ -72,7 +72,7 @@ fn segment() -> Vec<u8> {
 fn archive(stream: &[u8]) -> Vec<u8> {
     let mut header = nomadd_raft::SnapshotHeader::default();
     (header.index, header.term, header.release) = (4, 1, "0.1.0".to_owned());
-    let header = rmp_serde::to_vec_named(&header).expect("a header has a stored form");
+    let header = rmp_serde::to_vec_named(&header).expect("the header encodes");
     let mut bytes = b"nomaddS\x01".to_vec();
     for part in [header.as_slice(), stream] {
         bytes.extend_from_slice(&(part.len() as u32).to_le_bytes());
@@ -85,17 +85,17 @@ fn archive(stream: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "writes files of the corpus anew"]
+#[ignore = "regenerates corpus files"]
 fn write_the_stored_inputs() {
     let mut state = State::new();
     let mut empty = Vec::new();
-    snapshot::write(&state, &mut empty).expect("a snapshot of nothing");
+    snapshot::write(&state, &mut empty).expect("an empty snapshot");
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus");
     let keep = |target: &str, name: &str, bytes: &[u8]| {
-        std::fs::write(directory.join(target).join(name), bytes).expect("a written input")
+        std::fs::write(directory.join(target).join(name), bytes).expect("the input is written")
     };
     for (index, (name, command)) in commands().into_iter().enumerate() {
-        keep("command", name, &command.encode().expect("a command has a stored form"));
+        keep("command", name, &command.encode().expect("the command encodes"));
         state.apply(index as u64 + 1, Time(1_700_000_000_000_000_000), command);
     }
     let mut full = Vec::new();
@@ -111,13 +111,13 @@ fn write_the_stored_inputs() {
 
 /// Wire inputs: the crates' format fixtures, and the traffic between two gossip members.
 #[test]
-#[ignore = "writes files of the corpus anew"]
+#[ignore = "regenerates corpus files"]
 fn write_the_wire_inputs() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let keep = |target: &str, name: &str, bytes: &[u8]| {
         let directory = root.join("fuzz/corpus").join(target);
         std::fs::create_dir_all(&directory).expect("a directory of the corpus");
-        std::fs::write(directory.join(name), bytes).expect("a written input");
+        std::fs::write(directory.join(name), bytes).expect("the input is written");
     };
     let (packets, messages) = nomadd_gossip::sample_messages();
     // One of each length: the others differ in numbers only.
@@ -156,9 +156,9 @@ fn the_stored_inputs_are_still_readable() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(target).join(name);
         std::fs::read(path).expect("a committed input")
     };
-    let segment = nomadd_raft::check_segment(&read("log_segment", "whole")).expect("a sound segment");
+    let segment = nomadd_raft::check_segment(&read("log_segment", "whole")).expect("a valid segment");
     assert_eq!((segment.entries, segment.commands, segment.torn), (4, 4, 0));
-    assert!(nomadd_raft::check_segment(&read("log_segment", "torn")).expect("a torn end is no damage").torn > 0);
+    assert!(nomadd_raft::check_segment(&read("log_segment", "torn")).expect("a torn tail is not corruption").torn > 0);
     for (name, _) in commands() {
         Command::decode(&read("command", name)).expect("a command of an earlier build");
     }

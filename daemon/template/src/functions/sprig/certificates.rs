@@ -1,4 +1,5 @@
-//! sprig's keys and certificates, as far as ring can make them: it signs with RSA keys but does not generate any.
+//! sprig's key and certificate functions, as far as ring supports them: it signs with RSA keys but cannot generate
+//! them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! sprig's lists and dictionaries. A `must` function differs from its twin only in how Go reports its error.
+//! sprig's lists and dictionaries. A `must` variant differs from the base function only in how Go reports its error.
 
 use crate::error::{CallResult, fail};
 use crate::functions::collections::{Conflict, merge_all};

@@ -1,4 +1,4 @@
-//! sprig's functions on paths and URLs. They work on the text alone.
+//! sprig's path and URL functions. They are purely lexical and never access the file system.
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 

@@ -1,4 +1,4 @@
-//! sprig's functions on strings, and its regular expressions.
+//! sprig's string and regular expression functions.
 
 use super::random_below;
 use crate::error::{CallResult, fail};
@@ -101,7 +101,7 @@ where
     String::from_iter(parts).into()
 }
 
-/// A negative limit is none.
+/// Converts a count to a limit. A negative count means unlimited.
 fn limit(count: i64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
