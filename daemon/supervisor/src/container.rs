@@ -14,6 +14,7 @@ use nomadd_executor::report::Started;
 use nomadd_executor::spec::Inside;
 
 pub use nomadd_executor::container::*;
+pub use nomadd_executor::seccomp;
 
 use crate::spec::ProcessSpec;
 

@@ -1,20 +1,16 @@
 //! Loads custom seccomp profiles in Docker's JSON format (`security_opt = ["seccomp=FILE"]`).
 //!
-//! This module resolves system call names and the rules' capability and kernel conditions. `program.rs` compiles the
-//! result to BPF.
-
-mod program;
+//! This module resolves system call names and the rules' capability and kernel conditions. The executor's library
+//! compiles the result to BPF.
 
 use std::collections::BTreeSet;
 use std::fs::File;
-
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use nomadd_supervisor::container::Seccomp;
+use nomadd_supervisor::container::seccomp::{Comparison, Condition, Filter, Rule};
 use serde::Deserialize;
-
-use program::{Comparison, Condition, Filter, Rule};
 
 /// The size limit of a profile; Docker's default profile has 15 KB.
 const MAX_PROFILE_BYTES: u64 = 1 << 20;
@@ -139,12 +135,14 @@ fn read(text: &[u8], target: ProfileTarget<'_>) -> Result<Seccomp, String> {
             };
             match repeats {
                 // As in Docker, several conditions on one argument become separate rules.
-                true => rules.extend(conditions.iter().map(|one| Rule { number, conditions: vec![*one], result })),
-                false => rules.push(Rule { number, conditions: conditions.clone(), result }),
+                true => {
+                    rules.extend(conditions.iter().map(|one| Rule { number, conditions: vec![*one], action: result }))
+                }
+                false => rules.push(Rule { number, conditions: conditions.clone(), action: result }),
             }
         }
     }
-    Ok(Seccomp::Program(Filter { default, rules }.program()?))
+    Ok(Seccomp::Program(Filter { default, rules }.compile()?))
 }
 
 fn truncated(text: &str) -> String {
@@ -185,13 +183,13 @@ impl Argument {
             return Err(format!("it compares argument {index}, but the index must be between 0 and 5"));
         }
         let (comparison, mask, value) = match op.as_str() {
-            "SCMP_CMP_NE" => (Comparison::Not, u64::MAX, *value),
-            "SCMP_CMP_LT" => (Comparison::Below, u64::MAX, *value),
-            "SCMP_CMP_LE" => (Comparison::AtMost, u64::MAX, *value),
-            "SCMP_CMP_EQ" => (Comparison::Is, u64::MAX, *value),
-            "SCMP_CMP_GE" => (Comparison::AtLeast, u64::MAX, *value),
-            "SCMP_CMP_GT" => (Comparison::Above, u64::MAX, *value),
-            "SCMP_CMP_MASKED_EQ" => (Comparison::Is, *value, *value_two),
+            "SCMP_CMP_NE" => (Comparison::NotEqual, u64::MAX, *value),
+            "SCMP_CMP_LT" => (Comparison::Less, u64::MAX, *value),
+            "SCMP_CMP_LE" => (Comparison::LessOrEqual, u64::MAX, *value),
+            "SCMP_CMP_EQ" => (Comparison::Equal, u64::MAX, *value),
+            "SCMP_CMP_GE" => (Comparison::GreaterOrEqual, u64::MAX, *value),
+            "SCMP_CMP_GT" => (Comparison::Greater, u64::MAX, *value),
+            "SCMP_CMP_MASKED_EQ" => (Comparison::Equal, *value, *value_two),
             other => return Err(format!("it has the unknown operator {:?}", truncated(other))),
         };
         Ok(Condition { argument: *index, comparison, mask, value })
@@ -223,7 +221,7 @@ fn version(text: &str) -> (u32, u32) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use program::testing::run;
+    use nomadd_supervisor::container::seccomp::interpret;
     use serde_json::{Value, json};
 
     fn program(profile: &Value, capabilities: &[&str]) -> Result<Seccomp, String> {
@@ -234,7 +232,7 @@ mod tests {
     /// Returns the filter's verdict for a system call.
     fn ask(profile: &Value, capabilities: &[&str], call: libc::c_long, arguments: [u64; 6]) -> u32 {
         let Seccomp::Program(program) = program(profile, capabilities).unwrap() else { panic!("no program") };
-        run(&program, call as u32, arguments)
+        interpret(&program, call as u32, arguments)
     }
 
     const FORBIDDEN: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;

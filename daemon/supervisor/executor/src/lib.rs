@@ -18,7 +18,7 @@ pub mod program;
 pub mod record;
 pub mod report;
 mod rlimit;
-mod seccomp;
+pub mod seccomp;
 pub mod spec;
 pub mod sys;
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use crate::container::{
-    CAPABILITIES, ContainerSpec, ContainerUser, NewPrivileges, Privileged, Seccomp, capability_number,
+    CAPABILITIES, ContainerSpec, ContainerUser, Instruction, NewPrivileges, Privileged, Seccomp, capability_number,
 };
 use crate::report::{Failed, Stage};
 use crate::spec::Command;
@@ -59,8 +59,8 @@ pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), F
 pub fn restrict(container: &ContainerSpec) -> Result<(), Failed> {
     let program = match &container.seccomp {
         Seccomp::Off => return Ok(()),
-        Seccomp::Default => seccomp::program(&numbers(&container.capabilities)?),
-        Seccomp::Program(steps) => steps.iter().map(seccomp::statement_of).collect(),
+        Seccomp::Default => default_program(&numbers(&container.capabilities)?)?,
+        Seccomp::Program(instructions) => to_sock_filters(instructions),
     };
     kernel::filter(&program).map_err(Failed::step("install the seccomp filter"))
 }
@@ -70,9 +70,19 @@ pub fn restrict(container: &ContainerSpec) -> Result<(), Failed> {
 pub fn restrict_init(container: &ContainerSpec) -> Result<(), Failed> {
     match container.seccomp {
         Seccomp::Off => Ok(()),
-        _ => kernel::filter(&seccomp::program(&BTreeSet::new()))
+        _ => kernel::filter(&default_program(&BTreeSet::new())?)
             .map_err(Failed::step("install the seccomp filter of the init process")),
     }
+}
+
+fn default_program(capabilities: &BTreeSet<u32>) -> Result<Vec<libc::sock_filter>, Failed> {
+    let compiled = seccomp::default_filter(capabilities).compile().map_err(std::io::Error::other);
+    Ok(to_sock_filters(&compiled.map_err(Failed::step("compile the default seccomp filter"))?))
+}
+
+fn to_sock_filters(instructions: &[Instruction]) -> Vec<libc::sock_filter> {
+    let convert = |&Instruction { code, yes, no, value }| libc::sock_filter { code, jt: yes, jf: no, k: value };
+    instructions.iter().map(convert).collect()
 }
 
 fn numbers(names: &BTreeSet<String>) -> Result<BTreeSet<u32>, Failed> {
