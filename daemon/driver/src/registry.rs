@@ -206,6 +206,11 @@ impl PrepareError {
     pub fn is_recoverable(&self) -> bool {
         matches!(self, Self::Image { recoverable: true, .. } | Self::NotMounted(_))
     }
+
+    /// Whether `message` is that of a failed image pull or load. Task events persist only the message, not the variant.
+    pub fn is_image_fetch_message(message: &str) -> bool {
+        ["Failed to pull ", "Failed to load "].iter().any(|prefix| message.starts_with(prefix))
+    }
 }
 
 /// The drivers of this node.

@@ -1,4 +1,4 @@
-//! Replaces a file atomically: writes a temporary file in the same directory, then renames it.
+//! Replaces a file atomically: writes a temporary file, then renames it.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
@@ -25,12 +25,20 @@ pub fn write_atomic(
     mode: u32,
     durability: Durability,
 ) -> io::Result<()> {
-    write(path.as_ref(), bytes.as_ref(), mode, durability == Durability::Synced)
+    let path = path.as_ref();
+    write_atomic_via(parent_directory(path), path, bytes.as_ref(), mode, durability)
 }
 
-fn write(path: &Path, bytes: &[u8], mode: u32, sync: bool) -> io::Result<()> {
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let (temporary, mut file) = create_temporary(directory)?;
+/// Like [`write_atomic`], but creates the temporary file in `temp_directory`, which must be on the same filesystem.
+pub fn write_atomic_via(
+    temp_directory: &Path,
+    path: &Path,
+    bytes: &[u8],
+    mode: u32,
+    durability: Durability,
+) -> io::Result<()> {
+    let sync = durability == Durability::Synced;
+    let (temporary, mut file) = create_temporary(temp_directory)?;
     let mut replace = || {
         file.write_all(bytes)?;
         file.set_permissions(Permissions::from_mode(mode))?;
@@ -41,7 +49,11 @@ fn write(path: &Path, bytes: &[u8], mode: u32, sync: bool) -> io::Result<()> {
     };
     // The error of the write matters more than that of the cleanup.
     replace().inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-    if sync { File::open(directory)?.sync_all() } else { Ok(()) }
+    if sync { File::open(parent_directory(path))?.sync_all() } else { Ok(()) }
+}
+
+fn parent_directory(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Never opens an existing file: it could be a symlink, or readable by others.

@@ -38,6 +38,11 @@ impl Backoff {
         }
     }
 
+    /// Returns the delay after so many consecutive failures, without jitter, for callers that count them.
+    pub fn delay_after(&self, failures: u32) -> Duration {
+        self.min.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(self.max)
+    }
+
     /// Sleeps for [`Self::next_delay`].
     pub async fn sleep(&mut self) {
         tokio::time::sleep(self.next_delay()).await;
@@ -79,6 +84,7 @@ mod tests {
         assert!(backoff.is_at_min());
         assert_eq!(backoff.by_ref().take(5).map(|delay| delay.as_secs()).collect::<Vec<_>>(), [1, 2, 4, 5, 5]);
         assert!(backoff.is_at_max());
+        assert_eq!([1, 2, 3, 4, u32::MAX].map(|failures| backoff.delay_after(failures).as_secs()), [1, 2, 4, 5, 5]);
         backoff.reset();
         assert_eq!(backoff.next_delay(), SECOND);
     }

@@ -69,6 +69,15 @@ pub enum End {
 }
 
 impl TaskKind {
+    /// The `Kind` that the HTTP API reports.
+    pub fn api_name(self) -> String {
+        match self {
+            // The name under which release 0.1 reported it.
+            Self::LeaderDuty => "LeaderDuty".to_owned(),
+            other => format!("{other:?}"),
+        }
+    }
+
     /// The consequence of a task of this kind exiting.
     pub const fn end(self) -> End {
         match self {

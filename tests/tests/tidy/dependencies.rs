@@ -50,7 +50,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("executor", &[]),
     ("supervisor", &["model", "runtime", "executor"]),
     ("oci", &["model", "runtime", "supervisor", "taskconfig"]),
-    ("image", &["oci", "taskconfig"]),
+    ("image", &["oci", "runtime", "taskconfig"]),
     ("driver", &["model", "runtime", "supervisor", "oci", "taskconfig"]),
     ("network", &["model", "runtime"]),
     ("discovery", &["model", "runtime", "filter"]),
@@ -172,6 +172,7 @@ fn the_command_line_does_not_reach_into_the_daemon() {
         "nomadd-state",
         "nomadd-model",
         "nomadd-hcl",
+        "nomadd-runtime",
         "nomadd-template",
     ];
     for used in dependencies()["nomadctl"].iter().filter(|name| name.starts_with("nomadd")) {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use nomadd_api::Request;
 use nomadd_model::{AllocationId, AllocationListStub, JobStatus, Time};
+use nomadd_runtime::Backoff;
 use regex::{Regex, RegexBuilder};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -95,8 +96,8 @@ const LINE_QUEUE_LEN: usize = 1024;
 /// The idle timeout for draining log files once all allocations are terminal. It is long because `-grep` may match
 /// nothing for a while.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// The minimum and maximum backoff before an interrupted log is reopened.
-const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// The backoff before an interrupted log is reopened.
+const REOPEN_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
@@ -241,12 +242,12 @@ async fn watch_allocations(
 /// Copies lines to the printer until the source ends. Agents can restart while tasks keep running, so errors are
 /// retried with backoff, and each distinct error is printed once.
 async fn copy(mut source: impl LineSource, printer: mpsc::Sender<String>) {
-    let (mut backoff, mut message) = (BACKOFF_RANGE.0, String::new());
+    let (mut backoff, mut message) = (REOPEN_BACKOFF, String::new());
     loop {
         match source.next().await {
             Ok(None) => return,
             Ok(Some(line)) => {
-                (backoff, message) = (BACKOFF_RANGE.0, String::new());
+                (backoff, message) = (REOPEN_BACKOFF, String::new());
                 if printer.send(line).await.is_err() {
                     return;
                 }
@@ -260,8 +261,7 @@ async fn copy(mut source: impl LineSource, printer: mpsc::Sender<String>) {
                     eprintln!("{reason}");
                 }
                 message = reason;
-                tokio::time::sleep(backoff).await;
-                backoff = (backoff * 2).min(BACKOFF_RANGE.1);
+                backoff.sleep().await;
             }
         }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use nomadd_driver::PrepareError;
 use nomadd_driver::docker::DriverEvent;
 use nomadd_model::{
     AllocationId, DesiredStatus, Duration, EphemeralDisk, Job, SmallMap, Task, TaskEvent, TaskEventKind, TaskGroup,
@@ -328,7 +329,7 @@ impl View {
                     events.find(|event| matches!(event.kind, TaskEventKind::Started | TaskEventKind::DriverFailure));
                 let error = last.map_or("", |event| event.detail(detail::DRIVER_ERROR));
                 // A task whose image pull failed may need that disk space.
-                let lacks_image = ["Failed to pull ", "Failed to load "].iter().any(|begin| error.starts_with(begin));
+                let lacks_image = PrepareError::is_image_fetch_message(error);
                 task.state != TaskStatus::Dead && !lacks_image && !is_poststop(name) && !self.running.contains_key(name)
             })
     }
@@ -388,7 +389,13 @@ mod tests {
     fn a_failed_image_pull_does_not_block_image_collection() {
         let shared = shared(AssignedAllocation::default());
         for (what, waits) in [("pull", false), ("load", false), ("use", true)] {
-            let error = format!("Failed to {what} `redis`: no space left on device");
+            let error = PrepareError::Image {
+                what,
+                image: "redis".into(),
+                reason: "no space left on device".into(),
+                recoverable: true,
+            }
+            .to_string();
             let event = TaskEvent::new(TaskEventKind::DriverFailure, Time(1)).with(detail::DRIVER_ERROR, error);
             let task = TaskState { state: TaskStatus::Pending, events: vec![event], ..TaskState::default() };
             shared.lock().client_state.task_states = [(Text::from("t"), task)].into();

@@ -37,7 +37,7 @@ pub async fn tasks(app: &App, req: ApiRequest) -> ApiResult {
 }
 
 fn rows(running: &BTreeMap<TaskKind, usize>) -> Vec<Value> {
-    let row = |(kind, count): (&TaskKind, &usize)| json!({ "Kind": format!("{kind:?}"), "Count": count, "NeededByTheAgent": kind.end() == End::Fatal });
+    let row = |(kind, count): (&TaskKind, &usize)| json!({ "Kind": kind.api_name(), "Count": count, "NeededByTheAgent": kind.end() == End::Fatal });
     running.iter().map(row).collect()
 }
 

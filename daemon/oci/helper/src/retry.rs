@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use nomadd_oci::wire::Recoverability;
+use nomadd_runtime::Backoff;
 
 use crate::process::Failure;
 
-/// The first backoff. It doubles with each attempt.
-const MIN_BACKOFF: Duration = Duration::from_millis(400);
-/// The maximum backoff.
-const MAX_BACKOFF: Duration = Duration::from_secs(15);
+/// The delays between attempts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(400), Duration::from_secs(15));
 
 /// The maximum number of attempts before the manifest has arrived.
 const MAX_INITIAL_ATTEMPTS: u32 = 3;
@@ -58,8 +57,7 @@ impl RegistryFailure {
             ),
             false => failure,
         };
-        let backoff = (MIN_BACKOFF * 2_u32.saturating_pow(attempts.saturating_sub(1))).min(MAX_BACKOFF);
-        let backoff = backoff.max(retry_after.unwrap_or_default());
+        let backoff = BACKOFF.delay_after(attempts).max(retry_after.unwrap_or_default());
         // A connection can stall while the registry is healthy, so one reconnect is always allowed.
         match is_final || ((attempts > 1 || retry_after.is_some()) && idle + backoff > idle_timeout) {
             true => Err(failure),

@@ -1,35 +1,19 @@
 //! Atomic writes, bounded reads, and the removal of untrusted directory trees.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
 
+use nomadd_fs::{Durability, write_atomic_via};
 use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, fchmod, openat, renameat, unlinkat};
 use rustix::io::Errno;
 
 use super::{StoreError, system};
 
-static NEXT: AtomicU64 = AtomicU64::new(0);
-
-/// Writes a file atomically and durably.
+/// Writes a file atomically and durably. After a crash, the next start empties `temp_directory`.
 pub fn write(temp_directory: &Path, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
-    let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    let new = temp_directory.join(format!("file.{}.{number}", std::process::id()));
-    let write = || -> io::Result<()> {
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        file.write_all(bytes)?;
-        file.sync_data()?;
-        fs::rename(&new, path)?;
-        File::open(path.parent().unwrap_or(Path::new("/")))?.sync_data()
-    };
-    write().map_err(|error| {
-        // If this fails, the next start removes the temporary file.
-        drop(fs::remove_file(&new));
-        system("write", path)(error)
-    })
+    write_atomic_via(temp_directory, path, bytes, 0o600, Durability::Synced).map_err(system("write", path))
 }
 
 /// Reads a file of at most `max` bytes.

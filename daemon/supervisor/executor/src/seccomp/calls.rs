@@ -1,5 +1,5 @@
 //! The system calls that containers may use: those of ordinary programs, and those that a capability enables.
-//! `seccomp.rs` handles calls that depend on their arguments. Calls that escape namespaces or often have kernel
+//! `default.rs` handles calls that depend on their arguments. Calls that escape namespaces or often have kernel
 //! vulnerabilities are omitted: keyrings, `io_uring`, user namespaces, kernel tracing, clocks, modules and mounts.
 
 use libc::c_long;
